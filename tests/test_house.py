@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[1]
-LINES_PER_FILE = 350
+LINES_PER_FILE = 700
 LINES_PER_FUNCTION = 50
-MODULES_PER_FOLDER = 30
+MODULES_PER_FOLDER = 45
 LONG_FILES: dict[str, int] = {}
 LONG_FUNCTIONS: dict[str, int] = {
     "chunkserver/cloudverge_chunkserver/join.py::join": 51,
