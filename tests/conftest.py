@@ -53,6 +53,7 @@ def own_sign_ins(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     """The tests do not change the sign-ins of the user who runs them."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("config")))
+        patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
         yield
 
 
