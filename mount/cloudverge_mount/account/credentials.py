@@ -19,6 +19,7 @@ from typing import BinaryIO
 import msgspec
 from msgspec.structs import replace
 
+from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused, Unavailable
 
 USER_NAME = re.compile(r"[a-z0-9._-]{1,64}")
@@ -61,7 +62,7 @@ class CredentialFile:
     def load(self) -> Credentials | None:
         """The stored credentials, or None."""
         try:
-            return msgspec.json.decode(self.path.read_bytes(), type=Credentials)
+            return jsontext.decode(self.path.read_bytes(), Credentials)
         except FileNotFoundError:
             return None
         except PermissionError:
@@ -83,7 +84,7 @@ class CredentialFile:
         scratch = self.path.with_suffix(f".{os.getpid()}.new")
         fd = os.open(scratch, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         with open(fd, "wb") as file:
-            file.write(msgspec.json.encode(credentials))
+            file.write(jsontext.encode(credentials))
             file.flush()
             os.fsync(fd)
         scratch.replace(self.path)

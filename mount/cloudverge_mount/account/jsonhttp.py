@@ -12,6 +12,7 @@ import httpx
 import msgspec
 
 from cloudverge_mount.servers.transport import http_fault, reason_of
+from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable, make_error
 from cloudverge_protocol.refusals import read_refusal
 
@@ -79,6 +80,10 @@ class JsonHttp:
             answer = await self._http.request(
                 method, path, json=body, params=params, headers=headers, timeout=timeout_s
             )
+        except UnicodeEncodeError:
+            raise Refused(
+                Code.INVALID, "an argument is not valid UTF-8: only file names can have any bytes"
+            ) from None
         except httpx.TimeoutException:
             raise Unavailable(Code.TIMEOUT, f"{self._name} did not answer in time") from None
         except httpx.HTTPError as error:
@@ -88,7 +93,7 @@ class JsonHttp:
         if answer.status_code >= httpx.codes.BAD_REQUEST:
             raise _error_in(answer, self._name)
         try:
-            return msgspec.json.decode(answer.content, type=reply)
+            return jsontext.decode(answer.content, reply)
         except msgspec.DecodeError as error:
             raise Unavailable(
                 Code.INTERNAL, f"{self._name} sent an answer that cannot be read: {error}"

@@ -32,7 +32,7 @@ def _in_words(process: Path, mountpoint: str) -> str:
     try:
         for use, path in _uses(process):
             if path == mountpoint or path.startswith(f"{mountpoint}/"):
-                name = (process / "comm").read_text().strip()
+                name = (process / "comm").read_text(errors="backslashreplace").strip()
                 return clean(f"{name} (process {process.name}) {use.format(path)}")
     except OSError:
         pass

@@ -6,10 +6,10 @@ Names, paths and labels come from other users, so each cell passes through ``cle
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TypeVar
 
-import msgspec
 import typer
 
 from cloudverge_mount.commands.terminal import clean
+from cloudverge_protocol import jsontext
 
 GAP: Final = "  "
 
@@ -23,7 +23,7 @@ def show(
     if as_json:
         show_json(rows)
     elif not rows:
-        typer.echo(none)
+        typer.echo(jsontext.readable(none))
     else:
         cells = [[_cell(column(row)) for column in columns.values()] for row in rows]
         typer.echo(table([list(columns), *cells]))
@@ -31,7 +31,7 @@ def show(
 
 def show_json(thing: object) -> None:
     """Print one JSON value."""
-    typer.echo(msgspec.json.encode(thing).decode())
+    typer.echo(jsontext.encode(thing).decode())
 
 
 def say(text: str) -> None:

@@ -14,10 +14,13 @@ PLAIN_EVERY_S: Final = 5.0
 
 
 def clean(text: str) -> str:
-    """The text with its control characters escaped. Pure."""
-    return "".join(
-        each if each.isprintable() or each == " " else each.encode("unicode_escape").decode() for each in text
-    )
+    """The text with its control characters escaped, and the bytes of file names that are not UTF-8. Pure."""
+    return "".join(each if each.isprintable() else _escape(each) for each in text)
+
+
+def _escape(letter: str) -> str:
+    is_byte = "\udc80" <= letter <= "\udcff"
+    return f"\\x{ord(letter) & 0xFF:02x}" if is_byte else letter.encode("unicode_escape").decode()
 
 
 def show(answers: Iterable[dict[str, Any]]) -> None:

@@ -38,7 +38,7 @@ class BoundedFile:
             if os.fstat(self._fd).st_size > self._bytes_max:
                 os.replace(self._path, self._path.with_suffix(".log.1"))
                 self._point_here()
-            os.write(self._fd, text.encode(errors="replace"))
+            os.write(self._fd, text.encode(errors="backslashreplace"))
         except OSError:
             pass
 

@@ -34,6 +34,7 @@ from cloudverge_mount.servers.session import START_WAIT_S, Session
 from cloudverge_mount.servers.tlserrors import Untrusted
 from cloudverge_protocol.errors import CloudVergeError, Unavailable
 from cloudverge_protocol.ids import PROTOCOL_VERSION, SpaceId
+from cloudverge_protocol.jsontext import readable
 from cloudverge_protocol.messages import Hello, Purge, SessionOpen
 
 RETRY_S: Final = 0.25
@@ -161,8 +162,10 @@ class OpenSpace:
             self._address, self._hello, nursery, tls=tls, distrusted=self._distrusted, contact=contact
         )
         meta = self.meta = MetaClient(link)
-        space, host = SpaceId(self._ticket.space), socket.gethostname()
-        request = SessionOpen(space, self.folder.cache_id(), host, use.shown_as, use.read_only, shares=True)
+        space, host = SpaceId(self._ticket.space), readable(socket.gethostname())
+        request = SessionOpen(
+            space, self.folder.cache_id(), host, readable(use.shown_as), use.read_only, shares=True
+        )
         session = self.session = Session(meta, request, entitled=self._is_entitled, contact=contact)
         session.on_revoked(self.eviction.lost)
         await session.open()

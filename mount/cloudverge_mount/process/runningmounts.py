@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 import platformdirs
 
+from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import Code, Refused
 
 SOCKET_PATH_BYTES_MAX = 107
@@ -94,7 +95,7 @@ def registered(record: MountRecord) -> Iterator[None]:
     """List this mount until it ends."""
     path = Path(record.socket).with_suffix(".json")
     scratch = path.with_suffix(".new")
-    scratch.write_bytes(msgspec.json.encode(record))
+    scratch.write_bytes(jsontext.encode(record))
     scratch.replace(path)
     try:
         yield
@@ -124,7 +125,7 @@ def all_mounts() -> list[MountRecord]:
 
 def _read(file: Path) -> MountRecord | None:
     try:
-        record = msgspec.json.decode(file.read_bytes(), type=MountRecord)
+        record = jsontext.decode(file.read_bytes(), MountRecord)
     except (OSError, msgspec.DecodeError):
         return None
     if is_alive(record):
