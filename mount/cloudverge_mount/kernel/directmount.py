@@ -3,6 +3,7 @@
 ``_attach`` mounts and answers the kernel's first request, INIT. The kernel sends nothing else before this answer.
 """
 
+import contextlib
 import errno
 import os
 import select
@@ -27,9 +28,7 @@ from cloudverge_mount.operations.filesystem import FileSystem
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 
 INIT_WAIT_S: Final = 10.0
-_ACLS: Final = (
-    Init.POSIX_ACL | Init.DONT_MASK
-)  # the mount applies umasks, because a default ACL replaces them
+_INITIAL_USER_NAMESPACE: Final = 0xEFFFFFFD  # its inode number, PROC_USER_INIT_INO
 _log = structlog.get_logger()
 
 
@@ -43,7 +42,10 @@ class DirectMount(KernelMount):
     ) -> None:
         super().__init__(mountpoint, options)
         self._timeout_s = timeout_s
-        self._wanted = WANTED | Init.ATOMIC_O_TRUNC | (_ACLS if acls else Init(0))
+        # DONT_MASK: the mount applies umasks, because a default ACL replaces them
+        self._wanted = WANTED | Init.ATOMIC_O_TRUNC | Init.DONT_MASK
+        if acls or not _passes_unchecked_acls():
+            self._wanted |= Init.POSIX_ACL
         self._files = files
         self._handlers: Handlers | None = None
         self._fd = -1
@@ -58,12 +60,13 @@ class DirectMount(KernelMount):
             code = Code.NOT_PERMITTED if isinstance(error, Cannot) else Code.NOT_SUPPORTED
             raise Refused(code, f"{self._mountpoint} cannot be mounted: {error}") from None
         self.missing = agreed.missing
-        self.has_acls = _ACLS in agreed.flags
+        self.has_acls = Init.DONT_MASK in agreed.flags
         self.has_epochs = agreed.minor >= MINOR_OF_EPOCHS
         only_uid = os.getuid() if "allow_root" in self._options else None
         # With allow_root, the mount refuses other users when they open a folder. So the kernel must ask.
         opens_folders = only_uid is not None or Init.NO_OPENDIR_SUPPORT not in agreed.flags
-        self._handlers = Handlers(self._files, self.lasting, opens_folders=opens_folders)
+        after_acl = None if Init.POSIX_ACL in agreed.flags else self._invalidate_attributes
+        self._handlers = Handlers(self._files, self.lasting, opens_folders=opens_folders, after_acl=after_acl)
         self.replay = ReplayAnswers(self._handlers.handlers)
         self._loop = RequestLoop(
             self._fd,
@@ -96,6 +99,10 @@ class DirectMount(KernelMount):
         """See ``KernelMount``."""
         os.write(self._fd, notifications.inval_inode(ino))
 
+    def _invalidate_attributes(self, ino: int) -> None:
+        with contextlib.suppress(FileNotFoundError):
+            os.write(self._fd, notifications.inval_attributes(ino))
+
     def invalidate_entry(self, parent: int, name: bytes) -> None:
         """See ``KernelMount``."""
         os.write(self._fd, notifications.inval_entry(parent, name))
@@ -120,6 +127,14 @@ class DirectMount(KernelMount):
             unmount(self._mountpoint, lazy=True)
         except CloudVergeError as error:
             _log.warning("the mountpoint could not be unmounted", reason=error.message)
+
+
+def _passes_unchecked_acls() -> bool:
+    """Whether the kernel passes ACLs to a mount that does not let it check them (fuse_no_acl in fs/fuse/acl.c)."""
+    try:
+        return os.stat("/proc/self/ns/user").st_ino == _INITIAL_USER_NAMESPACE
+    except FileNotFoundError:  # a kernel without user namespaces
+        return True
 
 
 def _shake_hands(fd: int, wanted: Init) -> Handshake:

@@ -69,16 +69,24 @@ class Handlers(FileHandlers):
     """``handlers`` has the handler of each opcode.
 
     ``opens_folders``: the kernel sends OPENDIR and RELEASEDIR.
+    ``after_acl`` gets each inode whose access ACL was set. Unless the kernel checks ACLs, it does not expect that this
+    changes the mode.
     """
 
     def __init__(
-        self, files: FileSystem, lasting: Lasting | None = None, *, opens_folders: bool = True
+        self,
+        files: FileSystem,
+        lasting: Lasting | None = None,
+        *,
+        opens_folders: bool = True,
+        after_acl: Callable[[int], None] | None = None,
     ) -> None:
         self._files: FileSystem = files
         self._lasting = lasting or Lasting()
         self._listing = ListingSize()
         self._reads = SlowReads()
         self._opens_folders = opens_folders
+        self._after_acl = after_acl
         self._is_revoked = False
         self._ragged = set()
         table: dict[Opcode, Handler] = {
@@ -228,6 +236,8 @@ class Handlers(FileHandlers):
     async def _setxattr(self, request: Request, body: arguments.Setxattr) -> bytes:
         kills_sgid = bool(body.setxattr_flags & abi.SETXATTR_ACL_KILL_SGID)
         await self._files.setxattr(request.node, body.name, body.value, body.flags, kills_sgid)
+        if self._after_acl is not None and body.name == b"system.posix_acl_access":
+            self._after_acl(request.node)
         return replies.ok(request.unique)
 
     async def _listxattr(self, request: Request, body: arguments.Listxattr) -> bytes:

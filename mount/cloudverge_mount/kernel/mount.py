@@ -93,7 +93,7 @@ class KernelMount(ABC):
         self.lasting = Lasting()
         self.missing: tuple[str, ...] = ()  # features that this kernel does not have
         self.has_epochs = False  # ``renew_names`` works
-        self.has_acls = False  # the kernel checks ACLs, and the file system applies umasks
+        self.has_acls = False  # the file system keeps ACLs, and applies umasks
         self.replay: ReplayAnswers | None = None  # None: the binding cannot create events
         self.ended = False
 

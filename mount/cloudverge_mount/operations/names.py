@@ -5,9 +5,10 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from cloudverge_mount.metadata.cache import UNKNOWN
+from cloudverge_mount.metadata.database import HAS_XATTRS
 from cloudverge_mount.metadata.virtualfolders import SNAPSHOTS, TRASH, snapshots_in
 from cloudverge_mount.metadata.workingset import NotLoaded
-from cloudverge_mount.operations.aclupdates import bequeath, inherit
+from cloudverge_mount.operations.aclupdates import OWNER_ONLY, Inherited, bequeath, inherit
 from cloudverge_mount.operations.context import Core
 from cloudverge_mount.operations.filesystem import Caller
 from cloudverge_mount.operations.nameless import must_outlive_name, pin_nameless, reap
@@ -107,7 +108,7 @@ class Names:
         core.ledger.quota.check_inode()
         if name and self._entry_or_none(parent, name) is not None:
             raise Refused(Code.EXISTS, "the name exists")
-        mode, inherited = inherit(core, parent, mode, ctx.umask) if core.has_acls else (mode, None)
+        mode, inherited = self._inherit(parent, mode, ctx.umask) if core.has_acls else (mode, None)
         ino, now_ns = InodeId(core.take_id()), core.clock_ns()
         op = Create(
             InodeId(parent),
@@ -127,6 +128,18 @@ class Names:
         if inherited is not None:
             bequeath(core, ino, inherited, now_ns)
         return core.shown(core.row(ino))
+
+    def _inherit(self, parent: int, mode: int, umask: int) -> tuple[int, Inherited | None]:
+        try:
+            return inherit(self.core, parent, mode, umask)
+        except NotLoaded:
+            if not self.core.rights.contact.is_away:
+                raise
+            # Saving must work offline. If the folder has attributes, one may be a list that keeps others out.
+            node = self.core.rows.node(parent)
+            if node is not None and node.known & HAS_XATTRS:
+                mode &= OWNER_ONLY
+            return mode & ~umask, None
 
     async def link(self, ino: int, new_parent: int, new_name: bytes) -> Inode:
         """Give a file another name."""

@@ -23,6 +23,11 @@ def inval_inode(ino: int) -> bytes:
     return layouts.INVAL_INODE.pack(layouts.INVAL_INODE.size, _INVAL_INODE, 0, ino, 0, 0)
 
 
+def inval_attributes(ino: int) -> bytes:
+    """Forget only the attributes of an inode. This one locks no file, so any thread may write it."""
+    return layouts.INVAL_INODE.pack(layouts.INVAL_INODE.size, _INVAL_INODE, 0, ino, -1, 0)
+
+
 def inval_entry(parent: int, name: bytes) -> bytes:
     """Forget a name in a folder."""
     size = layouts.INVAL_ENTRY.size + len(name) + 1

@@ -1,0 +1,27 @@
+"""New files in folders whose default access control list is not known while the servers are away."""
+
+import stat
+
+import pytest
+
+from tests.mount.operations.test_vfs_offline import leave
+
+pytestmark = pytest.mark.trio
+
+
+async def test_a_file_is_saved_offline_as_private_if_the_list_of_its_folder_is_unknown(
+    mounts, root, tmp_path
+):
+    vfs = await mounts.start()
+    marked, plain = [(await vfs.mkdir(1, name, 0o755, root)).ino for name in (b"marked", b"plain")]
+    await vfs.setxattr(marked, b"user.colour", b"red", 0)
+    await mounts.settle()
+    mounts.kill()
+    vfs = await mounts.start(folder=tmp_path)
+    vfs.core.has_acls = True
+    for folder in (1, marked, plain):
+        await mounts.names(folder)
+    await mounts.rights.ensure_ids(10)
+    leave(mounts)
+    modes = [stat.S_IMODE((await mounts.file(folder, b"f", b"x")).mode) for folder in (1, marked, plain)]
+    assert modes == [0o644, 0o600, 0o644]
