@@ -209,6 +209,35 @@ class Names:
         """Move a name; flags as in renameat2(2)."""
         return await self.core.change(self._rename, parent, name, new_parent, new_name, flags)
 
+    async def rename_with_whiteout(
+        self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int, ctx: Caller
+    ) -> None:
+        """Rename, and create a whiteout (the character device 0:0) at the old name. ``flags``: the other flags.
+
+        These are two ordinary operations, which all releases of servers and mounts know. No program on this mount sees
+        the state between them.
+        """
+        return await self.core.change(
+            self._rename_with_whiteout, parent, name, new_parent, new_name, flags, ctx
+        )
+
+    def _rename_with_whiteout(
+        self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int, ctx: Caller
+    ) -> None:
+        core = self.core
+        if flags & RENAME_EXCHANGE:
+            raise Refused(Code.INVALID, "an exchange cannot leave a whiteout")
+        # All that makes ``change`` try again must come before the rename.
+        core.check_writable(parent, new_parent)
+        core.ledger.quota.check_inode()
+        ino, dentry = InodeId(core.take_id()), DentryId(core.take_id())
+        self._rename(parent, name, new_parent, new_name, flags)
+        if self._entry_or_none(parent, name) is None:  # two names of one file both stay
+            op = Create(
+                InodeId(parent), name, ino, dentry, stat.S_IFCHR, ctx.uid, ctx.gid, core.clock_ns(), 0, b""
+            )
+            core.ledger.accept(op, newborn=ino)
+
     async def replace(
         self, parent: int, name: bytes, new_name: bytes, check: Callable[[Inode | None], None]
     ) -> None:
