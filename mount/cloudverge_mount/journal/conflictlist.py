@@ -1,8 +1,11 @@
 """The list of conflicts between this device and others that ``cv conflicts`` shows: a file of JSON lines.
 
-It stays until the user deletes it by ``cv conflicts --done``. The mount only appends to it.
+It stays until the user deletes it by ``cv conflicts --done``. The mount only appends to it. Paths can contain bytes
+that are not UTF-8 (``os.fsdecode``), which the module ``json`` can store and msgspec cannot.
 """
 
+import json
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +32,10 @@ class Conflict(msgspec.Struct, frozen=True):
         return f"{self.path} is still there, because another device has changed it"
 
 
+def _line(conflict: Conflict) -> bytes:
+    return json.dumps(msgspec.structs.asdict(conflict)).encode() + b"\n"
+
+
 class ConflictList:
     """The list of the mount with this cache folder."""
 
@@ -44,7 +51,7 @@ class ConflictList:
         try:
             with self._path.open("ab") as file:
                 if file.tell() < FILE_BYTES_MAX:
-                    file.write(b"".join(msgspec.json.encode(each) + b"\n" for each in conflicts))
+                    file.write(b"".join(map(_line, conflicts)))
         except OSError as error:
             _log.error("the list of conflicts cannot be written", path=str(self._path), error=str(error))
 
@@ -52,9 +59,13 @@ class ConflictList:
         """The newest conflicts, oldest first."""
         try:
             lines = self._path.read_bytes().splitlines()[-SHOWN_MAX:]
-            return [msgspec.json.decode(line, type=Conflict) for line in lines]
-        except (OSError, msgspec.DecodeError):
+        except OSError:
             return []
+        found = []
+        for line in lines:
+            with suppress(ValueError, TypeError):  # a full disk has cut it off
+                found.append(Conflict(**json.loads(line)))
+        return found
 
     def clear(self) -> None:
         """The user has seen them."""

@@ -100,9 +100,16 @@ def conflict_name(name: bytes, label: bytes, number: int) -> bytes:
     if not stem or len(ending) > NAME_MAX // 4:
         stem, dot, ending = name, b"", b""
     end = b" (" + label + b")" + (b" %d" % number if number > 1 else b"") + dot + ending
-    if len(stem) + len(end) > NAME_MAX:
-        stem = stem[: NAME_MAX - len(end)].decode("utf-8", "ignore").encode()  # without half a letter
-    return stem + end
+    return _shortened(stem, NAME_MAX - len(end)) + end
+
+
+def _shortened(name: bytes, length: int) -> bytes:
+    """At most ``length`` bytes of a name, without half a letter of UTF-8. Other encodings keep their bytes."""
+    letters = name.decode("utf-8", "surrogateescape")
+    while len(name) > length:
+        letters = letters[:-1]
+        name = letters.encode("utf-8", "surrogateescape")
+    return name
 
 
 class Reconciler:
