@@ -25,6 +25,7 @@ from cloudverge_mount.metadata.workingset import NotLoaded
 from cloudverge_mount.operations.attributes import truncate
 from cloudverge_mount.operations.context import IDS_AT_ONCE, Core
 from cloudverge_mount.operations.files import Files
+from cloudverge_mount.operations.inheritance import inherit_attributes
 from cloudverge_mount.operations.nameless import must_outlive_name, pin_nameless
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE, DentryId, InodeId, region_of
@@ -33,7 +34,7 @@ from cloudverge_protocol.operations import CloneRange, Create, Link, Operation, 
 
 STEP_BYTES: Final = 1024 * 1024
 NAMES_MAX: Final = 1000  # tried for one copy
-DEVICE_MAX: Final = 40  # characters
+DEVICE_MAX: Final = 40  # bytes
 WRITTEN_MEANWHILE: Final = "a program has written to a file that another device has changed"
 
 _log = structlog.get_logger()
@@ -55,7 +56,8 @@ class Copy(NamedTuple):
 def label_now(now_ns: int) -> bytes:
     """What tells this mount's versions apart: the device and the date."""
     device = "".join(each for each in socket.gethostname() if each.isprintable() and each != "/")
-    return f"{device[:DEVICE_MAX]}, {time.strftime('%Y-%m-%d', time.localtime(now_ns / 1e9))}".encode()
+    device = device.encode()[:DEVICE_MAX].decode("utf-8", "ignore")
+    return f"{device}, {time.strftime('%Y-%m-%d', time.localtime(now_ns / 1e9))}".encode()
 
 
 def _entry(place: tuple[int, bytes], ino: InodeId) -> Dentry:
@@ -183,6 +185,7 @@ class ConflictCopies:
         row, new, dentry = await core.change(self._begin, ino)
         fh = core.handles.open_file(new, 0, os.O_RDWR, True)
         try:
+            await core.change(inherit_attributes, core, ino, new)
             for at in range(0, row.size, STEP_BYTES):
                 data = await self._read(ino, at, min(STEP_BYTES, row.size - at))
                 if data.strip(b"\0"):

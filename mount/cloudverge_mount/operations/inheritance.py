@@ -1,0 +1,59 @@
+"""The attributes that a new file takes over from the file that it replaces: owner, mode, extended attributes, ACL.
+
+They are the stored ones, whichever owner this mount shows, and whether or not it enforces access control lists.
+"""
+
+import stat
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from cloudverge_mount.operations.context import Core
+from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.operations import Operation, Removexattr, Setattr, Setxattr
+
+CAPABILITY: Final = b"security.capability"
+
+
+class Traits(NamedTuple):
+    """The inherited attributes of one inode. ``mode``: the permission bits."""
+
+    mode: int
+    uid: int
+    gid: int
+    xattrs: Mapping[bytes, bytes]
+
+    def unprivileged(self) -> "Traits":
+        """Without what a write removes from a file: setuid, setgid and capabilities."""
+        cleared = stat.S_ISUID | (stat.S_ISGID if self.mode & stat.S_IXGRP else 0)
+        xattrs = {name: value for name, value in self.xattrs.items() if name != CAPABILITY}
+        return Traits(self.mode & ~cleared, self.uid, self.gid, xattrs)
+
+
+def traits_of(core: Core, ino: int) -> Traits:
+    """An attempt (see ``Core.retry``) to read the attributes of an inode."""
+    row = core.row(ino)
+    xattrs = dict(core.ledger.local.xattrs(InodeId(ino)))
+    return Traits(stat.S_IMODE(core.shown(row).mode), row.uid, row.gid, xattrs)
+
+
+def changes_to(ino: InodeId, had: Traits, wanted: Traits, now_ns: int) -> Iterator[Operation]:
+    """The operations that give an inode the ``wanted`` attributes. Pure. ``aclupdates`` explains their order."""
+    for name in had.xattrs.keys() - wanted.xattrs.keys():
+        yield Removexattr(ino, name, now_ns)
+    for name, value in wanted.xattrs.items():
+        if had.xattrs.get(name) != value:
+            yield Setxattr(ino, name, value, 0, now_ns)
+    if had[:3] != wanted[:3]:
+        yield Setattr(ino, now_ns, wanted.mode, wanted.uid, wanted.gid)
+
+
+def inherit_attributes(core: Core, old: int, new: int, *, has_new_contents: bool = False) -> None:
+    """An attempt (see ``Core.change``) to give ``new`` exactly the attributes of ``old``, but for its times.
+
+    ``new`` has no name yet, or the caller holds its lease. ``has_new_contents``: see ``Traits.unprivileged``.
+    """
+    had, wanted = traits_of(core, new), traits_of(core, old)
+    if has_new_contents:
+        wanted = wanted.unprivileged()
+    for op in changes_to(InodeId(new), had, wanted, core.clock_ns()):
+        core.ledger.accept(op)
