@@ -95,6 +95,8 @@ class PosixDisk:
     def read_at_once(self, chunk: ChunkId, part: Part, offset: int, size: int) -> memoryview | None:
         if self.in_memory:
             return self.read(chunk, part, offset, size)
+        if not hasattr(os, "RWF_NOWAIT"):  # Python was built for an old C library, as that of conda-forge is
+            return None
         file = self._acquire(chunk, part)
         try:
             buffer = bytearray(size)
