@@ -101,7 +101,7 @@ class Rename(Op, frozen=True, tag="rename"):
 
     ``target`` is the inode that the new name pointed to (0: none) and is replaced or exchanged. ``dentry``
     becomes the id of a name that is new in its folder; all others keep theirs. ``other`` is not used, and must be an
-    id with RENAME_EXCHANGE. ``keep``: a replaced target is open here.
+    id with RENAME_EXCHANGE. ``keep``: a replaced target is open here. ``trashed``: it stays, as in Unlink.
     """
 
     parent: InodeId
@@ -115,10 +115,14 @@ class Rename(Op, frozen=True, tag="rename"):
     dentry: DentryId
     other: DentryId
     now_ns: int
+    trashed: bool = False
 
 
 class Setattr(Op, frozen=True, tag="setattr"):
-    """Set what is not None; ctime becomes ``now_ns``. ``mode`` is permission bits only (07777)."""
+    """Set what is not None; ctime becomes ``now_ns``. ``mode`` is permission bits only (07777).
+
+    ``preserve``: the history keeps the file as it was before, however young; for a folder, the whole space.
+    """
 
     ino: InodeId
     now_ns: int
@@ -127,6 +131,7 @@ class Setattr(Op, frozen=True, tag="setattr"):
     gid: int | None = None
     atime_ns: int | None = None
     mtime_ns: int | None = None
+    preserve: bool = False
 
 
 class Setxattr(Op, frozen=True, tag="setxattr"):
@@ -164,12 +169,16 @@ class Write(Op, frozen=True, tag="write"):
 
 
 class Truncate(Op, frozen=True, tag="truncate"):
-    """Set the size; what lies beyond is gone, what is new reads as zeroes. ``mode`` as in Write."""
+    """Set the size; what lies beyond is gone, what is new reads as zeroes.
+
+    ``mode`` as in Write, ``preserve`` as in Setattr.
+    """
 
     ino: InodeId
     size: int
     now_ns: int
     mode: int | None = None
+    preserve: bool = False
 
 
 class CloneRange(Op, frozen=True, tag="clone_range"):
@@ -222,6 +231,27 @@ Operation = (
     Create | Link | Unlink | Rmdir | Rename | Setattr | Setxattr | Removexattr
     | Write | Truncate | CloneRange | Reap | ChunkDone | PunchHole | Forget
 )  # fmt: skip
+
+
+def preserving(op: Operation) -> Operation:
+    """The same operation, but the history keeps what it replaces, if its kind can ask for that."""
+    if isinstance(op, Unlink | Rmdir | Rename):
+        return msgspec.structs.replace(op, trashed=True)
+    if isinstance(op, Setattr | Truncate):
+        return msgspec.structs.replace(op, preserve=True)
+    return op
+
+
+_NO_INODE = InodeId(0)
+
+
+def preserved_by(op: Operation) -> InodeId:
+    """The inode whose state before ``op`` the history must keep; 0: none."""
+    if type(op) is Unlink or type(op) is Rmdir:
+        return op.ino if op.trashed else _NO_INODE
+    if type(op) is Setattr or type(op) is Truncate:
+        return op.ino if op.preserve else _NO_INODE
+    return op.target if type(op) is Rename and op.trashed else _NO_INODE
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):

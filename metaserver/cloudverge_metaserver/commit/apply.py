@@ -44,6 +44,7 @@ from cloudverge_protocol.ids import (
     ChunkId,
     EntryNumber,
     Incarnation,
+    InodeId,
     Seq,
     SessionId,
 )
@@ -58,9 +59,8 @@ from cloudverge_protocol.operations import (
     Link,
     Operation,
     Rename,
-    Rmdir,
-    Unlink,
     Write,
+    preserved_by,
 )
 
 _log = structlog.get_logger()
@@ -97,9 +97,10 @@ class Standing:
     used_inodes: int
     quota_bytes: int = 0
     quota_inodes: int = 0
+    unpreserved: frozenset[InodeId] = frozenset()  # files whose state cannot be kept, see ``preserving``
 
     @classmethod
-    def of(cls, admitted: Admitted, ids: IdRanges) -> Self:
+    def of(cls, admitted: Admitted, ids: IdRanges, unpreserved: frozenset[InodeId] = frozenset()) -> Self:
         """The standing of an admitted session."""
         return cls(
             admitted.session,
@@ -110,6 +111,7 @@ class Standing:
             admitted.used_inodes,
             admitted.quota_bytes,
             admitted.quota_inodes,
+            unpreserved,
         )
 
 
@@ -214,6 +216,8 @@ class Applier:
         """Check the operation, apply its rule, and count its cost."""
         if self._confinement is not None:
             self._confinement.check(op)
+        if self._standing.unpreserved and preserved_by(op) in self._standing.unpreserved:
+            raise NoRoom(Code.QUOTA, "the space has recorded too many states in one day: try again later")
         if isinstance(op, Write):
             check_chunks(op.extents, self._chunks, self._standing.session)
         else:
@@ -250,9 +254,8 @@ class Applier:
                 end = extent.chunk_offset + extent.length
                 if end > ends.get(extent.chunk, 0):
                     ends[extent.chunk] = end
-        elif isinstance(op, Unlink | Rmdir):
-            if op.trashed:
-                self._ws.trashed.add(op.ino)
+        elif preserved := preserved_by(op):
+            self._ws.trashed.add(preserved)
         elif isinstance(op, ChunkDone):
             facts = self._chunks.get(op.chunk)
             if facts is not None and facts.session == self._standing.session:

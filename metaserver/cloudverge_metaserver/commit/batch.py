@@ -36,6 +36,7 @@ from cloudverge_metaserver.commit.apply import (
 from cloudverge_metaserver.commit.history import replaced
 from cloudverge_metaserver.commit.load import TooMuch, is_at_hand, load_batch
 from cloudverge_metaserver.commit.manyextents import commit_writes
+from cloudverge_metaserver.commit.preserving import committable, record, unrecorded
 from cloudverge_metaserver.commit.recentrows import Kept, KeptSpaces
 from cloudverge_metaserver.commit.workingset import usage_of
 from cloudverge_metaserver.commit.write import (
@@ -76,6 +77,8 @@ async def commit_batch(
     """
     check_writer(identity)
     check_batch(batch)
+    if (count := committable(batch.entries)) < len(batch.entries):
+        batch = replace(batch, entries=batch.entries[:count])  # the mount sends the rest again
     if identity.is_confined:
         return await _commit_confined(database, identity, batch, open_elsewhere)
     kept = kept_spaces.take(identity.space, batch.session)
@@ -135,8 +138,10 @@ async def _commit(
             if not error.fits:
                 raise
             batch = _cut(batch, admitted.high_water, error.fits)
-            await _load(connection, kept, ops[: error.fits])
-        applied, statement, used_bytes = _apply(kept, batch, open_elsewhere, confinement)
+            ops = ops[: error.fits]
+            await _load(connection, kept, ops)
+        kept.admitted, unpreserved = await record(connection, ops, kept.ws, kept.admitted)
+        applied, statement, used_bytes = _apply(kept, batch, open_elsewhere, confinement, unpreserved)
         write_space(statement, applied, used_bytes)
         await statement.run(connection)
     kept.settle(applied, used_bytes, admitted.revision)
@@ -175,7 +180,7 @@ def _has_all(kept: Kept, batch: Batch) -> bool:
     if not _incarnations_of(batch) <= kept.admitted.high_water.keys():
         return False
     ops = fresh(batch.entries, kept.admitted.high_water)
-    if kept.ids is None and _brings_ids(ops):
+    if (kept.ids is None and _brings_ids(ops)) or unrecorded(ops, kept.ws, kept.admitted):
         return False
     return _chunks_of(batch, ops) <= kept.chunks.keys() and is_at_hand(ops, kept.ws)
 
@@ -198,7 +203,11 @@ def _cut(batch: Batch, high_water: Mapping[Incarnation, EntryNumber], count: int
 
 
 def _apply(
-    kept: Kept, batch: Batch, open_elsewhere: OpenElsewhere, confinement: Confinement | None = None
+    kept: Kept,
+    batch: Batch,
+    open_elsewhere: OpenElsewhere,
+    confinement: Confinement | None = None,
+    unpreserved: frozenset[InodeId] = frozenset(),
 ) -> tuple[Applied, Statement, int]:
     """Apply the entries to the rows in memory; returns the result, the statement, and by how much the used bytes have
     grown.
@@ -207,7 +216,7 @@ def _apply(
     ws.open_elsewhere = open_elsewhere
     forged: list[Receipt] = []
     counted = count_receipts(chunks, batch.receipts, forged)
-    standing = Standing.of(admitted, kept.ids or _NO_IDS)
+    standing = Standing.of(admitted, kept.ids or _NO_IDS, unpreserved)
     applied = Applier(ws, standing, chunks, confinement).run(batch.entries)
     applied.forged = len(forged)
     for entry in applied.entries:

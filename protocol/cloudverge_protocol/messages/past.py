@@ -136,32 +136,48 @@ class Named(Message, frozen=True):
 
 
 class SnapshotsReply(Message, frozen=True):
-    """All moments with a name, the newest first. ``folders``: their folders with their paths."""
+    """All moments with a name, the newest first. ``folders``: their folders with their paths.
+
+    ``warning``: as in RetentionReply.
+    """
 
     snapshots: tuple[Named, ...]
     folders: tuple[tuple[InodeId, bytes], ...] = ()
+    warning: str = ""
 
 
 class Retention(Message, frozen=True):
     """Set for how long the space keeps its past, such as ``all=1d,daily=31d,trash=7d``; empty: change nothing.
 
-    ``default`` sets the policy of the cluster.
+    Rules that are not named stay. ``default`` sets the policy of the cluster. ``dry_run``: only answer.
     """
 
     space: SpaceId
     policy: Annotated[str, Meta(max_length=200)] = ""
+    dry_run: bool = False
 
 
 class RetentionReply(Message, frozen=True):
-    """The policy of the space, and whether it is that of the cluster."""
+    """The policy of the space, and whether it is that of the cluster.
+
+    ``lost_states`` and ``lost_trash``: how many moments, and how many files and folders in the trash, the change
+    deletes. ``warning``: for the user, if the space keeps less than its policy says.
+    """
 
     policy: str
     is_default: bool
+    lost_states: int = 0
+    lost_trash: int = 0
+    warning: str = ""
 
 
 class Purge(Message, frozen=True):
-    """Remove these inodes of the present or of the trash from all of the past."""
+    """Remove these inodes of the present or of the trash from the past.
+
+    ``snapshots``: also from moments with a name. None, from older clients: unless all of them are in the trash.
+    """
 
     space: SpaceId
     session: SessionId
     inodes: Annotated[tuple[InodeId, ...], Meta(max_length=PURGED_AT_ONCE)]
+    snapshots: bool | None = None

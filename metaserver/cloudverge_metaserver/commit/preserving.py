@@ -1,0 +1,81 @@
+"""Keeps the state that an operation replaces, however young, if the operation asks for it (``operations.preserving``).
+
+A moment is a seq between two batches. So a batch ends before such an operation if it has changed the same file, and a
+moment is recorded before the batch if no moment has the state of the file yet. Replacing any number of older files
+needs one moment at most.
+
+The moments of one day are limited. Above ``MANY``, a file that loses its last name stays only as deleted files do. A
+change in place needs a moment, so above ``MOST`` it is refused.
+"""
+
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from cloudverge_metaserver.access.admission import Admitted
+from cloudverge_metaserver.commit.workingset import BatchSet
+from cloudverge_metaserver.database.past import moment_now
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.operations import Entry, Operation, Rmdir, Setattr, Truncate, preserved_by
+from cloudverge_protocol.touched import inodes_met
+
+MANY: Final = 5_000
+MOST: Final = 15_000  # MOMENTS can still list all of them
+
+# No row: the space keeps no history.
+_TODAY: Final = """
+    select (
+        select count(*) from (select at from meta.moments where space = $1 order by seq desc limit $2) m
+        where at > now() - interval '1 day'
+    ) from meta.spaces where space = $1 and moment_due < 'infinity'
+"""
+
+
+def committable(entries: Sequence[Entry]) -> int:
+    """How many of these entries can be one batch. Pure."""
+    preserved = [preserved_by(entry.op) for entry in entries]
+    if any(preserved):
+        changed: set[int] = set()
+        for count, (entry, ino) in enumerate(zip(entries, preserved, strict=True)):
+            if ino and ino in changed:
+                return count
+            # Deleting a tree changes each folder before it removes it, and can still be one batch.
+            changed.update((getattr(entry.op, "ino", ino),) if ino else inodes_met(entry.op))
+    return len(entries)
+
+
+def unrecorded(ops: Sequence[Operation], ws: BatchSet, admitted: Admitted) -> dict[InodeId, bool]:
+    """The inodes to preserve whose state is in no moment, and whether only a moment can keep it."""
+    last, found = admitted.last_moment(changes=True).seq, dict[InodeId, bool]()
+    if not 0 <= last < admitted.seq:
+        return found
+    for op in ops:
+        inode = ws.inodes.get(preserved_by(op))
+        if inode is None or not inode.nlink or isinstance(op, Rmdir):
+            continue
+        is_in_place = isinstance(op, Setattr | Truncate)
+        if inode.is_dir and is_in_place:
+            found[inode.ino] = False
+        # Some WebDAV clients create each file empty, and then replace it.
+        elif ws.versions.inodes[inode.ino] > last and (is_in_place or inode.size):
+            found[inode.ino] = is_in_place
+    return found
+
+
+async def record(
+    connection: Connection, ops: Sequence[Operation], ws: BatchSet, admitted: Admitted
+) -> tuple[Admitted, frozenset[InodeId]]:
+    """Record the moment that ``ops`` need. Returns the state of the space, and the files that cannot be preserved."""
+    wanted = unrecorded(ops, ws, admitted)
+    count = await connection.fetchval(_TODAY, admitted.space, MOST) if wanted else None
+    if count is None:
+        return admitted, frozenset()
+    in_place = frozenset(ino for ino, needs_moment in wanted.items() if needs_moment)
+    if count >= (MOST if in_place else MANY):
+        return admitted, in_place
+    await moment_now(connection, admitted.space)
+    due_s = max(admitted.moment_due_s, time.monotonic() + admitted.moment.every_s)
+    moment = admitted.moment._replace(seq=admitted.seq)
+    return replace(admitted, moment=moment, moment_due_s=due_s), frozenset()
