@@ -59,7 +59,7 @@ def unrecorded(ops: Sequence[Operation], ws: BatchSet, admitted: Admitted) -> di
         if inode.is_dir and is_in_place:
             found[inode.ino] = False
         # Some WebDAV clients create each file empty, and then replace it.
-        elif ws.versions.inodes[inode.ino] > last and (is_in_place or inode.size):
+        elif ws.versions.inodes[inode.ino] > last and (inode.size or not inode.is_file):
             found[inode.ino] = is_in_place
     return found
 
