@@ -94,11 +94,15 @@ class TrashReply(Message, frozen=True):
 
 
 class ChangedBy(Message, frozen=True):
-    """What a device (empty: all) has changed since a time."""
+    """What a device (empty: all) has changed since a time.
+
+    ``exact``: answer with the fields from ``before`` on, in place of ``names`` and ``inodes``.
+    """
 
     space: SpaceId
     device: str
     since_s: float
+    exact: bool = False
 
 
 class ChangedByReply(Message, frozen=True):
@@ -107,6 +111,10 @@ class ChangedByReply(Message, frozen=True):
     ``names`` were made, replaced or removed, and ``inodes`` changed, each with the number of the last moment before the
     first of these changes. Files in ``theirs`` were changed later by others. ``places``: the paths of the folders of
     ``names``, and of ``inodes``, as far as they fit.
+
+    ``before``: the changed names, with the inode that each had (0: none). ``states``: an inode, the moment with its
+    earlier state (0: none), and whether it was edited. Others have changed the names of ``moved`` later. ``mtimes``: of
+    folders; None: as in ``states``. ``caller``: the name of the device that asks.
     """
 
     moment: int
@@ -115,6 +123,13 @@ class ChangedByReply(Message, frozen=True):
     inodes: tuple[tuple[InodeId, int], ...]
     theirs: tuple[InodeId, ...]
     places: tuple[tuple[InodeId, bytes], ...] = ()
+    before: tuple[tuple[InodeId, bytes, InodeId], ...] = ()
+    states: tuple[tuple[InodeId, int, bool], ...] = ()
+    created: tuple[InodeId, ...] = ()
+    moved: tuple[InodeId, ...] = ()
+    mtimes: tuple[tuple[InodeId, int | None], ...] = ()
+    now_s: float = 0.0
+    caller: str = ""
 
 
 class Snapshot(Message, frozen=True):
