@@ -107,7 +107,9 @@ def parser_of(kind: type[BaseSettings]) -> argparse.ArgumentParser:
     parser.add_argument("--version", action="version", version=f"CloudVerge {version('cloudverge')}")
     for name, field in kind.model_fields.items():
         if field.annotation is bool:
-            parser.add_argument(_flag(name), dest=name, action="store_true", help=field.description)
+            parser.add_argument(
+                _flag(name), dest=name, action=argparse.BooleanOptionalAction, help=field.description
+            )
         else:
             parser.add_argument(_flag(name), dest=name, metavar=_metavar(name, field), help=_help(field))
     return parser

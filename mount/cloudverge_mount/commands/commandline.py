@@ -89,7 +89,7 @@ Foreground = Annotated[bool, typer.Option("--foreground", help="Stay in the fore
 Options = Annotated[
     list[str] | None,
     typer.Option(
-        "-o", metavar="OPTIONS", help="Mount options, such as ro, allow_other, preserve_owner, noatime."
+        "-o", metavar="OPTIONS", help="Mount options, such as ro, allow_other, preserve_owner, acl, noatime."
     ),
 ]
 

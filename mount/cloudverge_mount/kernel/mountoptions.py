@@ -1,7 +1,7 @@
 """Parses mount options (``-o a,b=c``): options of CloudVerge, options for the kernel, and refused ones. Pure.
 
-If two options contradict each other, the last one wins, as in mount(8). An option without effect is refused, with three
-exceptions: ``x-...``, options for the programs that read fstab, and options that are always true for a mount. Users
+If two options contradict each other, the last one wins, as in mount(8). An option without effect gets a warning,
+except ``x-...``, options for the programs that read fstab, and options that are always true for a mount. Users
 cannot choose ``default_permissions`` (see ``mount.fuse_options``).
 """
 
@@ -20,18 +20,16 @@ KERNEL_VALUES: Final = frozenset(("subtype", "fsname", "context"))
 IGNORED: Final = frozenset(
     (
         *("defaults", "auto", "noauto", "user", "users", "nouser", "group", "owner", "nofail", "_netdev"),
-        *("atime", "noatime", "diratime", "nodiratime", "norelatime", "nostrictatime"),  # see _NOT_POSSIBLE
+        *("atime", "noatime", "diratime", "nodiratime", "norelatime", "nostrictatime"),  # see _NO_EFFECT
     )
 )
-_KEEPS_ATIME: Final = (
-    "reading a file never changes its access time in a CloudVerge mount; leave the option out"
-)
-_NOT_POSSIBLE: Final = {
+_KEEPS_ATIME: Final = "reading a file never changes its access time in a CloudVerge mount"
+_NO_EFFECT: Final = {
     "relatime": _KEEPS_ATIME,
     "strictatime": _KEEPS_ATIME,
     "dirsync": "changes of folders are stored in the background; use fsync or cv sync where it matters",
-    "remount": "run mount -o remount,bind,... DIR as root instead",
 }
+_NOT_POSSIBLE: Final = {"remount": "run mount -o remount,bind,... DIR as root instead"}
 OWN_WORDS: Final = frozenset(("preserve_owner", "nonempty", "acl", "noinotify", "nosnapshots"))
 OWN_VALUES: Final = frozenset(
     (
@@ -52,6 +50,7 @@ class MountOptions(NamedTuple):
     noinotify: bool = False  # programs get no events for changes of other devices
     nosnapshots: bool = False  # folders do not have .snapshots
     values: dict[str, str] = {}  # noqa: RUF012  never changed
+    warnings: tuple[str, ...] = ()  # for the user, about options without effect
 
     @property
     def read_only(self) -> bool:
@@ -78,6 +77,7 @@ def parse_options(texts: list[str]) -> MountOptions:
     kernel: dict[str, str] = {}  # words by name
     values: dict[str, str] = {}
     own: set[str] = set()
+    warnings: dict[str, str] = {}
     for word in (word for text in texts for word in text.split(",") if word):
         name, separator, value = word.partition("=")
         if name in OWN_WORDS and not separator:
@@ -87,6 +87,8 @@ def parse_options(texts: list[str]) -> MountOptions:
         elif (name in KERNEL_WORDS and not separator) or (name in KERNEL_VALUES and separator):
             kernel.pop(_OPPOSITE.get(name, ""), None)
             kernel[name] = word
+        elif word in _NO_EFFECT:
+            warnings[word] = f"-o {word} has no effect: {_NO_EFFECT[word]}"
         elif name in _NOT_POSSIBLE:
             raise Refused(Code.NOT_SUPPORTED, f"-o {name} is not possible: {_NOT_POSSIBLE[name]}")
         elif name not in IGNORED and not name.startswith("x-"):
@@ -99,4 +101,5 @@ def parse_options(texts: list[str]) -> MountOptions:
         tuple(kernel.values()),
         **dict.fromkeys(own, True),
         values=values,
+        warnings=tuple(warnings.values()),
     )
