@@ -38,9 +38,9 @@ def parse_mountinfo(text: str, path: Path) -> MountedThere | None:
 
 
 def _lines_of(text: str) -> Iterator[tuple[str, MountedThere]]:
-    for line in text.splitlines():
+    for line in text.split("\n"):  # the kernel escapes no other line breaks and spaces than those of ASCII
         fields, _, tail = line.partition(" - ")
-        words, tails = fields.split(), tail.split()
+        words, tails = fields.split(" "), tail.split(" ")
         if len(words) > 4 and len(tails) > 1:
             read_only = "ro" in tails[-1].split(",")
             yield _unescape(words[4]), MountedThere(words[2], tails[0], _unescape(tails[1]), read_only)
@@ -130,6 +130,7 @@ def unmount(path: Path, *, lazy: bool = False) -> None:
             unmount_command(path, lazy=lazy),
             capture_output=True,
             text=True,
+            errors="replace",
             timeout=COMMAND_TIMEOUT_S,
             check=False,
         )

@@ -103,7 +103,7 @@ class Timeouts:
 def is_dying(pid: int) -> bool:
     """Whether this thread has a fatal signal. The kernel converts each fatal signal to SIGKILL."""
     try:
-        with open(f"/proc/{pid}/status") as file:
+        with open(f"/proc/{pid}/status", errors="replace") as file:
             for line in file:
                 if line.startswith("SigPnd:"):
                     return bool(int(line.split()[1], 16) & KILLED)

@@ -62,7 +62,7 @@ def watch(mountpoint: Path, device: str, pid: int, pipe: int, *, unmounts: bool)
 def _is_stuck(pid: int) -> bool:
     """Whether the process was killed, and has a thread that cannot end."""
     try:
-        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+        state = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()[0]
         return state == "Z" and len(os.listdir(f"/proc/{pid}/task")) > 1
     except OSError:
         return False

@@ -79,7 +79,14 @@ def test_of_options_that_contradict_each_other_the_last_one_wins(pair):
     assert parse_options(["fsname=a,fsname=b"]).fsname == "b"
 
 
-@pytest.mark.parametrize("word", ["strictatime", "relatime", "dirsync", "remount"])
+@pytest.mark.parametrize("word", ["strictatime", "relatime", "dirsync"])
+def test_a_released_option_without_effect_is_accepted_with_one_warning(word):
+    options = parse_options(["ro", word, word])
+    assert options.kernel == ("ro",)
+    assert [text.partition(":")[0] for text in options.warnings] == [f"-o {word} has no effect"]
+
+
+@pytest.mark.parametrize("word", ["remount"])
 def test_an_option_that_would_have_no_effect_is_refused_with_a_reason(word):
     with pytest.raises(Refused, match=f"-o {word} is not possible: .{{20}}"):
         parse_options(["ro", word])
@@ -216,3 +223,9 @@ def test_after_a_power_failure_another_program_with_its_pid_is_not_the_superviso
     with lock.open() as held:
         fcntl.flock(held, fcntl.LOCK_EX)
         assert supervisor_runs(tmp_path)
+
+
+@pytest.mark.parametrize("name", ["my\u00a0cloud", "my\u3000cloud", "a\rb", "a\u2028b", "caf\udce9"])
+def test_a_mountpoint_with_any_name_is_found_in_the_mount_table(name):
+    table = f"50 22 0:44 / /{name} rw - fuse.cloudverge cloudverge:ann rw\n"
+    assert parse_mountinfo(table, Path("/", name)).device == "0:44"
