@@ -59,5 +59,11 @@ def missing_extra(command: str, module: str, missing: str | None) -> str:
 def _origin() -> str:
     """The clone or wheel from which this program was installed, for pip; "" if it was an index."""
     recorded = distribution("cloudverge").read_text("direct_url.json")
-    url = json.loads(recorded).get("url") if recorded else ""
+    origin = json.loads(recorded) if recorded else {}
+    url = origin.get("url", "")
+    if vcs := origin.get("vcs_info"):  # the same commit, so that adding an extra is not an upgrade
+        url = url.replace("file:///", "file://localhost/", 1)  # pip 23 refuses such a URL without a host
+        url = f"{vcs['vcs']}+{url}@{vcs['commit_id']}"
+    if folder := origin.get("subdirectory"):
+        url += f"#subdirectory={folder}"
     return f" @ {url}" if url else ""

@@ -4,6 +4,7 @@ These are ``-h``, ``--version``, complete lines of help, completion by the shell
 with an exit code.
 """
 
+import io
 import sys
 from collections.abc import Sequence
 from importlib.metadata import version
@@ -21,6 +22,8 @@ Command: TypeAlias = TyperCommand | TyperGroup
 
 def run_app(app: typer.Typer, program: str, arguments: Sequence[str]) -> int:
     """Run ``arguments`` of ``program``; returns the exit code."""
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="surrogateescape")  # file names can have any bytes, in every locale
     try:
         return finished(app)(args=list(arguments), prog_name=program, standalone_mode=False) or 0
     except SystemExit as ended:

@@ -1,14 +1,19 @@
 """The command line lists verbs without importing them, and converts errors to one line and an exit code."""
 
+import io
+import json
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import typer
 
 from cloudverge_cli.catalog import Verb, installed_verbs
 from cloudverge_cli.exits import exit_code, missing_extra
 from cloudverge_cli.main import run
+from cloudverge_cli.running import new_app, run_app
 from cloudverge_protocol.errors import CloudVergeError, Code, make_error
 
 VERBS = '''
@@ -178,3 +183,25 @@ def test_help_of_the_installed_program_imports_no_room(tmp_path: Path):
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize(
+    ("url", "hint"),
+    [
+        ("https://example.org/cv.git", "git+https://example.org/cv.git@ab12"),
+        ("file:///cv", "git+file://localhost/cv@ab12"),
+    ],
+)
+def test_after_an_install_from_git_the_hint_installs_the_same_commit(url, hint, monkeypatch):
+    recorded = json.dumps({"url": url, "vcs_info": {"vcs": "git", "commit_id": "ab12"}})
+    installed = SimpleNamespace(read_text=lambda _: recorded)
+    monkeypatch.setattr("cloudverge_cli.exits.distribution", lambda _: installed)
+    assert missing_extra("cvmount", "cloudverge_mount", "trio").endswith(f'"cloudverge[mount] @ {hint}"')
+
+
+def test_a_name_that_is_not_utf_8_is_printed_with_its_bytes_in_a_strict_locale(monkeypatch):
+    output, app = io.TextIOWrapper(io.BytesIO(), encoding="utf-8"), new_app()
+    monkeypatch.setattr("sys.stdout", output)
+    app.command("show")(lambda name: typer.echo(name))
+    assert run_app(app, "cv", ["caf\udce9"]) == 0
+    assert output.buffer.getvalue() == b"caf\xe9\n"
