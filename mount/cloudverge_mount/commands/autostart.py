@@ -12,18 +12,21 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
+from urllib.parse import unquote_to_bytes
 
+import platformdirs
 import typer
 
 from cloudverge_mount.account.clusteraddress import default_cluster_folder, supervisor_runs
-from cloudverge_mount.commands.systemdunits import PREFIX, Unit, unit_name
+from cloudverge_mount.commands.systemdunits import PATH_KEY, PREFIX, Unit, printable, unit_name
 from cloudverge_mount.kernel.emptymountpoint import set_immutable
 from cloudverge_mount.kernel.mounttable import mounted_below, resolve
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
 from cloudverge_protocol.errors import Code, Refused, file_error
 
 RELOAD_WITHIN_S: Final = 30.0
-KEPT_VARIABLES: Final = ("XDG_CONFIG_HOME", "XDG_CACHE_HOME")  # the folders of sign-ins and caches
+# The folders of sign-ins, caches and unsent changes
+KEPT_VARIABLES: Final = ("XDG_CONFIG_HOME", "XDG_CACHE_HOME", "XDG_STATE_HOME")
 RUNS: Final = Path("/run/systemd/system")
 LINGERS: Final = Path("/var/lib/systemd/linger")
 
@@ -62,9 +65,16 @@ class Units:
 
     def describe(self, name: str) -> str:
         """The kind and the path of the service that a unit starts."""
+        return self._value(name, "Description").removeprefix("CloudVerge ").replace("%%", "%")
+
+    def path_of(self, name: str) -> Path:
+        """The mountpoint or folder of a unit. Units of version 0.1.0 have it only in their description."""
+        exact = os.fsdecode(unquote_to_bytes(self._value(name, PATH_KEY)))
+        return Path(exact or self.describe(name).partition(" ")[2])
+
+    def _value(self, name: str, key: str) -> str:
         lines = (self.folder / name).read_text().splitlines()
-        found = next((line for line in lines if line.startswith("Description=")), "")
-        return found.removeprefix("Description=CloudVerge ").replace("%%", "%")
+        return next((line.partition("=")[2] for line in lines if line.startswith(f"{key}=")), "")
 
     def reload(self) -> None:
         """Let systemd read the units again, if it runs."""
@@ -101,8 +111,17 @@ def units_of_mount(record: MountRecord) -> list[Unit]:
     cluster = unit_of_folder(Path(record.cluster_folder)) if record.cluster_folder else None
     mountpoint = Path(record.mountpoint)
     start, stop = (_program("cvmount"), *record.arguments), (_program("cvumount"), record.mountpoint)
-    mount = Unit("mount", mountpoint, start, stop, after=cluster.name if cluster else "")
+    mount = Unit(
+        "mount", mountpoint, start, stop, after=cluster.name if cluster else "", data=_needed_by(record)
+    )
     return [*([cluster] if cluster else []), mount]
+
+
+def _needed_by(record: MountRecord) -> tuple[str, ...]:
+    """The paths that a mount uses. Without their disks it would start without its sign-in or its unsent changes."""
+    own = platformdirs.PlatformDirs("cloudverge")
+    paths = (record.mountpoint, record.cache_dir, *record.arguments)
+    return (*filter(os.path.isabs, paths), own.user_config_dir, own.user_state_dir, own.user_cache_dir)
 
 
 def units_of(path: Path | None) -> list[Unit]:
@@ -149,7 +168,7 @@ def autostart(
 def _add(units: Units, path: Path | None) -> None:
     for unit in units_of(path):
         units.add(unit)
-        typer.echo(f"starts with this machine: {unit.kind} {unit.path}")
+        typer.echo(f"starts with this machine: {unit.kind} {printable(str(unit.path))}")
         if unit.kind == "mount" and units.of_system and not set_immutable(Path(unit.path), True):
             typer.echo(
                 f"{unit.path} cannot be protected from root's programs while it is not mounted", err=True
@@ -175,7 +194,7 @@ def _remove(units: Units, path: Path | None) -> None:
     for name in names:
         kind, _, shown = units.describe(name).partition(" ")
         if kind == "mount" and units.of_system:
-            set_immutable(Path(shown), False)
+            set_immutable(units.path_of(name), False)
         units.remove(name)
         typer.echo(f"does not start with this machine any more: {kind} {shown}")
     units.reload()

@@ -4,12 +4,17 @@
 ``Type=forking``. After a failed start, systemd tries again for ever, because the network may start late.
 """
 
+import hashlib
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import PurePath
 from typing import Final
+from urllib.parse import quote
 
 PREFIX: Final = "cloudverge-"
+PATH_KEY: Final = "X-Path"  # the exact path, percent-encoded; systemd ignores keys with X-
+UNIT_NAME_MAX: Final = 255
 _PLAIN: Final = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789:_.")
 
 
@@ -39,7 +44,9 @@ class Unit:
         wanted += ["network-online.target"] if of_system else []  # user units do not have this target
         unit = [f"Description=CloudVerge {self.kind} {_plain(str(self.path))}", "StartLimitIntervalSec=0"]
         unit += [f"{key}={' '.join(wanted)}" for key in ("Wants", "After") if wanted]
-        unit += [f"RequiresMountsFor={' '.join(map(_quoted, self.data))}"] if self.data else []
+        folders = dict.fromkeys(_quoted(_printable_part(folder)) for folder in self.data)
+        unit += [f"RequiresMountsFor={' '.join(folders)}"] if folders else []
+        unit += [f"{PATH_KEY}={quote(os.fsencode(self.path))}"]
         service = [f"Type={'forking' if self.forks else 'exec'}", f"ExecStart={_command(self.start)}"]
         service += [f"ExecStop={_command(self.stop)}"] if self.stop else []
         service += [f"Environment={_quoted(each)}" for each in environment]
@@ -50,16 +57,36 @@ class Unit:
 
 
 def unit_name(kind: str, path: PurePath) -> str:
-    """The name of a unit, with the path as systemd-escape(1) writes it."""
+    """The name of a unit, with the path as systemd-escape(1) writes it. A hash replaces the end of a long one."""
     raw = str(path).strip("/").encode(errors="surrogateescape")
     escaped = "".join(
         "-" if byte == 47 else chr(byte) if chr(byte) in _PLAIN else f"\\x{byte:02x}" for byte in raw
     )
-    return f"{PREFIX}{kind}-{escaped}.service"
+    name = f"{PREFIX}{kind}-{escaped}.service"
+    if len(name) <= UNIT_NAME_MAX:
+        return name
+    end = f"--{hashlib.sha256(raw).hexdigest()[:16]}.service"  # no escaped path has two dashes in a row
+    return name[: UNIT_NAME_MAX - len(end)] + end
+
+
+def printable(text: str) -> str:
+    """``text`` as one line of valid UTF-8, with C escapes for all other bytes."""
+    return "".join(
+        each if each.isprintable() else "".join(f"\\x{byte:02x}" for byte in os.fsencode(each))
+        for each in text
+    )
+
+
+def _printable_part(folder: str) -> str:
+    """The folder, or the nearest one above it that needs no C escapes: RequiresMountsFor has none."""
+    while not folder.isprintable():
+        folder = os.path.dirname(folder)
+    return folder
 
 
 def _plain(text: str) -> str:
-    return text.replace("%", "%%").replace("\n", " ")
+    line = printable(text).replace("%", "%%")
+    return f"{line}/" if line.rstrip().endswith("\\") else line  # a backslash would continue the line
 
 
 def _command(words: Sequence[str]) -> str:
@@ -68,4 +95,4 @@ def _command(words: Sequence[str]) -> str:
 
 def _quoted(word: str) -> str:
     escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("\n", "\\n")
-    return f'"{escaped}"'
+    return f'"{printable(escaped)}"'

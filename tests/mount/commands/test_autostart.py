@@ -145,3 +145,26 @@ def test_programs_of_root_cannot_write_to_the_protected_folder(tmp_path):
         assert set_immutable(tmp_path, False)
     (tmp_path / "file").touch()
     assert not set_immutable(tmp_path, True)
+
+
+def test_a_mount_waits_for_its_disks_and_finds_its_unsent_changes(tmp_path, monkeypatch):
+    for kind in ("config", "state", "cache"):
+        monkeypatch.setenv(f"XDG_{kind.upper()}_HOME", f"/{kind}")
+    (unit,) = units_of_mount(MountRecord("/m", 1, 1, "", "/kept", "", arguments=("--token-file", "/t", "/m")))
+    Units(tmp_path, of_system=True).add(unit)
+    lines = (tmp_path / unit.name).read_text().splitlines()
+    own = '"/config/cloudverge" "/state/cloudverge" "/cache/cloudverge"'
+    assert f'RequiresMountsFor="/m" "/kept" "/t" {own}' in lines
+    assert 'Environment="XDG_STATE_HOME=/state"' in lines
+
+
+def test_every_legal_path_gets_a_unit_of_its_own(tmp_path):
+    units = Units(tmp_path, of_system=True)
+    names = ("я" * 100 + "1", "я" * 100 + "2", "x" * 230, "x" * 231, "caf\udce9", "a\nb\rc", "end\\", "5%41")
+    for name in names:
+        (unit,) = units_of_mount(MountRecord(f"/{name}", 1, 1, "", "", "", arguments=(f"/{name}",)))
+        units.add(unit)
+        lines = (tmp_path / unit.name).read_bytes().decode().split("\n")
+        assert all(line.isprintable() and not line.endswith("\\") for line in lines)
+    assert sorted(units.path_of(name).name for name in units.names()) == sorted(names)
+    assert f"cloudverge-mount-{'x' * 230}.service" in units.names(), "a name that fits stays"
