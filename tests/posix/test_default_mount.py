@@ -1,5 +1,6 @@
 """What outside programs need of a mount without any options."""
 
+import os
 import subprocess
 
 import pytest
@@ -46,3 +47,20 @@ def test_modes_follow_lists_and_umasks_as_on_a_local_disk(folder, tmp_path):
         setfacl -b f; setfacl -k d; touch d/g; getfacl -n f d/g
     """
     assert shell(script, folder) == shell(script, tmp_path)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="mounts overlayfs")
+def test_overlayfs_keeps_its_upper_layer_on_a_mount(cluster, new_mount, tmp_path):
+    def in_overlay(top, script):
+        layers = 'lowerdir=lower,upperdir="$1/upper",workdir="$1/work"'
+        start = f"""mkdir -p "$1/upper" "$1/work"; mount -t overlay overlay -o {layers} merged"""
+        return shell(f"{start}; trap 'umount merged' EXIT; (cd merged; {script})", tmp_path, top)
+
+    shell(
+        "mkdir -p merged lower/d lower/e; cd lower; for f in a b c d/f e/f; do echo $f > $f; done", tmp_path
+    )
+    change = "mv a moved; mv b d/f; rm c; rm -r e; mkdir e; echo more >> moved; echo new > a"
+    show, expected = "grep -r . | LC_ALL=C sort", "a:new\nd/f:b\nmoved:a\nmoved:more\n"
+    mount = new_mount()
+    assert in_overlay(mount.path, f"{change}; {show}") == expected
+    assert in_overlay(cluster.remount_cold(mount).path, show) == expected

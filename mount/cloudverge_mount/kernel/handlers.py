@@ -46,6 +46,7 @@ _MODE: Final = int(SetattrValid.MODE)
 _UID: Final = int(SetattrValid.UID)
 _GID: Final = int(SetattrValid.GID)
 _SIZE: Final = int(SetattrValid.SIZE)
+_FH: Final = int(SetattrValid.FH)
 _ATIME: Final = int(SetattrValid.ATIME)
 _MTIME: Final = int(SetattrValid.MTIME)
 _ATIME_NOW: Final = int(SetattrValid.ATIME_NOW)
@@ -62,6 +63,7 @@ def changes_of(body: arguments.Setattr, now_ns: int) -> SetattrRequest:
         body.size if valid & _SIZE else None,
         (now_ns if valid & _ATIME_NOW else body.atime_ns) if valid & _ATIME else None,
         (now_ns if valid & _MTIME_NOW else body.mtime_ns) if valid & _MTIME else None,
+        body.fh if valid & _SIZE and valid & _FH else 0,
     )
 
 
@@ -191,7 +193,13 @@ class Handlers(FileHandlers):
         return replies.ok(request.unique)
 
     async def _rename(self, request: Request, body: arguments.Rename) -> bytes:
-        await self._files.rename(request.node, body.name, body.new_parent, body.new_name, body.flags)
+        if body.flags & abi.RENAME_WHITEOUT:
+            flags, caller = body.flags & ~abi.RENAME_WHITEOUT, caller_of(request)
+            await self._files.rename_with_whiteout(
+                request.node, body.name, body.new_parent, body.new_name, flags, caller
+            )
+        else:
+            await self._files.rename(request.node, body.name, body.new_parent, body.new_name, body.flags)
         return replies.ok(request.unique)
 
     # --- attributes --------------------------------------------------------------------------------------

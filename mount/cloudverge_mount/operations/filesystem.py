@@ -30,6 +30,7 @@ class SetattrRequest(NamedTuple):
     size: int | None = None
     atime_ns: int | None = None
     mtime_ns: int | None = None
+    fh: int = 0  # the open file of an ftruncate
 
 
 class Opened(NamedTuple):
@@ -98,6 +99,9 @@ class FileSystem(Protocol):
     async def rmdir(self, parent: int, name: bytes) -> None: ...
     async def rename(
         self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int
+    ) -> None: ...
+    async def rename_with_whiteout(
+        self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int, ctx: Caller
     ) -> None: ...
     async def create(
         self, parent: int, name: bytes, mode: int, flags: int, ctx: Caller

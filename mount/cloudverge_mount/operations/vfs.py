@@ -54,6 +54,7 @@ class Vfs:
         self.lookup, self.forget = names.lookup, names.forget
         self.mknod, self.mkdir, self.symlink, self.link = names.mknod, names.mkdir, names.symlink, names.link
         self.unlink, self.rmdir, self.rename = names.unlink, names.rmdir, names.rename
+        self.rename_with_whiteout = names.rename_with_whiteout
         attributes = Attributes(core)
         self.getattr, self.setattr, self.readlink = (
             attributes.getattr,

@@ -173,6 +173,7 @@ RELEASE_FLUSH: Final = 1 << 0  # release_flags
 RELEASE_FLOCK_UNLOCK: Final = 1 << 1
 FSYNC_FDATASYNC: Final = 1 << 0  # fsync_flags
 LK_FLOCK: Final = 1 << 0  # lk_flags
+RENAME_WHITEOUT: Final = 1 << 2  # flags of RENAME2
 SETXATTR_ACL_KILL_SGID: Final = 1 << 0  # setxattr_flags
 IOCTL_COMPAT: Final = 1 << 0  # flags of IOCTL
 IOCTL_UNRESTRICTED: Final = 1 << 1

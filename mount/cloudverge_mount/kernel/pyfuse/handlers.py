@@ -28,6 +28,7 @@ from pyfuse3 import (
 from cloudverge_mount.kernel.kernelcache import attributes_s
 from cloudverge_mount.kernel.listingsize import ListingSize
 from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S, Lasting
+from cloudverge_mount.kernel.protocol.abi import RENAME_WHITEOUT
 from cloudverge_mount.kernel.refusals import REVOKED, errno_after
 from cloudverge_mount.kernel.slowreads import SlowReads
 from cloudverge_mount.operations.filesystem import Caller, FileSystem, SetattrRequest, only_appends
@@ -45,7 +46,7 @@ def _caller(ctx: RequestContext) -> Caller:
     return Caller(ctx.uid, ctx.gid, ctx.pid, ctx.umask)
 
 
-def _setattr_request(attr: EntryAttributes, fields: SetattrFields) -> SetattrRequest:
+def _setattr_request(attr: EntryAttributes, fields: SetattrFields, fh: int | None) -> SetattrRequest:
     return SetattrRequest(
         attr.st_mode & PERMISSION_BITS if fields.update_mode else None,
         attr.st_uid if fields.update_uid else None,
@@ -53,6 +54,7 @@ def _setattr_request(attr: EntryAttributes, fields: SetattrFields) -> SetattrReq
         attr.st_size if fields.update_size else None,
         attr.st_atime_ns if fields.update_atime else None,
         attr.st_mtime_ns if fields.update_mtime else None,
+        fh if fh and fields.update_size else 0,
     )
 
 
@@ -172,7 +174,11 @@ class PyfuseHandlers(pyfuse3.Operations):
         flags: int,
         ctx: RequestContext,
     ) -> None:
-        await self._files.rename(parent_inode_old, name_old, parent_inode_new, name_new, flags)
+        names = parent_inode_old, name_old, parent_inode_new, name_new
+        if flags & RENAME_WHITEOUT:
+            await self._files.rename_with_whiteout(*names, flags & ~RENAME_WHITEOUT, _caller(ctx))
+        else:
+            await self._files.rename(*names, flags)
 
     # --- attributes --------------------------------------------------------------------------------------
 
@@ -182,7 +188,7 @@ class PyfuseHandlers(pyfuse3.Operations):
     async def setattr(
         self, inode: int, attr: EntryAttributes, fields: SetattrFields, fh: int | None, ctx: RequestContext
     ) -> EntryAttributes:
-        request = _setattr_request(attr, fields)
+        request = _setattr_request(attr, fields, fh)
         return self._entry(await self._files.setattr(inode, request, _caller(ctx)))
 
     async def readlink(self, inode: int, ctx: RequestContext) -> bytes:
