@@ -11,6 +11,7 @@ from cloudverge_mount.metadata.workingset import NotLoaded
 from cloudverge_mount.operations.aclupdates import OWNER_ONLY, Inherited, bequeath, inherit
 from cloudverge_mount.operations.context import Core
 from cloudverge_mount.operations.filesystem import Caller
+from cloudverge_mount.operations.keeping import check_stored
 from cloudverge_mount.operations.nameless import must_outlive_name, pin_nameless, reap
 from cloudverge_mount.operations.openfiles import KNOWN
 from cloudverge_protocol.errors import Code, Refused
@@ -176,6 +177,8 @@ class Names:
         core.check_writable(parent)
         ino = self._entry(parent, name).ino
         core.check_writable(parent, ino)
+        if trashed:
+            check_stored(core, ino)
         keep = must_outlive_name(core, ino)
         core.ledger.accept(Unlink(InodeId(parent), name, ino, keep, core.clock_ns(), trashed))
         pin_nameless(core, ino)
@@ -205,9 +208,11 @@ class Names:
 
     # --- renaming ----------------------------------------------------------------------------------------
 
-    async def rename(self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int) -> None:
-        """Move a name; flags as in renameat2(2)."""
-        return await self.core.change(self._rename, parent, name, new_parent, new_name, flags)
+    async def rename(
+        self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int, *, trashed: bool = False
+    ) -> None:
+        """Move a name; flags as in renameat2(2). ``trashed``: the history keeps a file that this replaces."""
+        return await self.core.change(self._rename, parent, name, new_parent, new_name, flags, trashed)
 
     async def rename_with_whiteout(
         self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int, ctx: Caller
@@ -250,7 +255,7 @@ class Names:
         there = self._entry_or_none(parent, new_name)
         self.core.check_writable(parent, *(() if there is None else (there.ino,)))
         check(None if there is None else self.core.shown(self.core.row(there.ino)))
-        self._rename(parent, name, parent, new_name, 0)
+        self._rename(parent, name, parent, new_name, 0, trashed=True)
 
     def _check_chain(self, place: int) -> None:
         """All folders above the new place of a folder must be readable, so that it cannot get into itself."""
@@ -258,7 +263,9 @@ class Names:
             self.core.check_readable(place)
             place = self.core.row(place).parent
 
-    def _rename(self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int) -> None:
+    def _rename(
+        self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int, trashed: bool = False
+    ) -> None:
         core = self.core
         core.check_writable(parent, new_parent)
         if flags & ~_FLAGS:
@@ -274,6 +281,8 @@ class Names:
             if flags & RENAME_NOREPLACE:
                 raise Refused(Code.EXISTS, "the new name exists")
             return
+        if trashed and target:
+            check_stored(core, target)
         exchange = bool(flags & RENAME_EXCHANGE)
         op = Rename(
             InodeId(parent),
@@ -287,6 +296,7 @@ class Names:
             DentryId(core.take_id()),
             DentryId(core.take_id() if exchange else 0),
             core.clock_ns(),
+            trashed,
         )
         core.ledger.accept(op, sources=self._sources(ino, target if exchange else 0))
         core.pages.drop(parent)
