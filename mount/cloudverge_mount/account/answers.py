@@ -92,6 +92,15 @@ class Grant(msgspec.Struct, frozen=True):
     deleted: bool = False  # the shared file or folder does not exist any more
 
 
+class ShareName(msgspec.Struct, frozen=True):
+    """The folder name of a space or a grant in apps; the other number is 0. ``since``: Unix seconds."""
+
+    space: int
+    grant: int
+    name: str
+    since: float
+
+
 class NewGrant(msgspec.Struct, frozen=True):
     """A new grant. ``token``: the secret of a machine, which no other reply contains."""
 
