@@ -2,11 +2,12 @@
 
 A policy is a text such as ``all=1d,hourly=7d,daily=31d,weekly=365d,trash=7d``: all moments for a day, then one for each
 hour up to an age of 7 days, and so on. ``trash`` is the time for which deleted files stay in any case. ``none`` keeps
-nothing.
+nothing. The age of a moment counts from its end.
 """
 
 import re
 from collections.abc import Iterable
+from itertools import zip_longest
 from typing import Final, NamedTuple
 
 from cloudverge_protocol.errors import Code, Refused
@@ -21,12 +22,16 @@ _RULE: Final = re.compile(r"(\w+)=(\d{1,5})([hdwy])")
 
 
 class Moment(NamedTuple):
-    """A recorded moment. ``is_named``: a user gave it a name, so it is always kept."""
+    """A recorded moment. ``is_named``: a user gave it a name, so it is always kept.
+
+    It began at ``at_s``, and stands for the space until ``ended_s``, when the next recorded one began.
+    """
 
     number: int
     seq: int
     at_s: float
     is_named: bool = False
+    ended_s: float | None = None
 
 
 class Retention(NamedTuple):
@@ -65,26 +70,47 @@ def checked(text: str) -> str:
     return text.replace(" ", "")
 
 
+def merged(policy: str, change: str) -> str:
+    """``policy`` with the rules of ``change``. Its other rules stay. Raises Refused if ``change`` is no policy."""
+    change = checked(change).strip()
+    if change == NOTHING:
+        return NOTHING
+    before = [] if policy.strip() == NOTHING else checked(policy).split(",")
+    rules: list[str] = []
+    for name in (*_EVERY_S, "trash"):
+        new, old = (
+            [rule for rule in part if rule.startswith(f"{name}=")] for part in (change.split(","), before)
+        )
+        if len(set(new)) > 1:
+            raise Refused(Code.INVALID, f"{' and '.join(new)} contradict each other: give one of them")
+        rules += new[:1] or old
+    return ",".join(rules)
+
+
 def expired(moments: Iterable[Moment], now_s: float, kept: Retention) -> set[int]:
     """The numbers of the moments that are not kept any more. ``moments`` begin with the oldest.
 
-    Of each hour, day and so on, the first moment stays. So a moment that stays in a coarser step has stayed in all
-    finer ones, too. The newest moment always stays.
+    Of each hour, day and so on, the last state stays: the one that the space had when the period was over. A moment
+    stays while any step keeps it, so it does not matter how often a space is thinned. The newest moment always stays.
     """
-    gone: set[int] = set()
-    periods: set[tuple[int, int]] = set()
-    newest = 0
-    for moment in moments:
-        newest = moment.number
-        every_s = next((every_s for every_s, age_s in kept.steps if now_s - moment.at_s <= age_s), None)
-        if moment.is_named or every_s == 0:
-            continue
-        period = (every_s, int(moment.at_s // every_s)) if every_s else None
-        if period is None or period in periods:
-            gone.add(moment.number)
-        else:
-            periods.add(period)
-    return gone - {newest} if kept.steps else gone
+    listed = list(moments)
+    return {
+        moment.number
+        for moment, following in zip_longest(listed, listed[1:])
+        if not moment.is_named and not _stays(moment, following, now_s, kept)
+    }
+
+
+def _stays(moment: Moment, following: Moment | None, now_s: float, kept: Retention) -> bool:
+    if following is None:
+        return bool(kept.steps)
+    until_s = ended_s = following.at_s if moment.ended_s is None else moment.ended_s
+    if moment.ended_s is None and following.number != moment.number + 1:
+        ended_s = moment.at_s  # the moment that ended it is gone, so only its beginning is known
+    return any(
+        now_s - ended_s < age_s and (not every_s or moment.at_s // every_s != until_s // every_s)
+        for every_s, age_s in kept.steps
+    )
 
 
 def gaps(moments: Iterable[Moment], gone: set[int], end: int) -> list[tuple[int, int]]:

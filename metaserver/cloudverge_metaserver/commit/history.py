@@ -16,10 +16,10 @@ from typing import Final, NamedTuple, TypeVar
 
 from cloudverge_metaserver.access.admission import LastMoment
 from cloudverge_metaserver.commit.workingset import Attribute, BatchSet, Region
+from cloudverge_metaserver.database.past import BEGAN, NEXT_NUMBER
 from cloudverge_metaserver.database.statement import Statement
 from cloudverge_protocol.ids import InodeId, Seq
 from cloudverge_protocol.keys import Name
-from cloudverge_protocol.moments import MOMENT_MAX
 
 LONG: Final = 64  # extents; shorter lists do not matter
 PIECES_PER_S: Final = 800  # about one MiB in a minute
@@ -42,9 +42,9 @@ _XATTRS: Final = """insert into meta.past_xattrs select x.*, k.until, k.deleted
     from unnest({0}::bigint[], {1}::bytea[], {2}::bigint[], {3}::boolean[]) k(ino, name, until, deleted)
     cross join lateral (
         select * from meta.xattrs where space = $1 and ino = k.ino and name = k.name offset 0) x"""
-# If the number is still in use (after half a million moments), this moment is left out.
+# If all numbers are in use, this moment is left out.
 _MOMENT: Final = f"""insert into meta.moments (space, number, seq, at)
-    select space, moment_number % {MOMENT_MAX} + 1, seq, changed_at from meta.spaces where space = $1
+    select space, {NEXT_NUMBER}, seq, {BEGAN} from meta.spaces where space = $1
     on conflict do nothing"""  # noqa: S608  # our own number
 
 

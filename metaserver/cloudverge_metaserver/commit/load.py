@@ -76,6 +76,7 @@ _ORPHANS = """
     ) as in_trash from unnest($2::bigint[]) k(ino)
     cross join lateral (select * from meta.orphans where space = $1 and ino = k.ino offset 0) o
 """
+_COPIED_BACK = "update meta.spaces set copied_back_at = now() where space = $1"
 _CHAINS = f"""
     with recursive up as (
         select {INODE} from unnest($2::bigint[]) k(ino)
@@ -198,6 +199,7 @@ async def _load_past(connection: Connection, space: SpaceId, keys: Keys, ws: Bat
     """Load rows that the batch copies from the past, with the numbers that they have there."""
     moments = {moment_of(ino) for ino in (*keys.inodes, *keys.xattrs, *(span[0] for span in keys.spans))}
     _check_load(len(moments), MOMENTS_MAX)
+    await connection.execute(_COPIED_BACK, space)
     left, values_bytes = PIECES_MAX, 0
     for moment in moments:
         rows = await enter(connection, space, moment)

@@ -1,19 +1,29 @@
 """SNAPSHOT: moments with a name, which stay until a user removes the name. RETENTION: how long all others stay."""
 
+import time
 from typing import Final
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.keptstates import Losses, follow_policy, losses, snapshots_size
 from cloudverge_metaserver.database.past import moment_now, size_and_limit
 from cloudverge_metaserver.database.places import places_of
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
+from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.messages import Named, Retention, RetentionReply, Snapshot, SnapshotsReply
-from cloudverge_protocol.retention import DEFAULT, checked
+from cloudverge_protocol.retention import DEFAULT, merged
 from cloudverge_protocol.rules.checks import check_name, shown
 
 SNAPSHOTS_MAX: Final = 1_000  # of one space
+_SNAPSHOTS_TOO_LARGE: Final = (
+    "snapshots take more than half of the quota: delete some snapshots before you make a new one"
+)
+_TOO_LARGE: Final = (
+    "earlier states take more than half of the quota, so the oldest ones will be deleted early: "
+    "remove large files from them with cv purge, or ask for a larger quota"
+)
 
 _FOLDER: Final = """
     select exists (select from meta.inodes where space = $1 and ino = $2 and mode & 61440 = 16384 and nlink > 0)
@@ -40,21 +50,35 @@ class Snapshots:
     async def retention(self, identity: Identity, message: Retention) -> RetentionReply:
         """Return the policy of a space, or set it for an owner."""
         check_past(identity, message.space, "space")
-        if message.policy:
-            if identity.role != "owner":
-                raise Denied(
-                    Code.FORBIDDEN, "only an owner of the space can change for how long it keeps its past"
-                )
-            policy = None if message.policy == DEFAULT else checked(message.policy)
-            async with self._database.on_space(message.space) as connection:
-                await connection.execute(_SET_POLICY, message.space, policy)
-        async with self._database.connection() as connection:
-            own = await connection.fetchval(_POLICY, message.space)
-        return RetentionReply(own or self._policy, own is None)
+        if message.policy and identity.role != "owner":
+            raise Denied(
+                Code.FORBIDDEN, "only an owner of the space can change for how long it keeps its past"
+            )
+        space, lost = message.space, Losses()
+        async with self._database.on_space(space) as connection:
+            own = await connection.fetchval(_POLICY, space)
+            if message.policy:
+                old = own or self._policy
+                own = None if message.policy == DEFAULT else merged(old, message.policy)
+                lost = await losses(connection, space, old, own or self._policy, time.time())
+                if not message.dry_run:
+                    await connection.execute(_SET_POLICY, space, own)
+                    await follow_policy(connection, space, self._policy)
+        return RetentionReply(own or self._policy, own is None, *lost, await self._warning(space))
+
+    async def _warning(self, space: SpaceId) -> str:
+        """What the user should know about the size of the history. It can take a while, so it takes no lock."""
+        async with self._database.snapshot() as connection:
+            size, most = await size_and_limit(connection, space)
+            named = await snapshots_size(connection, space) if size > most else 0
+        return _SNAPSHOTS_TOO_LARGE if named > most else _TOO_LARGE if size - named > most else ""
 
     async def change(self, identity: Identity, message: Snapshot) -> SnapshotsReply:
         """Add or remove a name, and return all names. Raises Refused."""
         check_past(identity, message.space)
+        warning = "" if message.remove else await self._warning(message.space)
+        if message.name and warning == _SNAPSHOTS_TOO_LARGE:
+            raise NoRoom(Code.QUOTA, warning)
         async with self._database.on_space(message.space) as connection:
             if message.remove:
                 if not await connection.fetchval(_REMOVE, message.space, message.folder, message.name):
@@ -65,7 +89,7 @@ class Snapshots:
                 await self._add(connection, identity, message)
             rows = await connection.fetch(_ALL, message.space)
             folders = await places_of(connection, message.space, list({row["folder"] for row in rows}))
-        return SnapshotsReply(tuple(Named(*row) for row in rows), folders)
+        return SnapshotsReply(tuple(Named(*row) for row in rows), folders, warning)
 
     async def _add(self, connection: Connection, identity: Identity, message: Snapshot) -> None:
         check_name(message.name)
@@ -74,9 +98,6 @@ class Snapshots:
             raise Refused(Code.NOT_FOUND, "there is no such folder")
         if len(await connection.fetch(_ALL, space)) >= SNAPSHOTS_MAX:
             raise NoRoom(Code.QUOTA, f"a space can have {SNAPSHOTS_MAX} snapshots: remove some")
-        size, most = await size_and_limit(connection, space)
-        if size > most:
-            raise NoRoom(Code.QUOTA, "earlier states take more than half of the quota: delete some snapshots")
         number = await moment_now(connection, space)
         if not await connection.fetchval(_ADD, space, message.folder, message.name, number, identity.name):
             raise Refused(Code.EXISTS, f"there is a snapshot {shown(message.name)} of this folder already")

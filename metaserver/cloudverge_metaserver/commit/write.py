@@ -12,11 +12,11 @@ import asyncpg
 from cloudverge_metaserver.commit.apply import Applied
 from cloudverge_metaserver.commit.history import Past, write_moment, write_past
 from cloudverge_metaserver.commit.workingset import BatchSet, Usage
+from cloudverge_metaserver.database.past import NEXT_NUMBER
 from cloudverge_metaserver.database.rows import Connection, pack_extents, pack_operation
 from cloudverge_metaserver.database.statement import Statement
 from cloudverge_protocol.ids import ChunkId, SessionId
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
-from cloudverge_protocol.moments import MOMENT_MAX
 
 _inode_fields: Final = attrgetter(
     "ino", "mode", "uid", "gid", "nlink", "size", "atime_ns", "mtime_ns", "ctime_ns", "btime_ns", "rdev",
@@ -78,7 +78,7 @@ _HIGH_WATER: Final = """update meta.incarnations i set high_water = k.number
 _GROWTH: Final = """update meta.leases set grown_bytes = grown_bytes + {1}, grown_inodes = grown_inodes + {2}
     where space = $1 and session = {0}"""
 # With a new moment, the numbers are those of the row that ``history`` adds.
-_NEW_MOMENT: Final = f"""moment_seq = seq, moment_number = moment_number % {MOMENT_MAX} + 1,
+_NEW_MOMENT: Final = f"""moment_seq = seq, moment_number = {NEXT_NUMBER},
     moment_due = clock_timestamp() + moment_every_s * interval '1 s'"""
 _SPACE: Final = """update meta.spaces set seq = {0}, used_bytes = used_bytes + {1}, used_inodes = {2},
     changed_at = case when {0} > seq then clock_timestamp() else changed_at end,

@@ -12,6 +12,7 @@ import asyncpg
 
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
+from cloudverge_protocol.errors import Code, NoRoom
 from cloudverge_protocol.ids import ID_MAX, SpaceId
 from cloudverge_protocol.moments import DELETED, MOMENT_MAX
 
@@ -26,10 +27,15 @@ _SIZE: Final = f"""
         where space = $1
     )::bigint, {ID_MAX}) as most from meta.chunks where space = $1 and past_bytes > 0
 """  # noqa: S608  # our own numbers
+# SQL about the row of the space $1. A purge takes a seq without being a change, and each moment needs its own time.
+BEGAN: Final = """greatest(changed_at, (
+    select at + interval '10 us' from meta.moments where space = $1 order by seq desc limit 1
+))"""
+NEXT_NUMBER: Final = f"meta.free_moment_number($1, moment_number, {MOMENT_MAX})"
 # The next commit would record the same moment, because it is the state before that commit.
 _RECORD: Final = f"""
     with due as (
-        select space, seq, changed_at, moment_number % {MOMENT_MAX} + 1 as number from meta.spaces s
+        select space, seq, {BEGAN} as changed_at, {NEXT_NUMBER} as number from meta.spaces s
         where space = $1 and (moment_due <= clock_timestamp() or $2) and not exists (
             select from meta.moments m where m.space = $1 and m.number = s.moment_number and m.seq = s.seq
         )
@@ -100,8 +106,8 @@ async def record_moment(database: Database, space: SpaceId) -> None:
 
 async def moment_now(connection: Connection, space: SpaceId) -> int:
     """Make the present a moment, and return its number. The caller has the lock of the space."""
-    number = None
-    while number is None:  # a number can still be in use, after half a million moments
-        await connection.execute(_RECORD, space, True)
-        number = await connection.fetchval(_LAST, space)
+    await connection.execute(_RECORD, space, True)
+    number = await connection.fetchval(_LAST, space)
+    if number is None:
+        raise NoRoom(Code.QUOTA, f"a space can keep {MOMENT_MAX} states: keep fewer with cv retention")
     return int(number)

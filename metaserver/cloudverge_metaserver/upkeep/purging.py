@@ -2,6 +2,8 @@
 
 A folder is purged with everything in it, also with what was deleted from it, but not with files that are elsewhere now.
 The log of changes names the purge.
+
+Emptying the trash is a purge that leaves moments with a name as they are, and other items of the trash, too.
 """
 
 from collections.abc import Sequence
@@ -10,8 +12,9 @@ from typing import Final
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past, fenced
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.keptstates import IN_SNAPSHOT
 from cloudverge_metaserver.database.rows import pack_operation
-from cloudverge_metaserver.upkeep.thinning import TABLES, remove
+from cloudverge_metaserver.upkeep.thinning import TABLES, remove, take_out
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault
 from cloudverge_protocol.ids import InodeId, SessionId, SpaceId
 from cloudverge_protocol.messages import Empty, Purge
@@ -32,10 +35,18 @@ _BELOW: Final = f"""
             select ino from meta.dentries where space = $1 and parent = b.ino
             union all select ino from meta.past_dentries p where space = $1 and parent = b.ino and not exists (
                 select from meta.inodes i where i.space = $1 and i.ino = p.ino and i.nlink > 0
-            )
+            ) and ($3 or p.deleted or not exists (
+                select from meta.past_inodes i where i.space = $1 and i.ino = p.ino and i.deleted
+            ))
         ) d
     ) select ino from below limit {FILES_MAX + 1}
 """  # noqa: S608  # our own number
+_IN_TRASH: Final = """
+    select distinct ino from meta.past_inodes p where space = $1 and ino = any($2::bigint[]) and deleted
+"""
+_EXIST: Final = (
+    "select exists (select from meta.inodes where space = $1 and ino = any($2::bigint[]) and nlink > 0)"
+)
 _FOLDERS: Final = (
     "select distinct parent from meta.past_dentries where space = $1 and ino = any($2::bigint[])"
 )
@@ -65,7 +76,12 @@ class Purging:
         async with self._database.connection() as connection:
             if not await connection.fetchval(_SESSION, message.session, message.space, identity.user):
                 raise fenced()
-            found = [row["ino"] for row in await connection.fetch(_BELOW, message.space, roots)]
+            snapshots = message.snapshots
+            if snapshots is None:
+                snapshots = await connection.fetchval(_EXIST, message.space, roots)
+            elif not snapshots:
+                roots = [row["ino"] for row in await connection.fetch(_IN_TRASH, message.space, roots)]
+            found = [row["ino"] for row in await connection.fetch(_BELOW, message.space, roots, snapshots)]
         if len(found) > FILES_MAX:
             raise ProtocolFault(
                 Code.BAD_REQUEST, f"more than {FILES_MAX} files at once: purge smaller folders"
@@ -74,13 +90,21 @@ class Purging:
         for start in range(0, len(found), AT_ONCE):
             for table in TABLES:
                 which = _IN if table == "dentries" else _OF
-                await remove(self._database, table, which, message.space, found[start : start + AT_ONCE])
+                await self._remove(
+                    table, which, message.space, found[start : start + AT_ONCE], snapshots=snapshots
+                )
         async with self._database.connection() as connection:  # this reads all past names
             folders = [row["parent"] for row in await connection.fetch(_FOLDERS, message.space, roots)]
         for folder in folders:
             which = f"{_IN} and ino = any($3::bigint[])"
-            await remove(self._database, "dentries", which, message.space, [folder], roots)
+            await self._remove("dentries", which, message.space, [folder], roots, snapshots=snapshots)
         return Empty()
+
+    async def _remove(self, table: str, which: str, space: SpaceId, *keys: object, snapshots: bool) -> None:
+        if not snapshots:
+            await take_out(self._database, table, f"{which} and {IN_SNAPSHOT}", space, *keys)
+            which = f"{which} and not {IN_SNAPSHOT}"
+        await remove(self._database, table, which, space, *keys)
 
     async def _log(self, space: SpaceId, session: SessionId, roots: Sequence[InodeId]) -> None:
         operations = [pack_operation(Forget(ino)) for ino in roots]

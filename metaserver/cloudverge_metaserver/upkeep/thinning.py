@@ -5,14 +5,14 @@ that were true only in this gap are deleted, a few thousand at a time. Deleted f
 rows stay until the time for it is over.
 
 History is limited. If it takes more than half of a quota, or if the chunkservers get full, the oldest part is removed
-earlier. Moments with a name stay.
+earlier. Moments with a name stay, and do not count. One file can take the whole quota, and replacing or restoring it
+must not destroy it. So the states of the last day may take one quota more, and for a day after a restore, all states
+may take two more.
 """
 
 import asyncio
+import math
 import time
-from collections import Counter
-from collections.abc import Iterable
-from itertools import chain
 from typing import Final
 
 import asyncpg
@@ -20,11 +20,10 @@ import structlog
 
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.past import size_and_limit
-from cloudverge_metaserver.database.rows import unpack_extents
-from cloudverge_protocol.extents import chunk_bytes
-from cloudverge_protocol.ids import ChunkId, SpaceId
-from cloudverge_protocol.retention import Moment, Retention, expired, gaps, retention_of
+from cloudverge_metaserver.database.keptstates import by_chunk, follow_policy, moments_of, snapshots_size
+from cloudverge_metaserver.database.past import QUOTA_SHARE, size_and_limit
+from cloudverge_protocol.ids import SpaceId
+from cloudverge_protocol.retention import DAY_S, Retention, expired, gaps, retention_of
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
@@ -45,10 +44,10 @@ _SPACES: Final = """
         or exists (select from meta.past_xattrs where space = s.space))
     order by space limit 1000
 """
-_MOMENTS: Final = """
-    select m.number, m.seq, extract(epoch from m.at)::float8,
-        exists (select from meta.snapshots n where n.space = $1 and n.number = m.number)
-    from meta.moments m where m.space = $1 order by m.seq
+_STORE_ENDS: Final = """
+    update meta.moments m set lasted = e.lasted from (
+        select number, lead(at) over (order by seq) - at as lasted from meta.moments where space = $1
+    ) e where m.space = $1 and m.number = e.number and m.lasted is null and e.lasted is not null
 """
 _FORGET: Final = "delete from meta.moments where space = $1 and number = any($2::bigint[])"
 _NOTE: Final = """
@@ -60,15 +59,10 @@ _LAST: Final = """
         (select max(seq) from meta.moments where space = $1), case when moment_due < 'infinity' then 0 else -1 end
     ) where space = $1 returning seq
 """
-_SWITCH: Final = """
-    update meta.spaces s set revision = revision + 1,
-        moment_due = case when moment_due < 'infinity' then 'infinity' else clock_timestamp() end,
-        moment_seq = coalesce(
-            (select max(seq) from meta.moments where space = s.space),
-            case when moment_due < 'infinity' then -1 else 0 end
-        )
-    where (moment_due < 'infinity') <> (coalesce(retention, $1) <> 'none')
+_SWITCHED: Final = """
+    select space from meta.spaces where (moment_due < 'infinity') <> (coalesce(retention, $1) <> 'none')
 """
+_WAS_RESTORED: Final = "select copied_back_at > now() - interval '1 day' from meta.spaces where space = $1"
 _GAPS: Final = "select low, high from meta.past_gaps where space = $1 order by low"
 _CLOSED: Final = "delete from meta.past_gaps where space = $1 and low = $2 and high = $3"
 _WINDOW: Final = """
@@ -88,11 +82,11 @@ _OLD: Final = "space + 0 = $1 and deleted and ended_at < to_timestamp($2::float8
 _NEEDED: Final = (
     "exists (select from meta.moments m where m.space = $1 and m.seq >= p.version and m.seq < p.until)"
 )
-_OUT: Final = f"""
-    update meta.past_{{0}} set deleted = false where ctid = any(array(
-        select ctid from meta.past_{{0}} p where {_OLD} and {_NEEDED} limit {AT_ONCE}
+_OUT: Final = """
+    update meta.past_{table} set deleted = false where ctid = any(array(
+        select ctid from meta.past_{table} p where deleted and {which} limit {most}
     ))
-"""  # noqa: S608  # our own texts
+"""
 _FREE: Final = """
     update meta.chunks c set live_bytes = c.live_bytes - k.freed, past_bytes = c.past_bytes - k.freed,
         kept_bytes = c.kept_bytes + k.freed,
@@ -100,12 +94,8 @@ _FREE: Final = """
     from unnest($2::bigint[], $3::bigint[]) k(chunk, freed) where c.space = $1 and c.chunk = k.chunk
 """
 _OLDEST: Final = """
-    select least(
-        (select extract(epoch from min(at))::float8 from meta.moments m where space = $1
-            and not exists (select from meta.snapshots n where n.space = $1 and n.number = m.number)),
-        (select extract(epoch from ended_at)::float8 from meta.past_dentries where space + 0 = $1 and deleted
-            order by ended_at limit 1)
-    )
+    select extract(epoch from ended_at)::float8 from meta.past_dentries where space + 0 = $1 and deleted
+    order by ended_at limit 1
 """
 
 
@@ -115,13 +105,16 @@ class Thinning:
     def __init__(self, database: Database, servers: Servers, policy: str) -> None:
         self._database, self._servers, self._policy = database, servers, policy
         self._done_at_s: dict[SpaceId, float] = {}  # Unix seconds
-        self._snapshots_bytes: dict[SpaceId, int] = {}  # what remained when only snapshots were left
+        self._snapshots_bytes: dict[SpaceId, int] = {}  # counted at most EVERY_S ago
 
     async def run(self) -> bool:
         """Remove what is due; returns whether there may be more soon."""
         is_full = await self._servers.must_give_way()
         async with self._database.connection() as connection:
-            await connection.execute(_SWITCH, self._policy)
+            switched = await connection.fetch(_SWITCHED, self._policy)
+        for (space,) in switched:
+            async with self._database.on_space(space) as connection:
+                await follow_policy(connection, space, self._policy)
         last, more = 0, False
         while rows := await self._spaces(last):
             for row in rows:
@@ -140,31 +133,50 @@ class Thinning:
 
     async def _cutoff(self, row: asyncpg.Record, now_s: float, *, is_full: bool) -> float:
         """The time before which history is removed, because there is too much of it; 0: there is not."""
-        if not is_full and not await self._is_too_large(row):
+        space = SpaceId(row["space"])
+        latest_s = math.inf if is_full else await self._may_remove_until(row, now_s)
+        if not latest_s:
             return 0.0
         async with self._database.connection() as connection:
-            oldest_s = await connection.fetchval(_OLDEST, row["space"])
-            if oldest_s is None:
-                self._snapshots_bytes[row["space"]], _ = await size_and_limit(connection, row["space"])
-                return 0.0
-        return float(oldest_s + OLDEST_PART[is_full] * (now_s - oldest_s) + 1.0)
+            ends = [each.ended_s for each in await moments_of(connection, space) if not each.is_named]
+            ends.append(await connection.fetchval(_OLDEST, space))
+        oldest_s = min((end for end in ends if end is not None), default=math.inf)
+        if oldest_s >= latest_s:
+            return 0.0
+        reason = "the chunkservers are almost full" if is_full else "they take too much of the quota"
+        _log.warning("the oldest states of a space are deleted early", space=space, reason=reason)
+        return min(latest_s, oldest_s + OLDEST_PART[is_full] * max(0.0, now_s - oldest_s) + 1.0)
 
-    async def _is_too_large(self, row: asyncpg.Record) -> bool:
-        """Whether the history takes too much of a quota. If nothing has changed since the last pass, it does not."""
+    async def _may_remove_until(self, row: asyncpg.Record, now_s: float) -> float:
+        """The time up to which history gives way to the quota; 0: it is small enough."""
         space = SpaceId(row["space"])
-        if row["changed_s"] < self._done_at_s.get(space, 0.0):
-            return False
-        async with self._database.connection() as connection:
+        done_s = self._done_at_s.get(space, 0.0)
+        if now_s >= done_s + EVERY_S:
+            self._snapshots_bytes.pop(space, None)
+        elif row["changed_s"] < done_s:
+            return 0.0
+        async with self._database.snapshot() as connection:
             size, limit = await size_and_limit(connection, space)
-        return size > limit + min(size, self._snapshots_bytes.get(space, 0))
+            quota = limit / QUOTA_SHARE
+            most = limit + 2 * quota if await connection.fetchval(_WAS_RESTORED, space) else limit
+            if size - self._snapshots_bytes.get(space, 0) <= most:
+                return 0.0
+            self._snapshots_bytes[space] = await snapshots_size(connection, space)
+        size -= self._snapshots_bytes[space]
+        if size <= most:
+            return 0.0
+        return math.inf if size > limit + quota else now_s - DAY_S
 
     async def forget(self, space: SpaceId, kept: Retention, now_s: float, before_s: float = 0.0) -> None:
         """Remove what ``kept`` does not keep, and everything from before a time, except moments with a name."""
         async with self._database.on_space(space) as connection:
-            moments = [Moment(*row) for row in await connection.fetch(_MOMENTS, space)]
+            moments = await moments_of(connection, space)
             gone = expired(moments, now_s, kept)
-            gone |= {each.number for each in moments if each.at_s < before_s and not each.is_named}
+            gone |= {
+                each.number for each in moments if (each.ended_s or 0.0) < before_s and not each.is_named
+            }
             if gone:
+                await connection.execute(_STORE_ENDS, space)
                 await connection.execute(_FORGET, space, list(gone))
                 seq = await connection.fetchval(_LAST, space)
                 low, high = zip(*gaps(moments, gone, seq), strict=True)
@@ -190,11 +202,16 @@ class Thinning:
     async def empty_trash(self, space: SpaceId, before_s: float) -> None:
         """Remove what was deleted before this time, except rows that a moment needs."""
         for table in TABLES:
-            done = ""
-            while done != "UPDATE 0":
-                async with self._database.on_space(space) as connection:
-                    done = await connection.execute(_OUT.format(table), space, before_s)
+            await take_out(self._database, table, f"{_OLD} and {_NEEDED}", space, before_s)
             await remove(self._database, table, f"{_OLD} and not {_NEEDED}", space, before_s)
+
+
+async def take_out(database: Database, table: str, which: str, space: SpaceId, *arguments: object) -> None:
+    """Take these rows out of the trash. They stay in their moments. ``which``: as in ``remove``."""
+    query, done = _OUT.format(table=table, which=which, most=AT_ONCE), ""
+    while done != "UPDATE 0":
+        async with database.on_space(space) as connection:
+            done = await connection.execute(query, space, *arguments)
 
 
 async def remove(database: Database, table: str, which: str, space: SpaceId, *arguments: object) -> None:
@@ -208,13 +225,6 @@ async def remove(database: Database, table: str, which: str, space: SpaceId, *ar
         async with database.on_space(space) as connection:
             rows = await connection.fetch(query, space, *arguments)
             if rows and table == "extents":
-                freed = await asyncio.to_thread(_by_chunk, [row["packed"] for row in rows])
+                freed = await asyncio.to_thread(by_chunk, [row["packed"] for row in rows])
                 await connection.execute(_FREE, space, list(freed), list(freed.values()))
         is_done = not rows
-
-
-def _by_chunk(packed: Iterable[bytes]) -> Counter[ChunkId]:
-    freed = Counter[ChunkId]()
-    for chunk, length in chain.from_iterable(chunk_bytes(unpack_extents(each)) for each in packed):
-        freed[chunk] += length
-    return freed

@@ -3,7 +3,7 @@
 File managers follow the specification of freedesktop.org. To delete a file, they write a description to ``info``, and
 move the file to ``files``. Here the file is deleted like by ``rm``, and stays in the history of the space. So both
 ways share one trash. To restore a file, they move it from ``files`` to another folder. To delete it for good, they
-move it to ``expunged``, which removes it from the history.
+move it to ``expunged``, which removes it from the history, except from snapshots with a name.
 """
 
 import contextlib
@@ -165,4 +165,5 @@ class TrashFolder:
         below = [each async for each in self._listing.children(inode.ino)]
         for child, row in below:
             await self._remove(inode.ino, child, row)
+            await self._names.forget([(row.ino, 1)])  # the kernel may never have known it
         await self._names.rmdir(parent, name, trashed=True)

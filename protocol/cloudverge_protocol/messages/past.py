@@ -189,7 +189,7 @@ class RetentionReply(Message, frozen=True):
 class Purge(Message, frozen=True):
     """Remove these inodes of the present or of the trash from the past.
 
-    ``snapshots``: also from moments with a name. None, from older clients: unless all of them are in the trash.
+    ``snapshots``: also from moments with a name. None, from older clients: only if one of them still exists.
     """
 
     space: SpaceId
