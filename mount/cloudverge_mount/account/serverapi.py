@@ -200,6 +200,10 @@ class People:
     async def ticket(self, space: int | str, grant: int | None = None) -> Ticket:
         return await self.sign_in.asked(lambda access: self._auth.ticket(access, space, grant))
 
+    async def share_names(self) -> list[a.ShareName]:
+        """The lasting names of all that others share with the user."""
+        return await self._ask("GET", "/v1/share-names", list[a.ShareName])
+
     async def thing(self, ticket: Ticket, path: str, *, departed: bool = False) -> a.Thing:
         """The committed file or folder at ``path`` below the ticket's root; ``departed``: also one that is gone."""
         asked = {"path": path} | ({"departed": "true"} if departed else {})
