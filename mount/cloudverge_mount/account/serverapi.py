@@ -202,7 +202,7 @@ class People:
 
     async def share_names(self) -> list[a.ShareName]:
         """The lasting names of all that others share with the user."""
-        return await self._ask("GET", "/v1/share-names", list[a.ShareName])
+        return await self._ask("GET", "/v1/spaces", list[a.ShareName], view="folders")
 
     async def thing(self, ticket: Ticket, path: str, *, departed: bool = False) -> a.Thing:
         """The committed file or folder at ``path`` below the ticket's root; ``departed``: also one that is gone."""
