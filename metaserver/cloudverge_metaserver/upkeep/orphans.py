@@ -1,7 +1,8 @@
 """Deletes unlinked files of closed sessions. The metaserver itself adds these operations to the oplog.
 
-An incarnation that was fenced and has not returned is released after 7 days: its pins and orphans end. If its entries
-arrive later, they are still accepted, as far as their chunks exist.
+An incarnation that was fenced and has not returned is released after 7 days: its orphans end, and its empty
+chunks. Its other chunks may have the only copy of bytes that its journal names, so they stay pinned for a year. If
+its entries arrive later, they are still accepted, as far as their chunks exist.
 
 A lost device that holds nothing that others need is not fenced by them. So this job fences it after 7 days of silence.
 """
@@ -29,6 +30,7 @@ from cloudverge_protocol.operations import Entry, Reap
 _log = structlog.get_logger("cloudverge.metaserver")
 
 OFFLINE_WINDOW_S: Final = 7 * 24 * 3600.0
+UPLOADS_WAIT_S: Final = 365 * 24 * 3600.0
 RENEWED_WITHIN_S: Final = 600.0  # after a start, all devices that are there have renewed their leases
 AT_ONCE: Final = 500
 NOBODY: Final = SessionId(0)
@@ -43,6 +45,17 @@ _STILL_AWAY: Final = """
 _EXPIRED: Final = """
     select space, session, incarnation from meta.incarnations
     where released_at is null and fenced_at < clock_timestamp() - $1::float8 * interval '1 s' limit $2
+"""
+_RELEASE: Final = """
+    with unpinned as (
+        update meta.chunks set pinned_by = null, idle_since = clock_timestamp()
+        where pinned_by = $1 and coalesce(sealed_length, durable_length) = 0
+    ) update meta.incarnations set released_at = coalesce(released_at, clock_timestamp()) where incarnation = $1
+"""
+_GIVEN_UP: Final = """
+    select distinct i.space, i.session, i.incarnation from meta.chunks c
+    join meta.incarnations i on i.incarnation = c.pinned_by
+    where c.pinned_by is not null and i.fenced_at < clock_timestamp() - $1::float8 * interval '1 s' limit $2
 """
 _FORGET_RANGES: Final = """
     delete from meta.id_ranges g using meta.incarnations i
@@ -89,7 +102,11 @@ class Reaper:
         async with self._database.connection() as connection:
             rows = await connection.fetch(_EXPIRED, OFFLINE_WINDOW_S, AT_ONCE)
             await connection.execute(_FORGET_RANGES, OFFLINE_WINDOW_S)
-        for space, session, incarnation in rows:
+            given_up = await connection.fetch(_GIVEN_UP, UPLOADS_WAIT_S, AT_ONCE)
+        for space, _, incarnation in rows:
+            async with self._database.on_space(SpaceId(space)) as connection:
+                await connection.execute(_RELEASE, incarnation)
+        for space, session, incarnation in given_up:
             async with self._database.on_space(SpaceId(space)) as connection:
                 await release_incarnation(connection, SessionId(session), Incarnation(incarnation))
 

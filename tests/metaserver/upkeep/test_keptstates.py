@@ -10,6 +10,7 @@ from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.keptstates import cluster_losses
 from cloudverge_metaserver.database.past import enter
 from cloudverge_metaserver.namespace.versions import PastFiles
+from cloudverge_metaserver.upkeep.orphans import Reaper
 from cloudverge_metaserver.upkeep.purging import Purging
 from cloudverge_metaserver.upkeep.thinning import TABLES, Thinning
 from cloudverge_protocol.errors import NoRoom
@@ -181,3 +182,13 @@ async def test_removing_a_folder_from_the_trash_leaves_a_file_that_was_moved_out
     await commit(mount, Unlink(1, b"f", file.ino, False, NOW_NS), Rmdir(1, b"d", folder.ino, False, NOW_NS))
     await Purging(world.database).purge(mount.who, Purge(1, mount.opened.session, (folder.ino,), False))
     assert await trash(world, mount) == [b"f"]
+
+
+@pytest.mark.parametrize(("days", "is_kept"), [(8, True), (360, True), (370, False)])
+async def test_uploaded_bytes_wait_a_year_for_a_device_that_is_away(world, mount, days, is_kept):
+    await mount.allocate()
+    await world.open(mount.who, mount.cache_id)
+    await world.sql("update meta.chunks set state = 2, sealed_length = 500")
+    await world.sql("update meta.incarnations set fenced_at = fenced_at - $1 * interval '1 day'", days)
+    await Reaper(world.database).run()
+    assert await world.value("select pinned_by is not null from meta.chunks") == is_kept
