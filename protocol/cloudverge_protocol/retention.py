@@ -87,6 +87,12 @@ def merged(policy: str, change: str) -> str:
     return ",".join(rules)
 
 
+def may_keep_less(old: Retention, new: Retention) -> bool:
+    """Whether any rule of ``new`` is shorter than that of ``old``."""
+    ages_s = dict(new.steps)
+    return new.trash_s < old.trash_s or any(ages_s.get(every_s, 0) < age_s for every_s, age_s in old.steps)
+
+
 def expired(moments: Iterable[Moment], now_s: float, kept: Retention) -> set[int]:
     """The numbers of the moments that are not kept any more. ``moments`` begin with the oldest.
 

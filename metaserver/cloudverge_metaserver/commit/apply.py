@@ -59,6 +59,7 @@ from cloudverge_protocol.operations import (
     Link,
     Operation,
     Rename,
+    Unlink,
     Write,
     preserved_by,
 )
@@ -254,6 +255,11 @@ class Applier:
                 end = extent.chunk_offset + extent.length
                 if end > ends.get(extent.chunk, 0):
                     ends[extent.chunk] = end
+        elif isinstance(op, Unlink):
+            if op.ino not in self._ws.ended:
+                self._ws.unlinked.add((op.parent, op.name))
+            if op.trashed:
+                self._ws.trashed.add(op.ino)
         elif preserved := preserved_by(op):
             self._ws.trashed.add(preserved)
         elif isinstance(op, ChunkDone):

@@ -3,7 +3,7 @@
 A *moment* is a seq that can be viewed later. A commit records one, if the last one is at least a minute old. A replaced
 row stays if a moment lies in the time in which it was true, that is, if it is not newer than the last moment. The last
 state of a deleted file stays in any case, because it is in the trash, unless the file existed for less than a minute.
-If it is still open, its contents follow when it is closed.
+If it is still open, its contents follow when they are changed or it is closed.
 
 The list of the extents of a region can be long, and each change of the region after a moment keeps a copy of it. So the
 next moment comes later if much was kept (``delay_s``).
@@ -78,14 +78,33 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
         and (ino not in ws.inodes or not ws.inodes[ino].nlink)
     }
     ws.in_trash |= ended
-    contents = {ino for ino in ws.ended if ino in ws.in_trash and ino not in ws.inodes}
     versions, left = ws.versions, ws.left
+    ws.trash_versions.update((ino, versions.inodes[ino]) for ino in ended if ino in versions.inodes)
+
+    def is_name_deleted(key: Name) -> bool:
+        if key in ws.unlinked and key in left and (inode := ws.inodes.get(left[key])):
+            return inode.btime_ns <= youngest_ns or inode.ino in ws.trashed
+        return left.get(key) in ended
+
+    def is_in_trash(ino: InodeId, version: Seq) -> bool:
+        return ino in ws.in_trash and version <= ws.trash_versions.get(ino, -1)
+
     inodes = _kept(ws.changed_inodes, versions.inodes, last.seq, ended.__contains__)
     return Past(
         {ino: end for ino, end in inodes.items() if ino not in ws.nameless},
-        _kept(ws.changed_dentries, versions.dentries, last.seq, lambda key: left.get(key) in ended),
-        _kept(ws.changed_regions, versions.regions, last.seq, lambda key: key[0] in contents),
-        _kept(ws.changed_attributes, versions.attributes, last.seq, lambda key: key[0] in contents),
+        _kept(ws.changed_dentries, versions.dentries, last.seq, is_name_deleted),
+        _kept(
+            ws.changed_regions,
+            versions.regions,
+            last.seq,
+            lambda key: is_in_trash(key[0], versions.regions[key]),
+        ),
+        _kept(
+            ws.changed_attributes,
+            versions.attributes,
+            last.seq,
+            lambda key: is_in_trash(key[0], versions.attributes[key]),
+        ),
     )
 
 

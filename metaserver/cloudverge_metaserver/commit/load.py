@@ -71,8 +71,8 @@ _XATTRS = f"""
     ) f where so_far - 300 - length(value) <= {ATTRIBUTE_BYTES_MAX}
 """  # noqa: S608
 _ORPHANS = """
-    select o.ino, o.session, o.incarnation, exists (
-        select from meta.past_inodes where space = $1 and ino = k.ino and deleted
+    select o.ino, o.session, o.incarnation, (
+        select max(version) from meta.past_inodes where space = $1 and ino = k.ino and deleted
     ) as in_trash from unnest($2::bigint[]) k(ino)
     cross join lateral (select * from meta.orphans where space = $1 and ino = k.ino offset 0) o
 """
@@ -103,6 +103,7 @@ async def load_batch(
     named = named_all(ops)
     first = ws.unknown(named)
     await _load(connection, space, session, ops, Keys(inodes=first.inodes), ws)
+    first.orphans |= first.inodes & ws.nameless  # the trash may need what the batch changes in them
     first.inodes = set()
     # Only inodes that really do not exist need no lookup: a manipulated client may "create" an existing one.
     made = {op.ino for op in ops if isinstance(op, Create) and ws.inode(op.ino) is None}
@@ -165,11 +166,7 @@ async def _load(
             _check_load(so_far, ATTRIBUTE_BYTES_MAX)
             ws.load_xattr(ino, name, value, version)
     if keys.orphans:
-        for ino, holder, incarnation, in_trash in await connection.fetch(_ORPHANS, space, list(keys.orphans)):
-            if holder == session:
-                ws.load_orphan(ino, Incarnation(incarnation), in_trash=in_trash)
-            else:
-                ws.load_orphan_elsewhere(ino, SessionId(holder), Incarnation(incarnation))
+        await _load_orphans(connection, space, session, keys.orphans, ws)
     if keys.chains:
         rows = await connection.fetch(_CHAINS, space, list(keys.chains))
         _check_load(len(rows), CHAIN_MAX)
@@ -178,6 +175,18 @@ async def _load(
             ws.load_inode(inode)
         keys.inodes.update(inode.ino for inode in above)
     ws.known.add(keys)
+
+
+async def _load_orphans(
+    connection: Connection, space: SpaceId, session: SessionId, inos: set[InodeId], ws: BatchSet
+) -> None:
+    for ino, holder, incarnation, version in await connection.fetch(_ORPHANS, space, list(inos)):
+        if holder == session:
+            ws.load_orphan(ino, Incarnation(incarnation), in_trash=version is not None)
+        else:
+            ws.load_orphan_elsewhere(ino, SessionId(holder), Incarnation(incarnation))
+        if version is not None:
+            ws.trash_versions[ino] = version
 
 
 def _past_in(keys: Keys) -> Keys:

@@ -67,6 +67,8 @@ class BatchSet:
         self.trashed: set[InodeId] = set()  # the user has moved them to the trash
         self.nameless: set[InodeId] = set()  # had no name before the batch
         self.in_trash: set[InodeId] = set()  # of these, whose last state with a name is in the trash
+        self.trash_versions: dict[InodeId, Seq] = {}  # and the version of that state
+        self.unlinked: set[Name] = set()  # names that were removed from files which have others
         self.left: dict[Name, InodeId] = {}  # what a changed name referred to before the batch
         self.known = KnownKeys()
         # keys of the changed rows, with the seq of the last change
@@ -141,6 +143,7 @@ class BatchSet:
                 self.nameless.add(ino)
         self.ended.clear()
         self.trashed.clear()
+        self.unlinked.clear()
         self.left.clear()
         for changed in (
             self.changed_inodes,

@@ -4,7 +4,8 @@ A row of the past is read in a moment in which it was true, or in the trash. The
 back as it goes.
 """
 
-from itertools import groupby
+from bisect import bisect_right
+from itertools import groupby, pairwise
 from typing import Final
 
 import asyncpg
@@ -18,11 +19,12 @@ from cloudverge_metaserver.namespace.past import inode_then
 from cloudverge_protocol.ids import ID_MAX
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Deleted, Trash, TrashReply, Version, Versions, VersionsReply
-from cloudverge_protocol.moments import DELETED
+from cloudverge_protocol.moments import DELETED, present
 from cloudverge_protocol.retention import retention_of
 
 ROWS_MAX: Final = 5_000
 TRASH_MAX: Final = 10_000
+LINKS_MAX: Final = 25_000  # with the longest names, they fit a frame
 
 _COLUMNS: Final = len(INODE_FIELDS)
 _WHO: Final = """
@@ -46,7 +48,7 @@ _VERSIONS: Final = f"""
         union
         select i.* from names n
         cross join lateral (select * from meta.past_inodes where space = $1 and ino = n.ino offset 0) i
-        where i.version < n.until and i.until > n.version
+        where i.version < n.until and i.version >= n.version
     )
     select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, extract(epoch from i.ended_at)::float8 as ended_s,
         who.at_s, who.user_name, who.device_name, (
@@ -55,14 +57,41 @@ _VERSIONS: Final = f"""
         ) as number
     from rows i {_WHO.format("i.version")} order by i.version desc limit {ROWS_MAX}
 """  # noqa: S608  # column lists and our own numbers
+# When the contents or extended attributes of these files changed. Size and mtime do not always show it.
+_CHANGES: Final = """
+    select k.ino, array(
+        select version from meta.extents where space = $1 and ino = k.ino
+        union select version from meta.xattrs where space = $1 and ino = k.ino
+        union select unnest(array[version, until]) from meta.past_extents where space = $1 and ino = k.ino
+        union select unnest(array[version, until]) from meta.past_xattrs where space = $1 and ino = k.ino
+        order by 1
+    ) from unnest($2::bigint[]) k(ino)
+"""
+_LINKS: Final = f"""
+    with recursive below(parent, name, ino, kind) as (
+        select 0::bigint, ''::bytea, $2::bigint, 16384
+        union
+        select d.parent, d.name, d.ino, d.kind from below b
+        cross join lateral (select * from meta.names_deleted where space = $1 and parent = b.ino offset 0) d
+        where b.kind = 16384
+    )
+    select parent, name, ino from below b
+    where kind <> 16384 and exists (select from meta.inodes where space = $1 and ino = b.ino and nlink > 0 offset 0)
+    limit {LINKS_MAX}
+"""  # noqa: S608
+# The file was deleted together with this name.
+_WAS_LAST: Final = """{0}.deleted and exists (
+    select from meta.past_inodes where space = $1 and ino = {0}.ino and deleted and version < {0}.until offset 0
+)"""
 _TRASH: Final = f"""
     with found as (
-        select * from meta.past_dentries d where {{}} and d.deleted
+        select * from meta.past_dentries d where {{}} and {_WAS_LAST.format("d")}
             and exists (select from meta.inodes f where f.space = $1 and f.ino = d.parent and f.nlink > 0)
             and not exists (select from meta.dentries n where n.space = $1 and n.parent = d.parent and n.name = d.name)
             and not exists (
                 select from meta.past_dentries n
-                where n.space = $1 and n.parent = d.parent and n.name = d.name and n.until > d.until and n.deleted
+                where n.space = $1 and n.parent = d.parent and n.name = d.name and n.until > d.until
+                    and {_WAS_LAST.format("n")}
             )
         order by d.ended_at desc limit {TRASH_MAX}
     )
@@ -89,13 +118,24 @@ class PastFiles:
         check_past(identity, message.space)
         async with self._database.snapshot() as connection:
             rows = await connection.fetch(_VERSIONS, message.space, message.parent, message.name)
-        kept = [row for row in rows if row["is_now"] or row["deleted"] or row["number"]]
-        return VersionsReply(tuple(_version(list(same)) for _, same in groupby(kept, _contents)))
+            kept = [row for row in rows if row["is_now"] or row["deleted"] or row["number"]]
+            alike = {one["ino"] for one, other in pairwise(kept) if _contents(one) == _contents(other)}
+            changes = {row[0]: row[1] for row in await connection.fetch(_CHANGES, message.space, list(alike))}
+
+        def state(row: asyncpg.Record) -> tuple[int, ...]:
+            return *_contents(row), bisect_right(changes.get(row["ino"], ()), row["version"])
+
+        return VersionsReply(tuple(_version(list(same)) for _, same in groupby(kept, state)))
 
     async def trash(self, identity: Identity, message: Trash) -> TrashReply:
         """The deleted files and folders; raises Refused(NOT_FOUND) if the caller may not see them."""
         check_past(identity, message.space)
         async with self._database.snapshot() as connection:
+            if message.links:
+                rows = await connection.fetch(_LINKS, message.space, present(message.folder))
+                return TrashReply(
+                    (), len(rows) < LINKS_MAX, links=tuple((row[0], row[1], row[2]) for row in rows)
+                )
             query = _IN_FOLDER if message.folder else _EVERYWHERE
             rows = await connection.fetch(query, message.space, message.folder)
             kept_s = retention_of(await connection.fetchval(_POLICY, message.space) or self._policy).trash_s
@@ -115,9 +155,9 @@ class PastFiles:
         return TrashReply(deleted, len(rows) < TRASH_MAX, places)
 
 
-def _contents(row: asyncpg.Record) -> tuple[int, int, int]:
-    """Versions that differ only in other things are shown as one."""
-    return row["ino"], row["size"], row["mtime_ns"]
+def _contents(row: asyncpg.Record) -> tuple[int, ...]:
+    """The attributes that tell versions apart."""
+    return row["ino"], row["size"], row["mtime_ns"], row["mode"], row["uid"], row["gid"]
 
 
 def _version(rows: list[asyncpg.Record]) -> Version:

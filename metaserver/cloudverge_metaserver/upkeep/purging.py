@@ -47,6 +47,10 @@ _IN_TRASH: Final = """
 _EXIST: Final = (
     "select exists (select from meta.inodes where space = $1 and ino = any($2::bigint[]) and nlink > 0)"
 )
+_NAMED_ELSEWHERE: Final = """
+    select distinct ino from meta.past_dentries where space + 0 = $1 and deleted
+        and ino in (select unnest($2::bigint[])) and not exists (select from unnest($2::bigint[]) k where k = parent)
+"""
 _FOLDERS: Final = (
     "select distinct parent from meta.past_dentries where space = $1 and ino = any($2::bigint[])"
 )
@@ -86,6 +90,12 @@ class Purging:
             raise ProtocolFault(
                 Code.BAD_REQUEST, f"more than {FILES_MAX} files at once: purge smaller folders"
             )
+        if not snapshots and len(found) > len(roots):
+            async with self._database.connection() as connection:
+                shared = {
+                    row["ino"] for row in await connection.fetch(_NAMED_ELSEWHERE, message.space, found)
+                }
+            found = list(set(found) - shared | set(roots))
         await self._log(message.space, message.session, roots)
         for start in range(0, len(found), AT_ONCE):
             for table in TABLES:

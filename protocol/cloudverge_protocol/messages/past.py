@@ -66,11 +66,13 @@ class VersionsReply(Message, frozen=True):
 class Trash(Message, frozen=True):
     """What was deleted, and can be restored. Nothing that was in a deleted folder.
 
-    ``folder``: only what was directly in it; 0: everywhere.
+    ``folder``: only what was directly in it; 0: everywhere. ``links``: answer only with ``links``, about the
+    deleted folder ``folder``.
     """
 
     space: SpaceId
     folder: InodeId = InodeId(0)
+    links: bool = False
 
 
 class Deleted(Message, frozen=True):
@@ -86,11 +88,16 @@ class Deleted(Message, frozen=True):
 
 
 class TrashReply(Message, frozen=True):
-    """The newest first. ``is_complete``: there are no older ones. ``folders``: their parents with their paths."""
+    """The newest first. ``is_complete``: there are no older ones. ``folders``: their parents with their paths.
+
+    ``links``: the names at any depth of a deleted folder whose files still exist under other names, as parent, name
+    and inode, with the numbers of the present. TREE does not show them.
+    """
 
     deleted: tuple[Deleted, ...]
     is_complete: bool
     folders: tuple[tuple[InodeId, bytes], ...] = ()
+    links: tuple[tuple[InodeId, bytes, InodeId], ...] = ()
 
 
 class ChangedBy(Message, frozen=True):
