@@ -1,16 +1,16 @@
 """The list of conflicts between this device and others that ``cv conflicts`` shows: a file of JSON lines.
 
-It stays until the user deletes it by ``cv conflicts --done``. The mount only appends to it. Paths can contain bytes
-that are not UTF-8 (``os.fsdecode``), which the module ``json`` can store and msgspec cannot.
+It stays until the user deletes it by ``cv conflicts --done``. The mount only appends to it.
 """
 
-import json
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import msgspec
 import structlog
+
+from cloudverge_protocol import jsontext
 
 SHOWN_MAX: Final = 1000
 FILE_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -32,10 +32,6 @@ class Conflict(msgspec.Struct, frozen=True):
         return f"{self.path} is still there, because another device has changed it"
 
 
-def _line(conflict: Conflict) -> bytes:
-    return json.dumps(msgspec.structs.asdict(conflict)).encode() + b"\n"
-
-
 class ConflictList:
     """The list of the mount with this cache folder."""
 
@@ -51,7 +47,7 @@ class ConflictList:
         try:
             with self._path.open("ab") as file:
                 if file.tell() < FILE_BYTES_MAX:
-                    file.write(b"".join(map(_line, conflicts)))
+                    file.write(b"".join(jsontext.encode(each) + b"\n" for each in conflicts))
         except OSError as error:
             _log.error("the list of conflicts cannot be written", path=str(self._path), error=str(error))
 
@@ -63,8 +59,8 @@ class ConflictList:
             return []
         found = []
         for line in lines:
-            with suppress(ValueError, TypeError):  # a full disk has cut it off
-                found.append(Conflict(**json.loads(line)))
+            with suppress(ValueError, msgspec.DecodeError):  # a full disk has cut it off
+                found.append(jsontext.decode(line, Conflict))
         return found
 
     def clear(self) -> None:

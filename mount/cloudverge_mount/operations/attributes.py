@@ -88,7 +88,7 @@ class Attributes:
         core = self.core
         if changes.size is not None:
             await core.change(self._truncate, ino, changes, ctx)
-            changes = changes._replace(size=None, mode=None)
+            changes = changes._replace(size=None, mode=None, fh=0)
             if changes == _NOTHING:
                 return core.shown(core.row(ino))
         return await core.change(self._set, ino, changes, ctx)

@@ -53,9 +53,9 @@ class Copy(NamedTuple):
     old: Inode
 
 
-def label_now(now_ns: int) -> bytes:
+def label_now(now_ns: int, device: str = "") -> bytes:
     """What tells this mount's versions apart: the device and the date."""
-    device = "".join(each for each in socket.gethostname() if each.isprintable() and each != "/")
+    device = "".join(each for each in device or socket.gethostname() if each.isprintable() and each != "/")
     device = device.encode()[:DEVICE_MAX].decode("utf-8", "ignore")
     return f"{device}, {time.strftime('%Y-%m-%d', time.localtime(now_ns / 1e9))}".encode()
 

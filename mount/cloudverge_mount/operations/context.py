@@ -6,6 +6,7 @@ are loaded, after ``NotHeld`` another device returns the space, after ``OutOfIds
 attempt succeeds, and nothing suspends.
 """
 
+import socket
 import time
 from collections.abc import Awaitable, Callable, Collection
 from typing import Final, NamedTuple, TypeVar
@@ -84,6 +85,7 @@ class Core(LeaseChecks):
         aside.tell_open_files = self.handles.fail
         self.pages = FolderPages(ledger.rows)
         self.disk = LocalDisk((lambda: self.content.spill_files(), ledger.journal.files))
+        self.device_name = socket.gethostname()  # in the names of conflict copies
         self.is_strict = False  # an fsync always needs the servers
         self.shows_past = False  # each folder has a folder .snapshots
         self.has_acls = False  # the kernel checks access control lists, and leaves umasks to this mount

@@ -178,7 +178,7 @@ class RemoteChanges:
         core = self.core
         if self.watchers is not None:
             self.watchers.note(others.touched)
-        label = label_now(core.clock_ns())
+        label = label_now(core.clock_ns(), core.device_name)
         copies = await self._copies.make(others, label)
         async with core.gate.shut():
             self._copies.check(others)
