@@ -67,6 +67,11 @@ _LEASES: Final = """
 _LOCK: Final = "update meta.spaces set revision = revision + 1 where space = $1"
 _HOLD_LEASES: Final = "select from meta.leases where space = $1 for update"
 _SESSION: Final = """
+    with former as (
+        update meta.incarnations i set former_device = ss.device, former_name = ss.device_name from meta.sessions ss
+        where (ss.space, ss.user_id, ss.cache_id, ss.grant_id) = ($1, $2, $3, $7) and i.session = ss.session
+            and (ss.device, ss.device_name) <> ($4, $5) and i.former_name is null
+    )
     insert into meta.sessions (space, user_id, cache_id, device, device_name, mountpoint, grant_id, user_name)
     values ($1, $2, $3, $4, $5, $6, $7, $8)
     on conflict (space, cache_id, user_id, grant_id) do update set device = excluded.device,
@@ -168,7 +173,7 @@ class SessionOpener:
         )
 
     async def _session(self, connection: Connection, identity: Identity, message: SessionOpen) -> SessionId:
-        name = _shown(message.device_name or identity.device_name)
+        name = _shown(identity.device_name or message.device_name)
         mountpoint = _shown(message.mountpoint)
         return SessionId(
             await connection.fetchval(
