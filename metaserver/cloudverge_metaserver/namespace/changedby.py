@@ -1,33 +1,24 @@
 """CHANGED_BY: what one device, or all of them, have changed since a time. ``cv undo`` needs it."""
 
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import asyncpg
+from msgspec.structs import replace
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past
+from cloudverge_metaserver.database.authors import Author, authors_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.past import moment_now
 from cloudverge_metaserver.database.places import places_of
 from cloudverge_metaserver.database.rows import Connection, unpack_operation
+from cloudverge_metaserver.namespace.undolog import UndoLog, edited_by
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
-from cloudverge_protocol.ids import InodeId, SpaceId
+from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import ChangedBy, ChangedByReply
-from cloudverge_protocol.operations import (
-    CloneRange,
-    Create,
-    Link,
-    Operation,
-    PunchHole,
-    Removexattr,
-    Rename,
-    Setattr,
-    Setxattr,
-    Truncate,
-    Write,
-)
+from cloudverge_protocol.operations import Operation
 from cloudverge_protocol.touched import names_met
 
 AT_ONCE: Final = 5_000
@@ -36,44 +27,25 @@ KEYS_MAX: Final = 100_000
 NAMES_BYTES_MAX: Final = 4 * 1024 * 1024  # so that the reply fits a frame
 PLACES_MAX: Final = 5_000
 
-_MOMENT: Final = """
-    select number, seq, extract(epoch from at)::float8 as at_s from meta.moments
-    where space = $1 and at <= to_timestamp($2::float8) order by seq desc limit 1
+_MOMENTS: Final = """
+    select seq, number, extract(epoch from at)::float8 as at_s from meta.moments
+    where space = $1 and seq >= $3 and seq >= coalesce((
+        select max(seq) from meta.moments where space = $1 and at <= to_timestamp($2::float8)
+    ), 0) order by seq
 """
-_MOMENTS: Final = "select seq, number from meta.moments where space = $1 and seq >= $2 order by seq"
 _OPLOG: Final = """
-    select o.seq, o.op, coalesce(ss.device_name, '') as device from meta.oplog o
-    left join meta.sessions ss on ss.session = o.session
+    select o.seq, o.op, o.at > to_timestamp($4::float8), a.user_name, a.device, a.device_name, a.is_former
+    from meta.oplog o
+    left join lateral (select * from meta.authors where incarnation = o.incarnation offset 0) a on true
     where o.space = $1 and o.seq > $2 order by o.seq limit $3
 """
-_FEED_FROM: Final = "select feed_from from meta.spaces where space = $1"
+_FEED: Final = """
+    select feed_from - 1, extract(epoch from clock_timestamp())::float8, exists (
+        select from meta.oplog where space = $1 and seq = s.feed_from and at <= to_timestamp($2::float8)
+    ) from meta.spaces s where space = $1
+"""
 
 Key = InodeId | tuple[InodeId, bytes]
-
-
-class _Changes:
-    """What the oplog says. ``began`` and ``mine``: the first and the last change by the device."""
-
-    def __init__(self, device: str) -> None:
-        self._device = device
-        self.began: dict[Key, int] = {}
-        self.mine: dict[Key, int] = {}
-        self._others: dict[Key, int] = {}
-
-    def add(self, op: Operation, seq: int, device: str) -> None:
-        """The next operation."""
-        keys = changed_by(op)
-        if self._device not in ("", device):
-            return self._others.update(dict.fromkeys(keys, seq))
-        for key in keys:
-            self.began.setdefault(key, seq)
-            self.mine[key] = seq
-        if isinstance(op, Create | Link | Rename):
-            self.mine[op.ino] = seq
-
-    def theirs(self) -> set[Key]:
-        """What others have changed later."""
-        return {key for key, seq in self.mine.items() if self._others.get(key, 0) > seq}
 
 
 class DeviceChanges:
@@ -83,47 +55,79 @@ class DeviceChanges:
         self._database = database
 
     async def find(self, identity: Identity, message: ChangedBy) -> ChangedByReply:
-        """Raises Refused(NOT_FOUND) if there is no earlier state, or if the caller may not see it."""
-        check_past(identity, message.space)
-        async with self._database.on_space(message.space) as connection:
-            await moment_now(connection, message.space)  # so that this undo can be undone
+        """Raises Refused: NOT_FOUND if the caller sees no earlier state, INVALID for an unknown device."""
+        space = message.space
+        check_past(identity, space)
+        async with self._database.on_space(space) as connection:
+            await moment_now(connection, space)  # so that this undo can be undone
         async with self._database.snapshot() as connection:
-            moment = await connection.fetchrow(_MOMENT, message.space, message.since_s)
-            if moment is None or moment["seq"] + 1 < await connection.fetchval(_FEED_FROM, message.space):
-                raise Refused(Code.NOT_FOUND, "no state of the space from that time is kept")
-            changes, last = _Changes(message.device), moment["seq"]
-            while rows := await connection.fetch(_OPLOG, message.space, last, AT_ONCE):
-                for seq, op, device in rows:
-                    changes.add(unpack_operation(op), seq, device)
-                last = rows[-1]["seq"]
-                if last > moment["seq"] + OPERATIONS_MAX or len(changes.mine) > KEYS_MAX:
-                    raise too_many()
-            return await self._reply(connection, message.space, moment, changes)
+            authors = await authors_of(connection, space, identity.name)
+            wanted = authors.called(message.device) if message.device else None
+            pruned, now_s, is_logged = await connection.fetchrow(_FEED, space, message.since_s) or ()
+            moments = await connection.fetch(_MOMENTS, space, message.since_s, pruned)
+            has_base = bool(moments) and moments[0]["at_s"] <= message.since_s
+            # A time before the space began is refused for all devices together: it would empty the space.
+            if not (has_base or (moments and message.exact and (is_logged or (wanted and not pruned)))):
+                raise Refused(
+                    Code.NOT_FOUND, "no state of the space from that time is kept: choose a later time"
+                )
+            log = await _read(connection, message, moments[0]["seq"] if has_base else pruned, wanted)
+            shown = [*{parent for parent, _ in log.before}, *filter(log.is_edited, log.spans)]
+            places = await places_of(connection, space, shown[:PLACES_MAX])
+        reply = ChangedByReply(moments[0]["number"], moments[0]["at_s"], (), (), tuple(log.theirs), places)
+        if not message.exact:
+            return _by_moments(reply, log, moments)
+        caller = authors.label(identity.name, identity.device_name)
+        return replace(_exact(reply, log, moments), at_s=message.since_s, now_s=now_s, caller=caller)
 
-    async def _reply(
-        self, connection: Connection, space: SpaceId, moment: asyncpg.Record, changes: _Changes
-    ) -> ChangedByReply:
-        """What others did before the first change by the device stays, too. So each change has its own moment."""
-        seqs, numbers = zip(*await connection.fetch(_MOMENTS, space, moment["seq"]), strict=True)
-        theirs = changes.theirs()
-        before = {
-            key: numbers[bisect_left(seqs, seq) - 1]
-            for key, seq in changes.began.items()
-            if key not in theirs
-        }
-        names = tuple((*key, number) for key, number in before.items() if isinstance(key, tuple))
-        inodes = tuple((key, number) for key, number in before.items() if isinstance(key, int))
-        if sum(len(name) for _, name, _ in names) > NAMES_BYTES_MAX:
+
+async def _read(
+    connection: Connection, message: ChangedBy, after: int, wanted: set[Author] | None
+) -> UndoLog:
+    log, last = UndoLog(), after
+    while rows := await connection.fetch(_OPLOG, message.space, last, AT_ONCE, message.since_s):
+        for seq, op, is_later, *author in rows:
+            is_undone = is_later and (wanted is None or Author(*author) in wanted)
+            log.add(unpack_operation(op), seq, is_undone=is_undone)
+        last = rows[-1]["seq"]
+        if last > after + OPERATIONS_MAX or max(len(log.before), len(log.spans), len(log.created)) > KEYS_MAX:
             raise too_many()
-        shown = [*{parent for parent, _, _ in names}, *(ino for ino, _ in inodes)][:PLACES_MAX]
-        return ChangedByReply(
-            moment["number"],
-            moment["at_s"],
-            names,
-            inodes,
-            tuple({key if isinstance(key, int) else key[0] for key in theirs}),
-            await places_of(connection, space, shown),
-        )
+    if sum(len(name) for _, name in log.before) > NAMES_BYTES_MAX:
+        raise too_many()
+    return log
+
+
+def _numbers(log: UndoLog, moments: Sequence[asyncpg.Record]) -> dict[InodeId, int]:
+    """The moment with the earlier state of each inode; 0: none."""
+    seqs = [each["seq"] for each in moments]
+    found = {ino: log.moment_with(ino, seqs) for ino in log.spans}
+    return {ino: 0 if index is None else moments[index]["number"] for ino, index in found.items()}
+
+
+def _exact(reply: ChangedByReply, log: UndoLog, moments: Sequence[asyncpg.Record]) -> ChangedByReply:
+    return replace(
+        reply,
+        before=tuple((*name, ino) for name, ino in log.before.items()),
+        states=tuple((ino, number, log.is_edited(ino)) for ino, number in _numbers(log, moments).items()),
+        created=tuple(log.created),
+        moved=tuple(log.moved),
+        mtimes=tuple(each for each in log.mtimes.items() if each[0] not in log.created),
+    )
+
+
+def _by_moments(reply: ChangedByReply, log: UndoLog, moments: Sequence[asyncpg.Record]) -> ChangedByReply:
+    """For clients that look each name up in a moment. They leave ``theirs`` alone, so it has what they would lose."""
+    seqs, numbers = [each["seq"] for each in moments], _numbers(log, moments)
+    names, spared = [], log.theirs | log.moved
+    for name, ino in log.before.items():
+        moment = moments[bisect_left(seqs, log.first[name]) - 1]
+        if ino in log.spans and log.spans[ino][0] > moment["seq"]:
+            spared.add(ino)
+        else:
+            names.append((*name, moment["number"]))
+    edited = [ino for ino, number in numbers.items() if number and log.is_edited(ino)]
+    inodes = tuple((ino, numbers[ino]) for ino in edited if ino not in log.theirs)
+    return replace(reply, names=tuple(names), inodes=inodes, theirs=tuple(spared))
 
 
 def too_many() -> ProtocolFault:
@@ -133,8 +137,5 @@ def too_many() -> ProtocolFault:
 
 def changed_by(op: Operation) -> Iterable[Key]:
     """The names that an operation changes, and the file if it changes its contents or attributes."""
-    if isinstance(op, CloneRange):
-        return (op.dst,)
-    if isinstance(op, Write | Truncate | PunchHole | Setattr | Setxattr | Removexattr):
-        return (op.ino,)
-    return names_met(op)  # type: ignore[return-value]  # the same numbers
+    ino = edited_by(op)
+    return (ino,) if ino else names_met(op)  # type: ignore[return-value]  # the same numbers

@@ -1,0 +1,137 @@
+"""Reads from the oplog what each name and inode was before a device changed it. Pure.
+
+Operations name the inodes that they meet, so the earlier state of a name is always known. That of an inode is known
+only if a moment was recorded while it lasted. An older moment will not do: it lacks changes that must stay.
+"""
+
+from bisect import bisect_left
+from collections.abc import Sequence
+from typing import Final
+
+from cloudverge_protocol.ids import ID_MAX, InodeId
+from cloudverge_protocol.operations import (
+    RENAME_EXCHANGE,
+    CloneRange,
+    Create,
+    Link,
+    Operation,
+    PunchHole,
+    Removexattr,
+    Rename,
+    Rmdir,
+    Setattr,
+    Setxattr,
+    Truncate,
+    Unlink,
+    Write,
+)
+
+Name = tuple[InodeId, bytes]
+NONE: Final = InodeId(0)
+
+
+class UndoLog:
+    """Gets the operations in their order. If the device and others take turns, only its last turn is undone."""
+
+    def __init__(self) -> None:
+        self.before: dict[Name, InodeId] = {}
+        self.first: dict[Name, int] = {}  # the seq of the first change to undo
+        self.spans: dict[InodeId, tuple[int, int]] = {}  # the seqs that began and ended the earlier state
+        self.created: set[InodeId] = set()
+        self.mtimes: dict[InodeId, int | None] = {}  # of folders; None: older than the operations
+        self.theirs: set[InodeId] = set()  # others have edited them later
+        self.moved: set[InodeId] = set()  # others have changed their names later
+        self._edited: dict[InodeId, int] = {}
+        self._mtimes: dict[InodeId, int] = {}
+
+    def add(self, op: Operation, seq: int, *, is_undone: bool) -> None:
+        """The next operation."""
+        edited, names = edited_by(op), _names(op)
+        if is_undone:
+            self._undone(op, seq, edited, names)
+        else:
+            self._staying(edited, names)
+        if edited:
+            self._edited[edited] = seq
+        if isinstance(op, Create):
+            self._edited[op.ino] = seq
+        if isinstance(op, Create | Link | Unlink | Rmdir | Rename):
+            self._mtimes.update({parent: op.now_ns for parent, _ in names})
+        elif isinstance(op, Setattr) and op.mtime_ns is not None:
+            self._mtimes[op.ino] = op.mtime_ns
+
+    def _undone(
+        self, op: Operation, seq: int, edited: InodeId, names: dict[Name, tuple[InodeId, InodeId]]
+    ) -> None:
+        if isinstance(op, Create):
+            self.created.add(op.ino)
+        for name, (old, new) in names.items():
+            self.before.setdefault(name, old)
+            self.first.setdefault(name, seq)
+            self.mtimes.setdefault(name[0], self._mtimes.get(name[0]))
+            self.moved -= {old, new}
+            for ino in (name[0], old, new):
+                self._meet(ino, ID_MAX)
+        if edited and not isinstance(op, Write):
+            self.mtimes.setdefault(edited, self._mtimes.get(edited))
+        if isinstance(op, Rmdir):
+            self.mtimes.setdefault(op.ino, self._mtimes.get(op.ino))
+        self._meet(edited, seq)
+
+    def _meet(self, ino: InodeId, end: int) -> None:
+        if not ino or ino in self.created:
+            return
+        if ino in self.theirs or ino not in self.spans:
+            self.theirs.discard(ino)
+            self.spans[ino] = self._edited.get(ino, 0), end
+        else:
+            self._end(ino, end)
+
+    def _end(self, ino: InodeId, seq: int) -> None:
+        if ino in self.spans:
+            low, high = self.spans[ino]
+            self.spans[ino] = low, min(high, seq)
+
+    def _staying(self, edited: InodeId, names: dict[Name, tuple[InodeId, InodeId]]) -> None:
+        if edited in self.spans or edited in self.created:
+            self.theirs.add(edited)
+            self.created.discard(edited)
+            self.mtimes.pop(edited, None)
+        for name, inos in names.items():
+            self.mtimes.pop(name[0], None)
+            self.first.pop(name, None)
+            if displaced := self.before.pop(name, NONE):
+                self.moved.add(displaced)
+            for ino in inos:
+                if ino in self.spans or ino in self.created:
+                    self.moved.add(ino)
+                    self.created.discard(ino)
+
+    def is_edited(self, ino: InodeId) -> bool:
+        """Whether the device has changed its contents or attributes."""
+        return self.spans[ino][1] < ID_MAX
+
+    def moment_with(self, ino: InodeId, seqs: Sequence[int]) -> int | None:
+        """The index of the first moment that can have the earlier state. None of ``seqs`` is before the operations."""
+        low, high = self.spans[ino]
+        index = bisect_left(seqs, low)
+        return index if index < len(seqs) and seqs[index] < high else None
+
+
+def edited_by(op: Operation) -> InodeId:
+    """The inode whose contents or attributes an operation changes; 0: none."""
+    if isinstance(op, CloneRange):
+        return op.dst
+    if isinstance(op, Setattr):
+        return NONE if (op.mode, op.uid, op.gid, op.mtime_ns) == (None,) * 4 else op.ino
+    return op.ino if isinstance(op, Write | Truncate | PunchHole | Setxattr | Removexattr) else NONE
+
+
+def _names(op: Operation) -> dict[Name, tuple[InodeId, InodeId]]:
+    """The inode of each changed name, before and after."""
+    if isinstance(op, Rename):
+        left = op.target if op.flags & RENAME_EXCHANGE else NONE
+        return {(op.parent, op.name): (op.ino, left), (op.new_parent, op.new_name): (op.target, op.ino)}
+    if isinstance(op, Create | Link) and op.name:
+        return {(op.parent, op.name): (NONE, op.ino)}
+    return {(op.parent, op.name): (op.ino, NONE)} if isinstance(op, Unlink | Rmdir) else {}
