@@ -3,24 +3,35 @@
 The running mount does the work (``process/pastrequests``), so PATH must be in a mount.
 """
 
+import contextlib
+import os
+import shlex
+import sys
 import time
-from datetime import datetime
+from itertools import pairwise
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
+from cloudverge_mount.account.choice import Wish
+from cloudverge_mount.account.client import run
+from cloudverge_mount.account.serverapi import People
 from cloudverge_mount.commands.flags import AsJson, Yes
+from cloudverge_mount.commands.paths import Located, wish_for
 from cloudverge_mount.commands.tables import say, show
 from cloudverge_mount.commands.terminal import clean
-from cloudverge_mount.commands.units import parse_past, show_when
+from cloudverge_mount.commands.units import parse_past, show_state, show_when
 from cloudverge_mount.kernel.mounttable import resolve
+from cloudverge_mount.metadata.momentnames import exact_time
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.pendingwork import size_in_words
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
-from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 
 SHOWN = 20
+MILLISECOND_S = 0.001
+SKEW_S = 5.0  # listed times are by the clock of the servers, which may be ahead
 
 AnyPath = Annotated[
     Path, typer.Argument(metavar="PATH", help="A path in a mount. It need not exist any more.")
@@ -43,26 +54,47 @@ def _ask(path: Path, do: str, **arguments: object) -> dict[str, Any]:
     return answer
 
 
+def _state(text: str, key: str) -> dict[str, object]:
+    """The arguments for WHEN. Times are in the zone of this command. Only the mount knows names, which come first."""
+    try:
+        return {"name": text, key: parse_past(text, time.time(), SKEW_S)}
+    except Refused as error:
+        return {"name": text, "no_time": error.message}
+
+
+def _times(path: Path, versions: list[dict[str, Any]]) -> dict[float, str]:
+    """For the beginning and the deletion of each version, a time that ``--at`` takes for it."""
+    taken = {each["name"] for each in _ask(path, "snapshot")["snapshots"]}
+    times = sorted({row[key] for row in versions for key in ("at", "deleted_at") if row[key]})
+    return {at_s: show_state(at_s, end_s, taken) for at_s, end_s in pairwise([*times, time.time()])}
+
+
+def _warn(answer: dict[str, Any]) -> None:
+    if answer.get("warning"):
+        say(answer["warning"])
+
+
 def history(path: AnyPath, as_json: AsJson = False) -> None:
-    """List the kept versions of a file.
+    """List the kept versions of a file. cv restore --at takes their times.
 
     Each folder also has a hidden folder .snapshots with its earlier states: cd .snapshots shows them.
     """
     versions = _ask(path, "history")["versions"]
+    times = {} if as_json else _times(path, versions)
     columns = {
-        "WHEN": lambda row: show_when(int(row["at"])),
+        "WHEN": lambda row: times[row["at"]],
         "SIZE": lambda row: size_in_words(row["size"]),
         "WHO": lambda row: row["user"],
         "DEVICE": lambda row: row["device"],
         "": lambda row: (
             "current"
             if row["is_current"]
-            else f"deleted {show_when(int(row['deleted_at']))}"
+            else f"deleted {times[row['deleted_at']]}"
             if row["deleted_at"]
             else ""
         ),
     }
-    show(versions, columns, as_json=as_json, none=f"no version of {path} is kept")
+    show(versions, columns, as_json=as_json, none=f"no version of {clean(str(path))} is kept")
 
 
 def restore(
@@ -71,7 +103,7 @@ def restore(
         str,
         typer.Option(
             metavar="WHEN",
-            help="The state of this time, such as 2h (ago) or 2027-01-01T18:00.",
+            help="A time from cv history, a name in .snapshots, or a time such as 2h (ago) or 2027-01-01T18:00.",
             show_default=False,
         ),
     ] = "",
@@ -85,9 +117,10 @@ def restore(
     """Bring back a deleted file or folder, or an earlier version.
 
     Without --at, this is the last state of a deleted PATH, or the version before the current one. If PATH is a folder,
-    files that were deleted from it come back. What was created since stays.
+    files that were deleted from it come back. What was created since stays, unless --at needs its name. What a
+    restore replaces stays in the history.
     """
-    arguments: dict[str, object] = {"at": parse_past(at, time.time())} if at else {}
+    arguments = _state(at, "at") if at else {}
     if to is not None:
         record, below = _located(to)
         if record != _located(path)[0]:
@@ -98,10 +131,29 @@ def restore(
     answer = _ask(path, "restore", **arguments)
     paths = answer["paths"]
     what = clean(paths[0]) if len(paths) == 1 else f"{len(paths)} files and folders"
-    typer.echo(
-        f"{what}: {answer['restored']} restored"
-        if answer["restored"]
-        else f"nothing to restore: {path} is as it was then"
+    stayed, version = answer.get("stayed", []), _version(path, answer, at)
+    for each in stayed[:SHOWN]:
+        say(f"{each} was created since, and stays: cv history lists its earlier versions")
+    if len(stayed) > SHOWN:
+        say("and more")
+    if answer["restored"] or stayed:
+        typer.echo(f"{what}: {answer['restored']} restored{version}")
+    else:
+        typer.echo(clean(f"nothing to restore: {path} is as it was then{version}"))
+
+
+def _version(path: Path, answer: dict[str, Any], asked: str) -> str:
+    """Which state was restored, as the lists call it."""
+    at_s = answer.get("at")
+    if not at_s:
+        return ""
+    times = {}
+    with contextlib.suppress(CloudVergeError):  # the restore has succeeded
+        times = _times(path, _ask(path, "history")["versions"])
+    forms = {show_state(at_s, at_s + width_s) for width_s in (0, MILLISECOND_S, 1)}
+    when = asked if asked in forms else times.get(at_s) or show_state(at_s, at_s + MILLISECOND_S)
+    return (
+        f" ({clean(answer['name'])}, the state of {when})" if answer["name"] else f" (the version of {when})"
     )
 
 
@@ -112,7 +164,7 @@ def trash(
     """List deleted files and folders, and until when cv restore can bring them back."""
     answer = _ask(path or _only_mount(), "trash")
     columns = {
-        "DELETED": lambda row: show_when(int(row["at"])),
+        "DELETED": lambda row: show_state(row["at"], time.time()),
         "KEPT UNTIL": lambda row: show_when(int(row["until"])),
         "BY": lambda row: " on ".join(part for part in (row["user"], row["device"]) if part),
         "PATH": lambda row: row["path"] + ("/" if row["kind"] == "folder" else ""),
@@ -133,11 +185,15 @@ def _only_mount() -> Path:
 
 def undo(
     path: Annotated[Path | None, typer.Argument(metavar="PATH", help="Only below this folder.")] = None,
-    since: Annotated[str, typer.Option(metavar="WHEN", help="Such as 2h (ago) or 2027-01-01T18:00.")] = "",
+    since: Annotated[
+        str, typer.Option(metavar="WHEN", help="Such as 2h (ago), 2027-01-01T18:00, or a name in .snapshots.")
+    ] = "",
     device: Annotated[
         str,
         typer.Option(
-            metavar="NAME", help="Only what this device has done; cv devices lists them.", show_default=False
+            metavar="NAME",
+            help="Only what this device has done; cv devices and cv log list them.",
+            show_default=False,
         ),
     ] = "",
     yes: Yes = False,
@@ -148,25 +204,77 @@ def undo(
     """
     if not since:
         raise Refused(Code.INVALID, "a time is missing: add --since 2h, or --since 2027-01-01T18:00")
-    place, since_s = path or _only_mount(), parse_past(since, time.time())
-    plan = _ask(place, "undo", since=since_s, device=device)
-    if not plan["count"]:
-        typer.echo("there is nothing to undo")
-        return
+    place = path or _only_mount()
+    plan, device = _plan(place, _state(since, "since"), device)
     for step in plan["steps"][:SHOWN]:
         typer.echo(f"{step['do']:8}{clean(step['path'])}")
     if plan["count"] > SHOWN:
         typer.echo(f"and {plan['count'] - SHOWN} more")
     if plan["theirs"]:
-        typer.echo(f"{plan['theirs']} files stay, because others have changed them later")
-    then = show_when(int(plan["moment_at"]))
+        typer.echo(
+            f"{plan['theirs']} files stay, because others have changed them or taken their names later"
+        )
+    if not plan["count"]:
+        _fail_if_left(plan.get("failed", []))
+        typer.echo("there is nothing to undo")
+        return
     if not yes:
+        if plan.get("failed"):
+            typer.echo(f"{len(plan['failed'])} files cannot be returned, such as {clean(plan['failed'][0])}")
+        then = show_when(plan["moment_at"])
         typer.confirm(f"Return these {plan['count']} files and folders to their state of {then}?", abort=True)
-    before = datetime.now().isoformat(timespec="milliseconds")
-    answer = _ask(place, "undo", since=since_s, device=device, go=True)
-    for message in answer["failed"]:
+    before = exact_time(time.time())
+    answer = _ask(place, "undo", since=plan["moment_at"], device=device, go=True)
+    again = ["cv", "undo", str(resolve(place)), "--since", answer.get("began", before)]
+    again += ["--device", answer["caller"]] if answer.get("caller") else []
+    typer.echo(
+        f"{'partly done' if answer['failed'] else 'done'}. To undo this: {' '.join(map(_quoted, again))}"
+    )
+    _fail_if_left(answer["failed"])
+
+
+def _plan(place: Path, since: dict[str, object], device: str) -> tuple[dict[str, Any], str]:
+    """The steps, and what the space calls the device.
+
+    It may know a device of ``cv devices`` only by the name of its host, or not at all.
+    """
+    try:
+        return _ask(place, "undo", device=device, **since), device
+    except Refused as error:
+        if f"device '{device}'" not in error.message or not (number := _own_devices(place).get(device)):
+            raise
+    try:
+        return _ask(place, "undo", device=f"#{number}", **since), f"#{number}"
+    except Refused as error:
+        if error.code != Code.INVALID:
+            raise
+    say(f"the device {device} has never used this space")
+    return {"steps": [], "count": 0, "theirs": 0}, device
+
+
+def _own_devices(place: Path) -> dict[str, int]:
+    found: dict[str, int] = {}
+
+    async def read(people: People) -> None:
+        found.update({each.name: each.id for each in await people.devices()})
+
+    with contextlib.suppress(CloudVergeError):  # a machine has no account
+        run(wish_for(Located("", "", mount=_located(place)[0]), Wish()), read)
+    return found
+
+
+def _quoted(word: str) -> str:
+    """For a shell, with printable characters only."""
+    if word.isprintable():
+        return shlex.quote(word)
+    return "$'" + repr(b'"' + os.fsencode(word))[3:]  # with this quote in front, repr escapes the other kind
+
+
+def _fail_if_left(failed: list[str]) -> None:
+    for message in failed:
         say(f"left as it is: {message}")
-    typer.echo(f"done. To undo this: cv undo --since {before}")
+    if failed:
+        raise Refused(Code.INVALID, f"the undo is incomplete: {len(failed)} files and folders are left")
 
 
 def snapshot(
@@ -175,8 +283,12 @@ def snapshot(
     delete: Annotated[bool, typer.Option("--delete", help="Delete the snapshot with this name.")] = False,
 ) -> None:
     """Keep the present state of a folder until you delete the snapshot. It is in PATH/.snapshots/NAME."""
-    _ask(path, "snapshot", name=name, remove=delete)
-    typer.echo(f"snapshot {name} deleted" if delete else f"the snapshot is in {path / '.snapshots' / name}")
+    if not name:
+        raise Refused(Code.INVALID, "the name of the snapshot is empty: choose one, such as draft-1")
+    _warn(_ask(path, "snapshot", name=name, remove=delete))
+    typer.echo(
+        clean(f"snapshot {name} deleted" if delete else f"the snapshot is in {path / '.snapshots' / name}")
+    )
 
 
 def snapshots(
@@ -185,14 +297,15 @@ def snapshots(
 ) -> None:
     """List the snapshots that have a name."""
     place = path or _only_mount()
-    found = _ask(place, "snapshot")["snapshots"]
+    answer = _ask(place, "snapshot")
+    _warn(answer)
     columns = {
-        "MADE": lambda row: show_when(int(row["at"])),
+        "MADE": lambda row: show_state(row["at"], row["at"] + MILLISECOND_S),
         "BY": lambda row: row["user"],
         "FOLDER": lambda row: row["path"],
         "NAME": lambda row: row["name"],
     }
-    show(found, columns, as_json=as_json, none="there are no snapshots with a name")
+    show(answer["snapshots"], columns, as_json=as_json, none="there are no snapshots with a name")
 
 
 def retention(
@@ -205,13 +318,26 @@ def retention(
         ),
     ] = "",
     path: Annotated[Path | None, typer.Option("--path", metavar="PATH", help="A path in the mount.")] = None,
+    yes: Yes = False,
 ) -> None:
     """Show or set for how long a space keeps earlier states of its files.
 
     all=1d,hourly=7d keeps all states for a day, then one for each hour up to an age of 7 days. There is also daily,
-    weekly and monthly. trash=7d keeps deleted files for 7 days, whatever the other rules say.
+    weekly and monthly. trash=7d keeps deleted files for 7 days, whatever the other rules say. Rules that you do
+    not name stay as they are.
     """
-    answer = _ask(path or _only_mount(), "retention", policy=policy)
+    place = path or _only_mount()
+    if policy:
+        plan = _ask(place, "retention", policy=policy, dry_run=True)
+        if plan.get("lost_states") or plan.get("lost_trash"):
+            say(
+                f"{plan['policy']} deletes {plan['lost_states']} earlier states of the space,"
+                f" and {plan['lost_trash']} files and folders in the trash"
+            )
+            if not yes and sys.stdin.isatty():
+                typer.confirm("Delete them for good?", abort=True, err=True)
+    answer = _ask(place, "retention", policy=policy)
+    _warn(answer)
     typer.echo(answer["policy"] + ("  (the default of the cluster)" if answer["is_default"] else ""))
 
 
@@ -219,7 +345,8 @@ def purge(path: AnyPath, yes: Yes = False) -> None:
     """Remove all earlier versions of a file or folder for good. Its present state stays. Only for owners."""
     if not yes:
         typer.confirm(
-            f"Remove all earlier versions of {path}, also of everything that was ever in it?", abort=True
+            f"Remove all earlier versions of {clean(str(path))}, also in snapshots, and of all that was ever in it?",
+            abort=True,
         )
     _ask(path, "purge")
-    typer.echo(f"all earlier versions of {path} are removed; cv log names this")
+    typer.echo(f"all earlier versions of {clean(str(path))} are removed; cv log names this")

@@ -66,6 +66,13 @@ class Quota:
         rights = self._rights
         self._check(self.used_bytes + more, rights.quota_bytes, rights.promised_bytes, "bytes")
 
+    def has_room(self, more: int) -> bool:
+        """Whether another file with this many bytes fits, without what uncommitted operations may free."""
+        rights = self._rights
+        return not (
+            0 < rights.quota_bytes < self.used_bytes + more or 0 < rights.quota_inodes <= self.used_inodes
+        )
+
     def _check(self, level: int, limit: int, promised: int, kind: str) -> None:
         if limit and level > limit:
             if not self._is_settled():

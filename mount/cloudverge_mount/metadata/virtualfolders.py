@@ -23,7 +23,8 @@ import trio
 from cloudverge_mount.metadata.cache import Rows
 from cloudverge_mount.metadata.changes import Node
 from cloudverge_mount.metadata.database import LISTED
-from cloudverge_protocol.ids import ROOT_INODE, DentryId, InodeId, SpaceId
+from cloudverge_mount.metadata.momentnames import names_of, short_name
+from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE, DentryId, InodeId, SpaceId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.messages import Deleted, Moment, Moments, MomentsReply, Trash, TrashReply
 from cloudverge_protocol.moments import VIRTUAL, at_moment, present
@@ -48,7 +49,7 @@ class PastSource(Protocol):
 
 def name_of(moment: Moment) -> bytes:
     """The name of a moment: the one that a user chose, or the local time. Names of times sort, and need no quotes."""
-    return moment.snapshot or time.strftime("%Y-%m-%d_%H-%M-%S", time.localtime(moment.at_s)).encode()
+    return moment.snapshot or short_name(moment.at_s)
 
 
 def snapshots_in(parent: int) -> InodeId:
@@ -94,8 +95,10 @@ class VirtualFolders:
 
     async def _load_snapshots(self, folder: int) -> None:
         reply = await self._meta.moments(Moments(self._space, present(folder)))
+        is_root = present(folder) == ROOT_INODE
+        space = (reply if is_root else await self._meta.moments(Moments(self._space, ROOT_INODE))).moments
         newest_s = max((moment.at_s for moment in reply.moments), default=0.0)
-        found = {name_of(moment): (moment.inode, moment.at_s) for moment in reply.moments}
+        found = {name: (moment.inode, moment.at_s) for name, moment in names_of(reply.moments, space).items()}
         self._show(folder, present(folder), 0o555, newest_s, found)
 
     async def _load_trash(self) -> None:
@@ -124,12 +127,17 @@ class VirtualFolders:
         rows = {name: (node.row, at_s) for name, (node, at_s) in below.items() if node and node.row}
         self._show(TRASH, ROOT_INODE, 0o700, newest_s, rows)
 
+    async def links_below(self, folder: int) -> TrashReply:
+        """The names in a deleted folder whose files live on elsewhere. Its rows cannot have them."""
+        return await self._meta.trash(Trash(self._space, present(folder), links=True))
+
     def _free_name(self, name: bytes, taken: Collection[bytes]) -> bytes:
-        stem, dot, ending = name.partition(b".")
-        found = name
+        """Short enough for the name of its description, too."""
+        most = NAME_MAX - len(INFO_SUFFIX)
+        found = _marked(name, b"", most)
         while found in taken:
             self._copies[name] += 1
-            found = b"%s.%d%s%s" % (stem, self._copies[name] + 1, dot, ending)
+            found = _marked(name, b".%d" % (self._copies[name] + 1), most)
         return found
 
     def put_info(self, name: bytes, text: bytes) -> Inode:
@@ -171,6 +179,14 @@ class VirtualFolders:
                 last_id += 1  # listings are in the order of these ids
                 rows.put_name(Dentry(inode.ino, name, row.ino, stat.S_IFMT(row.mode), DentryId(last_id)))
         self._read_at[folder] = trio.current_time()
+
+
+def _marked(name: bytes, mark: bytes, most: int) -> bytes:
+    """The name with a mark before its ending, cut to ``most`` bytes between two characters."""
+    stem, dot, ending = os.fsdecode(name).partition(".")
+    while len(found := os.fsencode(stem) + mark + os.fsencode(dot + ending)) > most:
+        stem, ending = (stem[:-1], ending) if len(stem) > len(ending) else (stem, ending[1:])
+    return found
 
 
 def path_of(folders: Mapping[InodeId, bytes], parent: InodeId, name: bytes) -> str:

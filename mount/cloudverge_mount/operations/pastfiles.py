@@ -1,8 +1,12 @@
 """Finds files and folders of the past by their path."""
 
+import os
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
+from msgspec.structs import replace
+
+from cloudverge_mount.metadata.momentnames import distinct, is_listed, micros, moment_called
 from cloudverge_mount.metadata.virtualfolders import PastSource
 from cloudverge_mount.operations.context import Core
 from cloudverge_mount.operations.names import Names
@@ -10,21 +14,27 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import (
+    Moment,
     Moments,
+    Snapshot,
+    SnapshotsReply,
     Trash,
     Version,
     Versions,
     VersionsReply,
 )
-from cloudverge_protocol.moments import moment_of, present
+from cloudverge_protocol.moments import at_moment, moment_of, present
 
 TOGETHER_S = 3600.0  # what was deleted from a folder within this time is brought back together
+FOLDERS_MAX = 20  # that had one path, and in which versions are looked for
+SAVING_S = 60
 
 
 class VersionSource(PastSource, Protocol):
     """The part of the metaserver's client that is needed here."""
 
     async def versions(self, request: Versions) -> VersionsReply: ...
+    async def snapshot(self, request: Snapshot) -> SnapshotsReply: ...
 
 
 class Source(NamedTuple):
@@ -32,6 +42,7 @@ class Source(NamedTuple):
 
     path: tuple[bytes, ...]
     inode: Inode
+    at_s: float = 0.0  # the time of this version; 0: it is from the trash
 
 
 class PastFiles:
@@ -54,33 +65,125 @@ class PastFiles:
         return inode
 
     async def at(self, path: Sequence[bytes], at_s: float) -> Source:
-        """What was at this path at a time. Raises Refused(NOT_FOUND)."""
-        kept = (await self._meta.moments(Moments(self._space, ROOT_INODE))).moments
-        moment = next((each for each in reversed(kept) if each.at_s <= at_s), None)
+        """What was at this path at a time, or what a list shows with this time. Raises Refused(NOT_FOUND)."""
+        kept = await self._moments(ROOT_INODE)
+        moment = next((each for each in reversed(kept) if micros(each.at_s) <= micros(at_s)), None)
+        known = await self._versions_or_none(path)
+        version = next((each for each in known if micros(each.at_s) <= micros(at_s)), None)
+        if version is not None:
+            source, is_named = Source(tuple(path), version.inode, version.at_s), is_listed(at_s, version.at_s)
+            if version.ended_s and is_listed(at_s, version.ended_s):
+                return source
+            is_newer = moment is None or version.at_s > moment.at_s
+            if not version.inode.is_dir:
+                if is_named or (is_newer and not 0 < version.ended_s <= at_s):
+                    return source
+            elif is_named and is_newer:  # the first state in which the folder was like this
+                moment = next((each for each in kept if each.at_s >= version.at_s), None)
+                if moment is None or 0 < version.ended_s <= moment.at_s:
+                    return source
         if moment is None:
             raise Refused(Code.NOT_FOUND, "no state of the space from that time is kept: see cv history")
-        inode = await self.now(path, moment.inode.ino)
-        if inode is None:
-            raise Refused(Code.NOT_FOUND, f"{shown(path)} did not exist at that time: see cv history")
-        return Source(tuple(path), inode)
+        found = await self.in_moment(path, moment)
+        if (
+            version is not None
+            and not found.inode.is_dir
+            and present(found.inode.ino) == present(version.inode.ino)
+        ):
+            return found._replace(at_s=version.at_s)
+        return found
+
+    async def in_moment(self, path: Sequence[bytes], moment: Moment) -> Source:
+        """What a folder ``.snapshots`` on the way shows for this path. Raises Refused(NOT_FOUND).
+
+        The folder of a snapshot comes first, then the root, then folders that may have had another path.
+        """
+        own, number = present(moment.inode.ino), moment_of(moment.inode.ino)
+        for depth, folder in sorted(enumerate(await self._way(path)), key=lambda each: each[1] != own):
+            root = at_moment(folder, number)
+            if await self._exists(root) and (inode := await self.now(path[depth:], root)) is not None:
+                return Source(tuple(path), inode, moment.at_s)
+        raise Refused(Code.NOT_FOUND, f"{shown(path)} did not exist at that time: see cv history")
+
+    async def recorded(self, current: Source) -> Source:
+        """The current version in a moment, because only the past can be copied. Raises Refused(NOT_FOUND)."""
+        for moment in (await self._moments(current.inode.ino))[-1:]:
+            if moment.seq >= current.inode.version:
+                return current._replace(inode=moment.inode)
+        raise Refused(
+            Code.NOT_FOUND, f"this is the current version of {shown(current.path)}: copy it with cp"
+        )
+
+    async def called(self, path: Sequence[bytes], name: bytes) -> Moment | None:
+        """The moment with this name in ``.snapshots``; of several snapshots, the nearest one above ``path``."""
+        named = (await self._meta.snapshot(Snapshot(self._space))).snapshots
+        folders = [each.folder for each in named if each.name == name]
+        near = [folder for folder in await self._way(path) if folder in folders][-1:]
+        found, depths = [], []
+        for folder in near or folders:
+            for moment in await self._moments(folder):
+                if moment.snapshot == name:
+                    way = await self._way(path, at_moment(ROOT_INODE, moment_of(moment.inode.ino)))
+                    found.append(moment)
+                    depths.append(way.index(folder) if folder in way else -1)
+        if found and (near or max(depths) >= 0):
+            return found[depths.index(max(depths))]
+        if (timed := moment_called(name, await self._moments(ROOT_INODE))) is not None:
+            return timed
+        if len(found) > 1:
+            raise Refused(
+                Code.INVALID,
+                f"several folders have a snapshot {os.fsdecode(name)}: give a PATH in one of them",
+            )
+        return found[0] if found else None
+
+    async def _moments(self, folder: InodeId) -> tuple[Moment, ...]:
+        return (await self._meta.moments(Moments(self._space, folder))).moments
+
+    async def _way(self, path: Sequence[bytes], root: int = ROOT_INODE) -> list[InodeId]:
+        """The folders from the root on, as far as they exist."""
+        way = [root]
+        for name in path:
+            inode = await self.now((name,), way[-1])
+            if inode is None or not inode.is_dir:
+                break
+            way.append(inode.ino)
+        return [present(ino) for ino in way]
+
+    async def _versions_or_none(self, path: Sequence[bytes]) -> tuple[Version, ...]:
+        try:
+            return await self.versions(path)
+        except Refused:
+            return ()
 
     async def versions(self, path: Sequence[bytes]) -> tuple[Version, ...]:
         """All kept versions of this path, the newest first. Raises Refused(NOT_FOUND)."""
         if not path:
             return ()
-        parent = await self._folder(path[:-1])
-        found = await self._versions_in(parent, path[-1])
-        if not found and not moment_of(parent.ino):
-            deleted = await self.last(path[:-1])  # an earlier folder with the same name
-            found = () if deleted is None else await self._versions_in(deleted, path[-1])
-        return found
+        folders, found = {ROOT_INODE}, list[Version]()
+        for depth, name in enumerate(path):
+            if not folders:
+                raise Refused(
+                    Code.NOT_FOUND, f"no folder {shown(path[:depth])} is kept: it never existed, or expired"
+                )
+            found = [each for folder in folders for each in await self._versions_in(folder, name)]
+            found.sort(key=lambda each: (not moment_of(each.inode.ino), each.inode.version), reverse=True)
+            folders = await self._folders_among(found)
+        times = distinct([each.at_s for each in found])
+        return tuple(replace(each, at_s=at_s) for each, at_s in zip(found, times, strict=True))
 
-    async def _versions_in(self, folder: Inode, name: bytes) -> tuple[Version, ...]:
+    async def _folders_among(self, versions: Sequence[Version]) -> set[InodeId]:
+        """The present folder, and the deleted ones before it. One that was renamed has taken its history along."""
+        inos = [each.inode.ino for each in versions if each.inode.is_dir]
+        newest = list(dict.fromkeys(map(present, inos)))[:FOLDERS_MAX]
+        return {ino for ino in newest if ino in inos or not await self._exists(ino)}
+
+    async def _versions_in(self, folder: InodeId, name: bytes) -> tuple[Version, ...]:
         """Those of a name in a folder that may be deleted.
 
         If deleting it took a while, its last kept state may lack files. So this looks at all states.
         """
-        return (await self._meta.versions(Versions(self._space, present(folder.ino), name))).versions
+        return (await self._meta.versions(Versions(self._space, folder, name))).versions
 
     async def last(self, path: Sequence[bytes]) -> Inode | None:
         """What was deleted at this path last. When the trash has forgotten it, a moment may still have it."""
@@ -95,13 +198,6 @@ class PastFiles:
         except Refused:
             return False
 
-    async def _folder(self, path: Sequence[bytes]) -> Inode:
-        """The folder at this path, or the last one that was there."""
-        found = await self.now(path) or await self.last(path)
-        if found is None:
-            raise Refused(Code.NOT_FOUND, f"no folder {shown(path)} is kept: it never existed, or expired")
-        return found
-
     async def lost(self, path: Sequence[bytes]) -> list[Source]:
         """What ``cv restore`` brings back without a time.
 
@@ -114,7 +210,10 @@ class PastFiles:
         found = [version for version in await self.versions(path) if moment_of(version.inode.ino)]
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no earlier version of {shown(path)}")
-        return [Source(tuple(path), found[0].inode)]
+        # A program that saves in place empties the file first, and a moment can lie in between.
+        if now is not None and len(found) > 1 and _is_half_saved(found[0].inode, now):
+            del found[0]
+        return [Source(tuple(path), found[0].inode, found[0].at_s)]
 
     async def _deleted_from(self, path: Sequence[bytes], folder: InodeId) -> list[Source]:
         deleted = (await self._meta.trash(Trash(self._space, folder))).deleted
@@ -129,6 +228,11 @@ class PastFiles:
         return [Source((*path, each.name), each.inode) for each in deleted if each.at_s > last_s - TOGETHER_S]
 
 
+def _is_half_saved(then: Inode, now: Inode) -> bool:
+    is_emptied = present(then.ino) == now.ino and then.size == 0 < now.size
+    return is_emptied and 0 <= now.mtime_ns - then.mtime_ns < SAVING_S * 10**9
+
+
 def shown(path: Sequence[bytes]) -> str:
     """A path for messages."""
-    return "/" + b"/".join(path).decode(errors="backslashreplace")
+    return "/" + os.fsdecode(b"/".join(path))

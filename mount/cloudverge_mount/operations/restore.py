@@ -1,86 +1,181 @@
 """Brings files and folders back from the past, without moving their bytes.
 
 Each file is one ordinary operation: a ``Create`` that is ``like`` an inode of the past. So other devices, quotas and
-the journal see nothing special, and a restore can itself be undone.
+the journal see nothing special, and a restore can itself be undone. The history keeps all that is replaced.
+
+An existing file is replaced by a rename. It is rewritten in place if its hard links need that, or if the quota has no
+room for both versions. What does not fit is tried again when the other files have made room.
 
 The kernel does not know of these changes. ``finish`` makes it forget the names and folders that it may have cached.
 """
 
 import os
 import stat
-from typing import Final
+from collections import Counter
+from collections.abc import Iterable
+from typing import Final, NamedTuple
 
 import trio
+from msgspec.structs import replace
 
 from cloudverge_mount.metadata.cache import UNKNOWN
 from cloudverge_mount.metadata.workingset import NotLoaded
-from cloudverge_mount.operations.attributes import truncate
+from cloudverge_mount.operations.attributes import truncate, with_folder
 from cloudverge_mount.operations.context import Core
 from cloudverge_mount.operations.copyrange import Copying
+from cloudverge_mount.operations.inheritance import changes_to, traits_of
+from cloudverge_mount.operations.keeping import keep_state
 from cloudverge_mount.operations.listing import Listing
 from cloudverge_mount.operations.names import Names
-from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.errors import CloudVergeError, NoRoom, Refused
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
-from cloudverge_protocol.operations import Create, Setattr
+from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
+from cloudverge_protocol.operations import Create, Operation, Setattr
 
 TURN: Final = 50  # files restored before other tasks can run
 OWN_NAME: Final = b".cv-restore-%d"
+MANY_LINKS: Final = (
+    "the trash cannot list so many hard links, but --at with a time before the deletion has all"
+)
+KERNEL_PATIENCE_S: Final = 10.0
+
+
+class Job(NamedTuple):
+    """Put ``source`` at a name. Without a name, it is a folder that ``parent`` shall equal."""
+
+    source: int
+    parent: int
+    name: bytes
+    path: str
+
+
+class Manner(NamedTuple):
+    """How a restore treats the files that exist."""
+
+    replaces: bool = True  # False: they stay
+    relinks: bool = False  # a name that was a hard link of one of them is one again
+    in_place: bool = False  # a file that gets an earlier version of itself keeps its number
+
+
+PLAIN: Final = Manner()
 
 
 class Restoring:
-    """One restore. ``count``: the files and folders that were brought back."""
+    """One restore. ``count``: the files and folders that were brought back. ``stayed``: what was not replaced."""
 
-    def __init__(self, core: Core, names: Names, listing: Listing) -> None:
+    def __init__(self, core: Core, names: Names, listing: Listing, manner: Manner = PLAIN) -> None:
         self._core, self._names, self._listing, self._copying = core, names, listing, Copying(core)
+        self._manner = manner
         self.count = 0
+        self.stayed: list[str] = []
         self._changed: set[int] = set()  # files and folders that the kernel may know
         self._changed_names: set[tuple[int, bytes]] = set()
+        self._new_folders: set[int] = set()
+        self._folders: dict[
+            int, Job
+        ] = {}  # they get their attributes last, because new names change their times
+        self._copies: dict[int, InodeId] = {}  # of each source, for its other names
+        self._reused: set[int] = set()  # existing files among these copies
+        self._links: dict[int, dict[bytes, InodeId]] = {}  # of deleted folders, to files that exist
 
     def note(self, parent: int, name: bytes) -> None:
         """This name has changed."""
+        if parent not in self._new_folders:
+            self._changed_names.add((parent, name))
         self._changed.add(parent)
-        self._changed_names.add((parent, name))
 
     def finish(self) -> None:
         """Make the kernel forget what has changed."""
         self._core.drop_in_kernel(self._changed, self._changed_names)
 
+    async def visible(self) -> None:
+        """After ``finish``: wait until programs see the result."""
+        with trio.move_on_after(KERNEL_PATIENCE_S):
+            for ino in self._changed:
+                await self._core.settled(ino)
+
+    async def make_room(self) -> None:
+        """Wait until the quota counts what was freed."""
+        await self._core.sync()
+        await self._core.rights.ask_promise()
+
+    # --- trees -------------------------------------------------------------------------------------------
+
     async def bring_back(self, source: int, parent: int, name: bytes) -> None:
-        """Put the file or folder ``source`` of the past at a name.
+        """Put the file or folder ``source`` of the past at a name. Raises the first error.
 
-        An existing file is replaced, unless it has the same contents. In an existing folder, files that are not in
-        ``source`` stay.
+        In an existing folder, files that are not in ``source`` stay.
         """
-        there = await self._core.retry(self._there, parent, name)
-        row = await self._core.retry(self._core.row, source)
-        if there is None:
-            self.note(parent, name)
-            await self._fill_new(row, await self._make(source, parent, name))
-        elif row.is_dir and there.is_dir:
-            async for below, inode in self._listing.children(source):
-                await self.bring_back(inode.ino, there.ino, below)
-        elif row.is_dir or there.is_dir:
-            kinds = ("a folder", "a file") if row.is_dir else ("a file", "a folder")
-            shown = os.fsdecode(name)
-            raise Refused(
-                Code.EXISTS, f"{shown} was {kinds[0]}, and is {kinds[1]} now: restore it to another path"
-            )
-        elif not await self._core.retry(same_contents, self._core, row, there):
-            self.note(parent, name)
-            own = OWN_NAME % there.ino
-            if await self._core.retry(self._there, parent, own) is not None:
-                await self._names.unlink(parent, own)  # an earlier restore was interrupted
-            await self._make(source, parent, own)
-            await self._names.rename(parent, own, parent, name, 0)
+        if left := await self.run([Job(source, parent, name, os.fsdecode(name))]):
+            raise left[0][1]
 
-    async def _fill_new(self, source: Inode, folder: InodeId) -> None:
-        """Bring back what was in a folder of the past. Afterwards, the new folder gets its old times."""
-        if not source.is_dir:
-            return
-        async for name, inode in self._listing.children(source.ino):
-            await self._fill_new(inode, await self._make(inode.ino, folder, name))
-        await self._core.change(self._set_attributes, folder, source)
+    async def run(self, jobs: Iterable[Job]) -> list[tuple[Job, CloudVergeError]]:
+        """Do as much as possible. Returns what is left."""
+        waiting, left = list(jobs), list[tuple[Job, CloudVergeError]]()
+        try:
+            incomplete = [job for job in waiting if not await self._load_links(job.source)]
+            while waiting:
+                count = self.count
+                await self._pass(waiting, left)
+                if self.count > count and any(isinstance(error, NoRoom) for _, error in left):
+                    await self.make_room()
+                    waiting, left = [job for job, _ in left], []
+            for folder, job in list(self._folders.items()):
+                await self.set_attributes(job.source, folder)
+                del self._folders[folder]
+            left += [(job, Refused(Code.TOO_MANY_LINKS, MANY_LINKS)) for job in incomplete]
+        except CloudVergeError as error:
+            left += [(job, error) for job in waiting or self._folders.values()]
+        return left
+
+    async def _load_links(self, source: int) -> bool:
+        """Returns whether all are known."""
+        if moment_of(source) != DELETED or not (await self._core.retry(self._core.row, source)).is_dir:
+            return True
+        reply = await self._core.loader.virtual.links_below(source)
+        for parent, name, ino in reply.links:
+            self._links.setdefault(at_moment(parent, DELETED), {})[name] = self._copies[ino] = ino
+        return reply.is_complete
+
+    async def _pass(self, waiting: list[Job], left: list[tuple[Job, CloudVergeError]]) -> None:
+        done = 0
+        while waiting:
+            try:
+                waiting[-1:] = reversed(await self._do(waiting[-1]))
+            except (Refused, NoRoom) as error:
+                left.append((waiting.pop(), error.with_traceback(None)))
+            done += 1
+            if done % TURN == 0:
+                await trio.lowlevel.checkpoint()
+
+    async def _do(self, job: Job) -> list[Job]:
+        """Returns the jobs below a folder."""
+        core, (source, parent, name, path) = self._core, job
+        row = await core.retry(core.row, source)
+        there = await (core.retry(self._there, parent, name) if name else core.retry(core.row, parent))
+        if there is not None and not self._manner.replaces and not (row.is_dir and there.is_dir):
+            if not await core.retry(same_contents, core, row, there):
+                self.stayed.append(path)
+            return []
+        if not row.is_dir:
+            await self.put_file(row, parent, name)
+            return []
+        below = {each: inode.ino async for each, inode in self._listing.children(source)}
+        below |= self._links.get(source, {})
+        if there is None or not there.is_dir:
+            if there is not None:
+                await self.remove(parent, name, there)
+            folder = await self.make_folder(source, parent, name)
+        else:
+            folder = there.ino
+            if self._manner.replaces and not await core.retry(same_attributes, core, row, there):
+                self.count += 1
+        if self._manner.replaces or folder in self._new_folders:
+            self._folders[folder] = job
+        return [
+            Job(ino, folder, each, f"{path.rstrip('/')}/{os.fsdecode(each)}") for each, ino in below.items()
+        ]
 
     def _there(self, parent: int, name: bytes) -> Inode | None:
         self._core.check_readable(parent)
@@ -89,47 +184,147 @@ class Restoring:
             raise NotLoaded(name=(parent, name))
         return self._core.row(entry.ino) if isinstance(entry, Dentry) else None
 
+    # --- files -------------------------------------------------------------------------------------------
+
+    async def put_file(self, row: Inode, parent: int, name: bytes) -> None:
+        """Put anything of the past but a folder at a name, whatever is there."""
+        there = await self._core.retry(self._there, parent, name)
+        twin = self._copies.get(row.ino) or await self._survivor(row)
+        if there is not None and (there.ino == twin if twin else await self._reuse(row, there)):
+            self._copies[row.ino] = there.ino
+            self._reused.add(there.ino)
+            return
+        self.note(parent, name)
+        if there is not None and (there.is_dir or not (twin or self._fits(row))):
+            await self._clear(row, twin, parent, name, there)
+            there = None
+        own = name if there is None else OWN_NAME % there.ino
+        if there is not None and (rest := await self._core.retry(self._there, parent, own)) is not None:
+            await self.remove(parent, own, rest)  # an earlier restore was interrupted
+        if twin:
+            await self.link(twin, parent, own)
+        self._copies[row.ino] = twin or await self._make(row.ino, parent, own)
+        if there is not None:
+            await self._names.rename(parent, own, parent, name, 0, trashed=True)
+            await self._let_go(there.ino)
+
+    async def _survivor(self, row: Inode) -> InodeId | None:
+        """The file itself, if it has only lost names."""
+        core = self._core
+        if not self._manner.relinks or row.nlink < 2:
+            return None
+        try:
+            now = await core.retry(core.row, present(row.ino))
+        except Refused:
+            return None
+        has_lost = 0 < now.nlink < row.nlink and now.ino not in self._reused
+        return now.ino if has_lost and await core.retry(same_state, core, row, now) else None
+
+    async def _reuse(self, row: Inode, there: Inode) -> bool:
+        """Make ``there`` equal to ``row``, if that is better than a new file."""
+        core, is_itself = self._core, present(row.ino) == there.ino
+        if there.ino in self._reused:
+            return False
+        if (is_itself or there.nlink <= row.nlink) and await core.retry(same_state, core, row, there):
+            return True
+        if there.nlink > 1:  # its other names change, too, which is wrong for links that were made since
+            is_better = is_itself and there.nlink <= row.nlink and self._manner.relinks
+        elif row.is_file and there.is_file and (not self._fits(row) or (is_itself and self._manner.in_place)):
+            is_better = True
+        else:
+            is_better = await core.retry(same_contents, core, row, there)
+        if is_better:
+            await self.rewrite(row.ino, there.ino)
+        return is_better
+
+    def _fits(self, row: Inode) -> bool:
+        return self._core.ledger.quota.has_room(_stored(row))
+
+    async def _clear(self, row: Inode, twin: int | None, parent: int, name: bytes, there: Inode) -> None:
+        """Remove ``there`` with all that is in it, unless ``row`` would not fit even then."""
+        found = [(parent, name, there)]
+        for _, _, inode in found:  # the list grows
+            if inode.is_dir:
+                found.extend([(inode.ino, *each) async for each in self._listing.children(inode.ino)])
+        if not twin:
+            names = Counter(inode for _, _, inode in found)
+            freed = [inode for inode, count in names.items() if inode.is_dir or count >= inode.nlink]
+            await self._core.retry(self._check_room, _stored(row) - sum(map(_stored, freed)), not freed)
+        for each in reversed(found):
+            await self.remove(*each)
+
+    def _check_room(self, growth: int, is_new: bool) -> None:
+        if is_new:
+            self._core.ledger.quota.check_inode()
+        if growth > 0:
+            self._core.ledger.quota.check_bytes(growth)
+
     # --- changes -----------------------------------------------------------------------------------------
+
+    async def remove(self, parent: int, name: bytes, there: Inode) -> None:
+        """Remove a file or an empty folder. The history keeps it."""
+        await (self._names.rmdir if there.is_dir else self._names.unlink)(parent, name, trashed=True)
+        self.note(parent, name)
+        await self._let_go(there.ino)
+
+    async def _let_go(self, ino: int) -> None:
+        """The kernel never forgets an inode that it has not seen, so it would count for the quota until the unmount."""
+        self._changed.add(ino)
+        await self._names.forget([(ino, 1)])
+
+    async def link(self, ino: int, parent: int, name: bytes) -> None:
+        """Give an existing file another name."""
+        await self._names.link(ino, parent, name)
+        self.note(parent, name)
+        self._changed.add(ino)
+        self.count += 1
 
     async def make_folder(self, source: int, parent: int, name: bytes) -> InodeId:
         """Bring back a folder without its contents."""
         self.note(parent, name)
-        return await self._make(source, parent, name)
+        folder = await self._make(source, parent, name)
+        self._new_folders.add(folder)
+        return folder
 
     async def _make(self, source: int, parent: int, name: bytes) -> InodeId:
+        ino = await self._core.change(self._copy, source, parent, name)
         self.count += 1
-        if self.count % TURN == 0:
-            await trio.lowlevel.checkpoint()
-        return await self._core.change(self._copy, source, parent, name)
+        return ino
 
     def _copy(self, source: int, parent: int, name: bytes) -> InodeId:
         core = self._core
         core.check_writable(parent)
-        core.ledger.quota.check_inode()
-        row = core.row(source)
-        stored = max(0, row.size - row.hole_bytes) if row.is_file else 0
-        core.ledger.quota.check_bytes(stored)
-        ino, dentry = InodeId(core.take_id()), DentryId(core.take_id())
+        row, inherits = core.row(source), core.row(parent).mode & stat.S_ISGID
+        self._check_room(_stored(row), True)
+        ino, dentry, now_ns = InodeId(core.take_id()), DentryId(core.take_id()), core.clock_ns()
         op = Create(
-            InodeId(parent), name, ino, dentry, row.mode, row.uid, row.gid, core.clock_ns(), row.rdev, row.target,
+            InodeId(parent), name, ino, dentry, row.mode, row.uid, row.gid, now_ns, row.rdev, row.target,
             InodeId(source),
         )  # fmt: skip
-        core.ledger.accept(op, newborn=ino, growth=stored)
-        if stat.S_ISDIR(row.mode):
+        core.ledger.accept(op, newborn=ino, growth=_stored(row))
+        if row.is_dir:
             core.leases.made(ino)
+        if inherits:
+            core.ledger.accept(
+                Setattr(ino, now_ns, stat.S_IMODE(row.mode) if row.is_dir else None, gid=row.gid)
+            )
         return ino
 
     async def rewrite(self, source: int, ino: InodeId) -> None:
         """Give an existing file the contents and attributes that it had in the past."""
+        core = self._core
+        row, now = await core.retry(core.row, source), await core.retry(core.row, ino)
+        differs = row.is_file and not await core.retry(same_contents, core, row, now)
+        if differs:  # nothing may fail after the first change
+            await core.retry(_load_extents, core, row)
+            await core.retry(self._check_room, _stored(row) - _stored(now), False)
+        await core.change(keep_state, core, ino)
         self.count += 1
         self._changed.add(ino)
-        row = await self._core.retry(self._core.row, source)
-        if row.is_file:
-            # Load them first: nothing may fail after the file was emptied.
-            await self._core.retry(_load_extents, self._core, row)
-            await self._core.change(truncate, self._core, ino, 0, None)
+        if differs:
+            await core.change(truncate, core, ino, row.size, None)
             await self._clone(source, ino, row.size)
-        await self._core.change(self._set_attributes, ino, row)
+        await self.set_attributes(source, ino)
 
     async def _clone(self, source: int, ino: int, size: int) -> None:
         handles, done = self._core.handles, 0
@@ -142,11 +337,32 @@ class Restoring:
             handles.close_file(taken)
             handles.close_file(given)
 
-    def _set_attributes(self, ino: InodeId, row: Inode) -> None:
-        self._core.check_writable(ino)
-        now_ns, mode = self._core.clock_ns(), None if stat.S_ISLNK(row.mode) else stat.S_IMODE(row.mode)
-        op = Setattr(ino, now_ns, mode, row.uid, row.gid, row.atime_ns, row.mtime_ns)
-        self._core.ledger.accept(op)
+    async def set_attributes(self, source: int, ino: int, mtime_ns: int | None = None) -> None:
+        """Give an inode the attributes and times of ``source``, or another mtime."""
+        await self._core.change(self._set_attributes, source, InodeId(ino), mtime_ns)
+
+    def _set_attributes(self, source: int, ino: InodeId, mtime_ns: int | None) -> None:
+        core = self._core
+        core.check_writable(*with_folder(core, ino))
+        row, now_ns = core.row(source), core.clock_ns()
+        ops: list[Operation] = [
+            replace(op, mode=None) if isinstance(op, Setattr) and stat.S_ISLNK(row.mode) else op
+            for op in changes_to(ino, traits_of(core, ino), traits_of(core, source), now_ns)
+        ]
+        mtime_ns = row.mtime_ns if mtime_ns is None else mtime_ns
+        if core.shown(core.row(ino)).mtime_ns != mtime_ns:
+            ops.append(Setattr(ino, now_ns, atime_ns=row.atime_ns, mtime_ns=mtime_ns))
+        for op in ops:
+            core.ledger.accept(op)
+            self._changed.add(ino)
+
+
+def _stored(row: Inode) -> int:
+    return max(0, row.size - row.hole_bytes) if row.is_file else 0
+
+
+def _special(row: Inode) -> tuple[int, bytes, int]:
+    return stat.S_IFMT(row.mode), row.target, row.rdev
 
 
 def _load_extents(core: Core, row: Inode) -> None:
@@ -158,7 +374,7 @@ def _load_extents(core: Core, row: Inode) -> None:
 def same_contents(core: Core, then: Inode, now: Inode) -> bool:
     """Whether two files have the same bytes or target. An attempt for ``Core.retry``."""
     if not (then.is_file and now.is_file):
-        return (then.mode, then.target) == (now.mode, now.target)
+        return _special(then) == _special(now)
     if then.size != now.size or core.content.is_dirty(now.ino):
         return False
     local = core.ledger.local
@@ -166,3 +382,13 @@ def same_contents(core: Core, then: Inode, now: Inode) -> bool:
     return all(
         tuple(local.extents(then.ino, each)) == tuple(local.extents(now.ino, each)) for each in regions
     )
+
+
+def same_attributes(core: Core, then: Inode, now: Inode) -> bool:
+    """Whether mode, owner, mtime and extended attributes are equal. An attempt."""
+    return then.mtime_ns == now.mtime_ns and traits_of(core, then.ino) == traits_of(core, now.ino)
+
+
+def same_state(core: Core, then: Inode, now: Inode) -> bool:
+    """Whether contents and attributes are equal. An attempt."""
+    return same_attributes(core, then, now) and same_contents(core, then, now)

@@ -1,24 +1,36 @@
 """Undoes what a device has done since a time, as ordinary changes (``cv undo``).
 
-``Undo.plan`` compares each name and each file that the device has changed with the last moment before. What others have
-changed later is left alone. ``Undo.run`` then does the steps of the plan.
+The metaserver tells which inode each changed name had, and in which moment each inode is as it was. ``Undo.plan``
+compares that with the present (``undoplan`` decides about the names). What others have changed later is left alone, and
+so is a file whose earlier state is not kept.
 
-First, renamed files go back, and new names are removed. The order of these steps depends on what is in which folder, so
-steps that are refused are tried again after the others. Then files come back from the past.
+The order of the steps depends on what is in which folder, and on the quota. So ``Undo.run`` tries those that are
+refused again after the others. If names wait for each other, one of them moves aside.
 """
 
+import contextlib
 import os
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Final, Literal, NamedTuple
+import stat
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
 
+import trio
+from msgspec.structs import replace
+
+from cloudverge_mount.metadata.virtualfolders import path_of
 from cloudverge_mount.operations.context import Core
+from cloudverge_mount.operations.filesystem import Caller
 from cloudverge_mount.operations.names import Names
-from cloudverge_mount.operations.restore import Restoring, same_contents
+from cloudverge_mount.operations.restore import TURN, Restoring, same_state
+from cloudverge_mount.operations.undoplan import Kind, NamePlan, Place, Step, Wanted
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import InodeId
-from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.inodes import Inode, root_inode
 from cloudverge_protocol.messages import ChangedByReply
-from cloudverge_protocol.moments import at_moment, present
+from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
+from cloudverge_protocol.operations import RENAME_NOREPLACE
+
+__all__ = ["LEFT_ALONE", "Kind", "Place", "Step", "Undo"]
 
 LEFT_ALONE: Final = (
     Code.NOT_EMPTY,
@@ -28,155 +40,293 @@ LEFT_ALONE: Final = (
     Code.IS_DIR,
     Code.NOT_DIR,
     Code.INVALID,  # a folder would be moved into itself, as long as its sub-folder is above it
+    Code.QUOTA,
 )
-
-Kind = Literal["rename", "remove", "restore", "replace", "rewrite"]
-Place = tuple[int, bytes]
-
-
-class Step(NamedTuple):
-    """``rename`` moves ``now`` from ``place`` to its old name. ``remove`` deletes the name. ``restore`` and ``replace``
-    put ``then`` there. ``rewrite`` gives the file ``now`` its old contents and attributes.
-    """
-
-    kind: Kind
-    parent: int
-    name: bytes
-    then: Inode | None
-    now: Inode | None
-    place: Place = (0, b"")
+ASIDE: Final = b".cv-undo-%d-%d"
+NOT_KEPT: Final = "its state of that time is not kept; cv history lists those that are"
+DEPTH_MAX: Final = 2_048
 
 
 class Undo:
-    """``is_below``: whether the user means this folder."""
+    """``is_below``: whether the user means this inode. ``top``: the name that the user gave.
+
+    After ``plan``, ``staying`` counts what stays because of others, and ``impossible`` says what is not kept.
+    """
 
     def __init__(
-        self, core: Core, names: Names, restoring: Restoring, is_below: Callable[[int], Awaitable[bool]]
+        self,
+        core: Core,
+        names: Names,
+        restoring: Restoring,
+        is_below: Callable[[int], Awaitable[bool]],
+        top: Place | None = None,
     ) -> None:
         self._core, self._names, self._restoring, self._is_below = core, names, restoring, is_below
+        self._top = top
+        self.staying = 0
+        self.impossible: list[str] = []
+        self._states: dict[int, tuple[int, bool]] = {}
+        self._created: set[int] = set()
+        self._paths: dict[InodeId, bytes] = {}
+        self._old_places: dict[int, Place] = {}
+        self._mtimes: dict[int, int] = {}  # that folders get in the end
+        self._successors: dict[int, int] = {}  # of deleted folders
+        self._aside: dict[Place, bytes] = {}
+        self._rewritten: set[int] = set()
+
+    # --- planning ----------------------------------------------------------------------------------------
 
     async def plan(self, changed: ChangedByReply) -> list[Step]:
-        """The steps that lead back, in the order in which ``run`` needs them."""
-        steps: list[Step] = []
-        theirs = set(changed.theirs)
-        for parent, name, moment in sorted(changed.names):
-            if await self._is_below(parent):
-                steps += await self._steps(parent, name, moment, changed.moment)
-        steps = _with_renames([step for step in steps if step.now is None or step.now.ino not in theirs])
-        replaced = {step.now.ino for step in steps if step.now is not None and step.kind != "rename"}
-        for ino, moment in sorted(changed.inodes):
-            if ino in replaced:
-                continue
-            then, now = await self._row(at_moment(ino, moment)), await self._row(ino)
-            if then is None or now is None or not now.nlink or not await self._is_below(now.parent):
-                continue
-            same = await self._core.retry(same_contents, self._core, then, now)
-            if not same or _attributes(then) != _attributes(now):
-                steps.append(Step("rewrite", now.parent, b"", then, now))
-        return sorted(steps, key=lambda step: (step.kind != "rename", step.kind != "remove", -_number(step)))
+        """The steps that lead back, in the order in which ``run`` tries them. The reply must be ``exact``."""
+        self._states = {ino: (moment, is_edited) for ino, moment, is_edited in changed.states}
+        self._created, self._paths = set(changed.created), dict(changed.places)
+        self._old_places = {ino: (parent, name) for parent, name, ino in changed.before if ino}
+        theirs = set[int](changed.theirs)
+        before = await self._meant({(parent, name): ino for parent, name, ino in changed.before})
+        steps, staying = await self._name_steps(before, theirs, set(changed.moved))
+        meant = {*before.values(), *[ino for ino in (*self._states, *theirs) if await self._is_below(ino)]}
+        for ino, mtime_ns in changed.mtimes:
+            if ino in meant:
+                await self._plan_mtime(ino, mtime_ns)
+        edited = [ino for ino, (_, is_edited) in self._states.items() if is_edited and ino in meant]
+        rewrites = [step for ino in edited if ino not in theirs and (step := await self._rewrite(ino))]
+        self.staying = len(staying | theirs.intersection(edited))
+        # Rewrites come first: after a rename, the history would need another moment to keep the file.
+        return rewrites + [step._replace(path=self._path(step.parent, step.name)) for step in steps]
 
-    async def _steps(self, parent: int, name: bytes, moment: int, first: int) -> list[Step]:
-        """What to do with a name. Folders come back as they were in the ``first`` moment, before all changes."""
-        if await self._row(parent) is None:
-            return []  # it comes back with its folder
-        now = await self._named(parent, name)
-        then = await self._named(at_moment(parent, moment), name)
-        if then is not None and then.is_dir:
-            then = await self._named(at_moment(parent, first), name) or then
-        if now is not None and then is not None and now.ino == present(then.ino):
-            return []  # the same file: perhaps its contents have changed
-        steps = []
-        if now is not None and (then is None or then.is_dir or now.is_dir):
-            steps.append(Step("remove", parent, name, None, now))
-        if then is not None:
-            steps.append(Step("restore" if now is None else "replace", parent, name, then, now))
-        return steps
+    async def _meant(self, before: dict[Place, int]) -> dict[Place, int]:
+        """The names below the user's path, now or then, and the other end of a folder's move out of it."""
+        meant = {place: ino for place, ino in before.items() if await self._is_below(place[0])}
+        if self._top in before:
+            now = await self._named(*self._top)
+            if before[self._top] or now is None or not now.is_dir:
+                meant[self._top] = before[self._top]
+        while True:
+            inside = set(meant.values())
+            more = {place: ino for place, ino in before.items() if place[0] in inside and place not in meant}
+            if not more:
+                break
+            meant |= more
+        for place in before.keys() - meant.keys():
+            now = await self._named(*place)
+            if now is not None and now.is_dir and now.ino in inside:
+                meant[place] = 0
+        return meant
+
+    async def _name_steps(
+        self, before: dict[Place, int], theirs: set[int], moved: set[int]
+    ) -> tuple[list[Step], set[int]]:
+        """Also returns the inodes that stay because of others."""
+        folders = {parent for parent, _ in before}
+        gone = {folder for folder in folders if await self._row(folder) is None}
+        named = {place: None if place[0] in gone else await self._named(*place) for place in before}
+        found = {place: now for place, now in named.items() if now is not None and now.ino != before[place]}
+        leaving = {place: now for place, now in found.items() if now.is_dir or now.ino not in theirs}
+        movable, wanted = {now.ino for now in leaving.values()}, dict[Place, Wanted]()
+        for place, ino in before.items():
+            if not ino or (named[place] is not None and place not in found):
+                continue
+            alive, then = await self._row(ino), await self._then(ino)
+            is_elsewhere = ino not in movable and (ino in theirs or ino in moved or self._top is not None)
+            if is_elsewhere and alive and then and not alive.is_dir and alive.nlink >= then.nlink:
+                alive = None  # it stays where it has gone, and the name gets a copy
+            if alive is None and then is None:
+                self.impossible.append(f"{self._path(*place)}: {NOT_KEPT}")
+                if ino not in folders:
+                    if place in found and found[place].ino in self._created:  # perhaps its only version
+                        del found[place], leaving[place]
+                    continue
+                then = replace(root_inode(0, 0o700), ino=InodeId(ino))  # what was in it needs a folder
+            wanted[place] = Wanted(ino, alive, then)
+        plan = NamePlan(wanted, found, leaving, self._created, gone)
+        staying = {each.ino for place, each in wanted.items() if place not in plan.wanted}
+        staying |= {now.ino for at, now in found.items() if at not in plan.leaving and at not in wanted}
+        return plan.steps(), staying
+
+    async def _plan_mtime(self, ino: int, mtime_ns: int | None) -> None:
+        then = await self._then(ino)
+        row = then or await self._row(ino)
+        if mtime_ns is None and then is not None:
+            mtime_ns = then.mtime_ns
+        if row is not None and row.is_dir and mtime_ns is not None:
+            self._mtimes[ino] = mtime_ns
+
+    async def _rewrite(self, ino: int) -> Step | None:
+        then, now = await self._then(ino), await self._row(ino)
+        if now is None:
+            return None
+        if then is None:
+            self.impossible.append(f"{self._path(ino, b'')}: {NOT_KEPT}")
+            return None
+        if then.is_dir:
+            then = replace(then, mtime_ns=self._mtimes.get(ino, now.mtime_ns))
+        if await self._core.retry(same_state, self._core, then, now):
+            return None
+        return Step("rewrite", now.parent, b"", then, now, path=self._path(ino, b""))
+
+    async def _then(self, ino: int) -> Inode | None:
+        """The earlier state. If the inode was only deleted, the trash has it, too."""
+        moment, is_edited = self._states.get(ino, (0, True))
+        then = await self._row(at_moment(ino, moment)) if moment else None
+        if then is None and not is_edited and await self._row(ino) is None:
+            return await self._row(at_moment(ino, DELETED))
+        return then
+
+    def _path(self, parent: int, name: bytes) -> str:
+        for _ in range(DEPTH_MAX):
+            if parent in self._paths or parent not in self._old_places:
+                break
+            parent, above = self._old_places[parent]
+            name = os.path.join(above, name) if name else above
+        return path_of(self._paths, InodeId(parent), name)
 
     async def _row(self, ino: int) -> Inode | None:
+        """None: it has no name."""
         try:
-            return await self._core.retry(self._core.row, ino)
+            row = await self._core.retry(self._current, ino)
         except Refused:
             return None
+        return row if row.nlink else None
+
+    def _current(self, ino: int) -> Inode:
+        self._core.check_readable(ino)
+        return self._core.row(ino)
 
     async def _named(self, parent: int, name: bytes) -> Inode | None:
         try:
-            return await self._names.lookup(parent, name)
+            return await self._row((await self._names.lookup(parent, name)).ino)
         except Refused:
             return None
 
+    # --- running -----------------------------------------------------------------------------------------
+
     async def run(self, steps: Sequence[Step]) -> list[str]:
         """Do the steps. Returns what could not be done."""
-        waiting: Sequence[Step] = [step for step in steps if step.kind in ("rename", "remove")]
-        refused: list[tuple[Step, str]] = []
-        while waiting and len(refused := await self._try(waiting)) < len(waiting):
-            waiting = [step for step, _ in refused]
-        copies = [step._replace(kind="restore") for step, _ in refused if step.kind == "rename"]
-        failed = [message for step, message in refused if step.kind == "remove"]
-        others = [step for step in steps if step.kind not in ("rename", "remove")]
-        return failed + [message for _, message in await self._try([*copies, *others])]
+        waiting: dict[Step, CloudVergeError | None] = dict.fromkeys(steps)
+        stopped = []
+        try:
+            while waiting and (await self._try(waiting) or await self._move_aside(waiting)):
+                if any(error and error.code == Code.QUOTA for error in waiting.values()):
+                    await self._restoring.make_room()
+            await self._tidy()
+        except CloudVergeError as error:
+            waiting = dict.fromkeys(waiting, error)
+            stopped.append(f"the times of folders: {error.message}")
+        aside = [
+            f"{self._path(*at)}: its name is {os.fsdecode(name)} now" for at, name in self._aside.items()
+        ]
+        return [f"{step.path}: {error.message}" for step, error in waiting.items() if error] + aside + stopped
 
-    async def _try(self, steps: Iterable[Step]) -> list[tuple[Step, str]]:
-        refused = []
-        for step in steps:
+    async def _try(self, waiting: dict[Step, CloudVergeError | None]) -> bool:
+        """Returns whether a step was done."""
+        steps = list(waiting)
+        for count, step in enumerate(steps):
+            if count % TURN == 0:
+                await trio.lowlevel.checkpoint()
             try:
                 await self._do(step)
+                del waiting[step]
             except CloudVergeError as error:
                 if error.code not in LEFT_ALONE:
                     raise
-                refused.append((step, error.message))
-        return refused
+                waiting[step] = error.with_traceback(None)
+        return len(waiting) < len(steps)
+
+    async def _move_aside(self, waiting: dict[Step, CloudVergeError | None]) -> bool:
+        """Free the names that steps wait for, if other steps will take their inodes away. Returns whether any was."""
+        needed = {
+            (self._successors.get(step.parent, step.parent), step.name)
+            for step, error in waiting.items()
+            if error and error.code == Code.EXISTS
+        }
+        count = len(self._aside)
+        for step, error in waiting.items():
+            if step.kind in ("rename", "remove") and step.now and error and error.code != Code.STALE:
+                place = _source(step)
+                if place in needed and place not in self._aside:
+                    name = ASIDE % (step.now.ino, self._core.clock_ns())
+                    await self._rename(place, (place[0], name))
+                    self._aside[place] = name
+        return len(self._aside) > count
+
+    async def _tidy(self) -> None:
+        for place, name in list(self._aside.items()):
+            with contextlib.suppress(Refused):  # ``run`` reports it
+                await self._rename((place[0], name), place)
+                del self._aside[place]
+        for old, mtime_ns in self._mtimes.items():
+            if (folder := await self._row(self._successors.get(old, old))) is not None:
+                await self._restoring.set_attributes(folder.ino, folder.ino, mtime_ns)
 
     async def _do(self, step: Step) -> None:
-        kind, parent, name, then, now, place = step
-        if kind == "replace":
-            now = await self._named(parent, name)  # an earlier step may have removed it
-            if now is not None and step.now is not None and now.ino != step.now.ino:
-                raise Refused(Code.STALE, f"{os.fsdecode(name)} was changed by another device meanwhile")
-        if now is not None and step.now is not None:
-            await self._core.change(self._check, step.now)
-        if kind == "rename":
-            await self._names.rename(*place, parent, name, 0)
-            self._restoring.note(*place)
-            self._restoring.note(parent, name)
-        elif kind == "remove":
+        kind, then, now = step.kind, step.then, step.now
+        place = self._successors.get(step.parent, step.parent), step.name
+        if now is not None:
+            await self._core.change(self._check, now)
+        if then is None:
             assert now is not None
-            await (self._names.rmdir if now.is_dir else self._names.unlink)(parent, name)
-            self._restoring.note(parent, name)
+            await (self._restoring.link(now.ino, *place) if kind == "link" else self._take_away(step, place))
         elif kind == "rewrite":
             assert now is not None
-            assert then is not None
-            await self._restoring.rewrite(then.ino, InodeId(now.ino))
+            if now.is_dir:
+                await self._restoring.set_attributes(then.ino, now.ino, then.mtime_ns)
+            else:
+                await self._restoring.rewrite(then.ino, now.ino)
+            self._rewritten.add(now.ino)
         else:
-            assert then is not None
-            await self._restoring.bring_back(then.ino, parent, name)
+            there = await self._named(*place)
+            if there is not None and (now is None or there.ino != now.ino):
+                raise Refused(Code.EXISTS, "another file has this name now")
+            if then.is_dir:
+                self._successors[present(then.ino)] = await self._folder(then, place, there)
+            else:
+                await self._restoring.put_file(then, *place)
+
+    async def _folder(self, then: Inode, place: Place, there: Inode | None) -> int:
+        is_kept = moment_of(then.ino)
+        if there is not None:
+            if is_kept:
+                await self._restoring.set_attributes(then.ino, there.ino)
+            return there.ino
+        if is_kept:
+            return await self._restoring.make_folder(then.ino, *place)
+        above = await self._core.retry(self._core.row, place[0])
+        self._restoring.note(*place)
+        return (
+            await self._names.mkdir(*place, stat.S_IMODE(then.mode), Caller(above.uid, above.gid, 0, 0))
+        ).ino
+
+    async def _take_away(self, step: Step, to: Place) -> None:
+        parent, name = _source(step)
+        place = parent, self._aside.get((parent, name), name)
+        there = await self._named(*place)
+        if there is None or step.now is None or there.ino != step.now.ino:
+            raise Refused(Code.STALE, "it was renamed or deleted meanwhile")
+        if step.kind == "rename":
+            if await self._named(*to) is not None:
+                raise Refused(Code.EXISTS, "another file has this name now")
+            await self._rename(place, to)
+        elif there.ino in self._created or (there.nlink > 1 and not there.is_dir):
+            await self._restoring.remove(*place, there)
+        else:
+            raise Refused(Code.INVALID, "this is the last name of a file that existed before")
+        self._aside.pop((parent, name), None)
+
+    async def _rename(self, place: Place, to: Place) -> None:
+        await self._names.rename(*place, *to, RENAME_NOREPLACE)
+        self._restoring.note(*place)
+        self._restoring.note(*to)
 
     def _check(self, now: Inode) -> None:
-        """Take the lease of this file. Raise Refused if another device has changed it since the plan was made."""
+        """Take the lease of this file. Raise Refused if it has changed since the plan was made."""
         if not now.is_dir:
             self._core.check_writable(now.ino)
-        row = self._core.row(now.ino)
-        if not row.nlink or (row.is_file and (row.size, row.mtime_ns) != (now.size, now.mtime_ns)):
-            raise Refused(Code.STALE, f"inode {now.ino} was changed by another device meanwhile")
+        row = self._core.shown(self._core.row(now.ino))
+        is_changed = row.is_file and (row.size, row.mtime_ns) != (now.size, now.mtime_ns)
+        if not row.nlink or (is_changed and now.ino not in self._rewritten):
+            raise Refused(Code.STALE, "it was changed meanwhile")
 
 
-def _with_renames(steps: list[Step]) -> list[Step]:
-    """If a file that was at a name has another name now, it moves back instead of being restored and removed."""
-    removed = {step.now.ino: step for step in steps if step.kind == "remove" and step.now is not None}
-    moved: set[Place] = set()
-    result = []
-    for step in steps:
-        away = None if step.then is None else removed.pop(present(step.then.ino), None)
-        if away is not None:
-            moved.add((away.parent, away.name))
-            step = step._replace(kind="rename", now=away.now, place=(away.parent, away.name))
-        result.append(step)
-    return [step for step in result if step.kind != "remove" or (step.parent, step.name) not in moved]
-
-
-def _number(step: Step) -> int:
-    """What is in a new folder usually has a higher number, and must be removed first."""
-    return 0 if step.now is None else step.now.ino
-
-
-def _attributes(inode: Inode) -> tuple[int, int, int, int]:
-    return inode.mode, inode.uid, inode.gid, inode.mtime_ns
+def _source(step: Step) -> Place:
+    """The name that a rename or removal takes away."""
+    return step.place if step.kind == "rename" else (step.parent, step.name)

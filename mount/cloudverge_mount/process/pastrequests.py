@@ -6,23 +6,31 @@ UTF-8 are escaped as in Python file names. Each answer is one JSON object.
 """
 
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
-from cloudverge_mount.metadata.virtualfolders import path_of
+from msgspec.structs import asdict
+
+from cloudverge_mount.metadata.momentnames import exact_time
+from cloudverge_mount.metadata.virtualfolders import path_of, snapshots_in
 from cloudverge_mount.operations.filesystem import Caller
+from cloudverge_mount.operations.keeping import keep_state
 from cloudverge_mount.operations.pastfiles import PastFiles, Source, shown
-from cloudverge_mount.operations.restore import Restoring
-from cloudverge_mount.operations.undo import Step, Undo
+from cloudverge_mount.operations.restore import PLAIN, Job, Manner, Restoring
+from cloudverge_mount.operations.undo import Undo
 from cloudverge_mount.operations.vfs import Vfs
 from cloudverge_mount.servers.metaserver import MetaClient
-from cloudverge_protocol.errors import Code, ProtocolFault, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused, make_error
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
-from cloudverge_protocol.messages import ChangedBy, Purge, Retention, Snapshot, Trash
-from cloudverge_protocol.moments import moment_of, present
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.messages import ChangedBy, Moment, Purge, Retention, Snapshot, Trash
+from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
+from cloudverge_protocol.rules.checks import check_name
 
 PURGED_AT_ONCE: Final = 100  # files and folders, so that each request ends in time
 SHOWN_MAX: Final = 1_000  # steps of an undo that are listed
+LEFT_MAX: Final = 20  # paths in the message of an incomplete restore
+_TOLD: Final = {"rewrite": "replace", "link": "restore"}
 
 Answer = dict[str, Any]
 
@@ -44,8 +52,8 @@ class PastRequests:
             "purge": self._purge,
         }
 
-    def _restoring(self) -> Restoring:
-        return Restoring(self._core, self._vfs.names, self._vfs.listing)
+    def _restoring(self, manner: Manner = PLAIN) -> Restoring:
+        return Restoring(self._core, self._vfs.names, self._vfs.listing, manner)
 
     async def _history(self, request: Answer) -> Answer:
         await self._vfs.sync()
@@ -54,6 +62,7 @@ class PastRequests:
             "versions": [
                 {
                     "at": version.at_s,
+                    "version": exact_time(version.at_s),
                     "item": int(version.inode.ino),
                     "size": version.inode.size,
                     "user": version.user,
@@ -84,6 +93,7 @@ class PastRequests:
                         "kind": "folder" if each.inode.is_dir else "file",
                         "size": each.inode.size,
                         "at": each.at_s,
+                        "version": exact_time(each.at_s),
                         "until": each.until_s,
                         "user": each.user,
                         "device": each.device,
@@ -94,27 +104,89 @@ class PastRequests:
     # --- restore -----------------------------------------------------------------------------------------
 
     async def _restore(self, request: Answer) -> Answer:
+        """The state is ``item``, or ``name`` if ``.snapshots`` has it, or the time ``at``, or what was lost last."""
         await self._vfs.sync()
-        path, at_s = _names(request["path"]), request.get("at")
-        if item := request.get("item"):  # one of those that ``trash`` or ``history`` has listed
-            sources = [Source(path, await self._core.retry(self._core.row, item))]
-        else:
-            sources = [await self._files.at(path, at_s)] if at_s else await self._files.lost(path)
-        if not path and at_s:
-            children = self._vfs.listing.children(sources[0].inode.ino)
-            sources = [Source((name,), inode) async for name, inode in children]
-        restoring = self._restoring()
+        await self._core.change(keep_state, self._core, ROOT_INODE)
+        await self._vfs.sync()
+        path, to = _names(request["path"]), None if request.get("to") is None else _names(request["to"])
+        moment = await self._called(request, "at")
+        sources = await self._sources(request, path, moment)
+        is_timed = moment is not None or request.get("at") is not None
+        is_version = sources[0].path == path and not sources[0].inode.is_dir
+        restoring = self._restoring(Manner(is_timed or is_version, to is None, bool(request.get("item"))))
         try:
-            to = None if request.get("to") is None else _names(request["to"])
-            is_folder = to is not None and await self._is_folder(restoring, to, len(sources) > 1 or not path)
-            for source in sources:
-                place = source.path if to is None else (*to, source.path[-1]) if is_folder else to
-                folder = await self._folder(restoring, place[:-1])
-                await restoring.bring_back(source.inode.ino, folder, place[-1])
+            left = await restoring.run(await self._jobs(restoring, sources, to, not path))
         finally:
             restoring.finish()
-        await self._vfs.sync()
-        return {"restored": restoring.count, "paths": [shown(source.path) for source in sources[:SHOWN_MAX]]}
+        await self._commit(restoring, "restore", left)
+        return {
+            "restored": restoring.count,
+            "paths": [shown(source.path) for source in sources[:SHOWN_MAX]],
+            "at": sources[0].at_s or None,
+            "name": request["name"] if moment else "",
+            "stayed": restoring.stayed[:SHOWN_MAX],
+        }
+
+    async def _called(self, request: Answer, time_key: str) -> Moment | None:
+        name = request.get("name")
+        moment = await self._files.called(_names(request["path"]), os.fsencode(name)) if name else None
+        if name and moment is None and request.get(time_key) is None:
+            raise Refused(
+                Code.INVALID,
+                request.get("no_time", f"'{name}' is not a time")
+                + ". It is not the name of a kept state either: see cv history, cv snapshots or .snapshots",
+            )
+        return moment
+
+    async def _sources(self, request: Answer, path: tuple[bytes, ...], moment: Moment | None) -> list[Source]:
+        if item := request.get("item"):  # one of those that ``trash`` or ``history`` has listed
+            source = Source(path, await self._core.retry(self._core.row, item))
+        elif moment is not None:
+            source = await self._files.in_moment(path, moment)
+        elif request.get("at") is not None:
+            source = await self._files.at(path, request["at"])
+        else:
+            return await self._files.lost(path)
+        return [source if moment_of(source.inode.ino) else await self._files.recorded(source)]
+
+    async def _jobs(
+        self, restoring: Restoring, sources: list[Source], to: tuple[bytes, ...] | None, is_root: bool
+    ) -> list[Job]:
+        is_whole = not sources[0].path
+        is_needed = not is_whole and (len(sources) > 1 or is_root)
+        is_folder = to is not None and await self._is_folder(restoring, to, is_needed)
+        if is_whole and is_folder:
+            children = self._vfs.listing.children(sources[0].inode.ino)
+            sources = [Source((name,), inode) async for name, inode in children]
+        jobs = []
+        for source in sources:
+            place = source.path if to is None else (*to, source.path[-1]) if is_folder else to
+            moment = moment_of(source.inode.ino) if to is None else 0
+            folder = await self._folder(restoring, place[:-1], moment)
+            jobs.append(Job(source.inode.ino, folder, place[-1] if place else b"", shown(place)))
+        return jobs
+
+    async def _commit(
+        self, restoring: Restoring, what: str, left: Sequence[tuple[Job, CloudVergeError]] = ()
+    ) -> None:
+        """Wait until the changes are committed and visible. Raises an error that lists what is ``left``."""
+        await restoring.visible()
+        try:
+            await self._vfs.sync()
+        except CloudVergeError as error:
+            if not left:
+                raise make_error(
+                    error.code,
+                    f"the servers do not have all of the {what}: {error.message}. See cv status, then run it again",
+                ) from None
+        if left:
+            paths = ", ".join(sorted(job.path for job, _ in left)[:LEFT_MAX])
+            more = f" and {len(left) - LEFT_MAX} more" if len(left) > LEFT_MAX else ""
+            raise make_error(
+                left[-1][1].code,
+                f"the {what} is incomplete: {left[-1][1].message}. {restoring.count} files and folders are back,"
+                f" {len(left)} are left: {paths}{more}. Remove the cause, then run it again",
+            )
 
     async def _is_folder(self, restoring: Restoring, path: tuple[bytes, ...], is_needed: bool) -> bool:
         """Whether there is a folder at this path. If it is needed, it is made."""
@@ -126,17 +198,23 @@ class PastRequests:
             restoring.note(parent, path[-1])
         return there is not None and there.is_dir
 
-    async def _folder(self, restoring: Restoring, path: tuple[bytes, ...]) -> int:
+    async def _folder(self, restoring: Restoring, path: tuple[bytes, ...], moment: int = 0) -> int:
         """The folder at this path. If it was deleted, it comes back without its contents."""
         at, past = int(ROOT_INODE), None
         for depth, name in enumerate(path, 1):
             there = await self._files.now((name,), at)
+            if there is not None and not there.is_dir:
+                raise Refused(
+                    Code.NOT_DIR, f"{shown(path[:depth])} is not a folder now: restore it first, or use --to"
+                )
             if there is not None:
                 at, past = there.ino, None
                 continue
-            past = await (
-                self._files.last(path[:depth]) if past is None else self._files.now((name,), past.ino)
-            )
+            if past is not None:
+                past = await self._files.now((name,), past.ino)
+            elif 0 < moment < DELETED:
+                past = await self._files.now(path[:depth], at_moment(ROOT_INODE, moment))
+            past = past or await self._files.last(path[:depth])
             if past is None or not past.is_dir:
                 raise Refused(Code.NOT_FOUND, f"there is no folder {shown(path[:depth])}")
             at = await restoring.make_folder(past.ino, at, name)
@@ -147,26 +225,45 @@ class PastRequests:
     async def _undo(self, request: Answer) -> Answer:
         """Without ``go``, only list the steps."""
         await self._vfs.sync()
-        changed = await self._meta.changed_by(ChangedBy(self._space, request["device"], request["since"]))
+        path, moment = _names(request["path"]), await self._called(request, "since")
+        since_s = request["since"] if moment is None else moment.at_s
+        changed = await self._meta.changed_by(ChangedBy(self._space, request["device"], since_s, exact=True))
+        if not changed.now_s:
+            raise Refused(
+                Code.NOT_SUPPORTED, "the servers are older than this mount: upgrade them to use cv undo"
+            )
+        root, above = await self._files.now(path), await self._files.now(path[:-1])
+        top = (above.ino, path[-1]) if path and above is not None else None
+        if root is None and not any(each[:2] == top for each in changed.before):
+            raise Refused(Code.NOT_FOUND, f"there is no file or folder {shown(path)}: name a folder above it")
         restoring = self._restoring()
-        undo = Undo(self._core, self._vfs.names, restoring, await self._is_below(_names(request["path"])))
+        undo = Undo(self._core, self._vfs.names, restoring, self._is_below(root), top)
         steps = await undo.plan(changed)
-        answer: Answer = {"moment_at": changed.at_s, "theirs": len(changed.theirs), "count": len(steps)}
+        answer: Answer = {
+            "moment_at": changed.at_s,
+            "theirs": undo.staying,
+            "count": len(steps),
+            "began": exact_time(changed.now_s),
+            "caller": changed.caller,
+        }
         if not request.get("go"):
-            places = dict(changed.places)
-            return answer | {"steps": [_told(step, places) for step in steps[:SHOWN_MAX]]}
+            told = [{"do": _TOLD.get(each.kind, each.kind), "path": each.path} for each in steps[:SHOWN_MAX]]
+            return answer | {"steps": told, "failed": undo.impossible}
         try:
             failed = await undo.run(steps)
         finally:
             restoring.finish()
-        await self._vfs.sync()
-        return answer | {"failed": failed}
+        try:
+            await self._commit(restoring, "undo")
+        except CloudVergeError as error:
+            if not failed:
+                raise
+            failed.insert(0, error.message)
+        return answer | {"failed": undo.impossible + failed}
 
-    async def _is_below(self, path: tuple[bytes, ...]) -> Callable[[int], Awaitable[bool]]:
-        root = await self._files.now(path)
-        if root is None:
-            raise Refused(Code.NOT_FOUND, f"there is no folder {shown(path)}")
-        known = {0: False, int(ROOT_INODE): False, int(root.ino): True}
+    def _is_below(self, root: Inode | None) -> Callable[[int], Awaitable[bool]]:
+        is_all = root is not None and root.ino == ROOT_INODE
+        known = {0: is_all, int(ROOT_INODE): is_all} | ({} if root is None else {int(root.ino): True})
 
         async def is_below(ino: int) -> bool:
             above = []
@@ -187,11 +284,17 @@ class PastRequests:
         """Without a name, list the snapshots."""
         await self._vfs.sync()
         remove = bool(request.get("remove"))
-        folder = await self._snapshot_folder(_names(request["path"]), may_be_gone=remove)
         name = os.fsencode(request.get("name", ""))
+        if name:
+            check_name(name)
+        folder = await self._snapshot_folder(_names(request["path"]) if name else (), may_be_gone=remove)
         reply = await self._meta.snapshot(Snapshot(self._space, folder, name, remove=remove))
         folders = dict(reply.folders)
+        if name:  # the name may have meant another state
+            self._core.loader.virtual.outdated(snapshots_in(folder))
+            self._core.drop_in_kernel([snapshots_in(folder)], [(snapshots_in(folder), name)])
         return {
+            "warning": reply.warning,
             "snapshots": [
                 {
                     "path": path_of(folders, each.folder, b""),
@@ -200,7 +303,7 @@ class PastRequests:
                     "user": each.user,
                 }
                 for each in reply.snapshots
-            ]
+            ],
         }
 
     async def _snapshot_folder(self, path: tuple[bytes, ...], *, may_be_gone: bool) -> InodeId:
@@ -221,8 +324,10 @@ class PastRequests:
         )
 
     async def _retention(self, request: Answer) -> Answer:
-        reply = await self._meta.retention(Retention(self._space, request.get("policy", "")))
-        return {"policy": reply.policy, "is_default": reply.is_default}
+        reply = await self._meta.retention(
+            Retention(self._space, request.get("policy", ""), bool(request.get("dry_run")))
+        )
+        return asdict(reply)
 
     async def _purge(self, request: Answer) -> Answer:
         await self._vfs.sync()
@@ -237,26 +342,19 @@ class PastRequests:
             raise Refused(Code.NOT_FOUND, f"there is no history of {shown(path)}")
         inos = tuple(found)
         for start in range(0, len(inos), PURGED_AT_ONCE):
-            await self._purge_some(inos[start : start + PURGED_AT_ONCE])
+            await self._purge_some(inos[start : start + PURGED_AT_ONCE], snapshots=not items)
         return {"purged": len(found)}
 
-    async def _purge_some(self, inos: tuple[InodeId, ...]) -> None:
+    async def _purge_some(self, inos: tuple[InodeId, ...], *, snapshots: bool) -> None:
         """Fewer at once if the metaserver refuses them because very many files are below them."""
         try:
-            await self._meta.purge(Purge(self._space, self._core.rights.session, inos))
+            await self._meta.purge(Purge(self._space, self._core.rights.session, inos, snapshots))
         except ProtocolFault:
             if len(inos) == 1:
                 raise
-            await self._purge_some(inos[: len(inos) // 2])
-            await self._purge_some(inos[len(inos) // 2 :])
+            await self._purge_some(inos[: len(inos) // 2], snapshots=snapshots)
+            await self._purge_some(inos[len(inos) // 2 :], snapshots=snapshots)
 
 
 def _names(path: str) -> tuple[bytes, ...]:
     return tuple(os.fsencode(part) for part in path.split("/") if part not in ("", "."))
-
-
-def _told(step: Step, places: Mapping[InodeId, bytes]) -> Answer:
-    if step.kind == "rewrite":
-        assert step.now is not None
-        return {"do": "replace", "path": path_of(places, step.now.ino, b"")}
-    return {"do": step.kind, "path": path_of(places, InodeId(step.parent), step.name)}

@@ -1,0 +1,85 @@
+"""Names and times that mean one state each. Pure, but for the local time zone.
+
+Lists show the time at which a state began, rounded *up*, so that the state existed at the listed time.
+"""
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Final
+
+from cloudverge_protocol.messages import Moment
+
+_FORMAT: Final = "%Y-%m-%d_%H-%M-%S"
+_SPARE: Final = b"_"
+
+
+def micros(at_s: float) -> int:
+    """Times are exact to the microsecond, which floats are not."""
+    return round(at_s * 1e6)
+
+
+def roundings(at_s: float) -> list[int]:
+    """Rounded up to a second, a millisecond and a microsecond; in microseconds."""
+    return [-(-micros(at_s) // unit) * unit for unit in (1_000_000, 1_000, 1)]
+
+
+def is_listed(asked_s: float, at_s: float) -> bool:
+    """Whether a list can show ``at_s`` as ``asked_s``."""
+    return micros(asked_s) in roundings(at_s)
+
+
+def distinct(times: Sequence[float]) -> list[float]:
+    """The times of states, the newest first, each later than the one before. A clock can be set back."""
+    found: list[float] = []
+    for at_s in reversed(times):
+        found.append(max(micros(at_s), micros(found[-1]) + 1 if found else 0) / 1e6)
+    return found[::-1]
+
+
+def exact_time(at_s: float) -> str:
+    """The same text in all time zones."""
+    return f"{datetime.fromtimestamp(at_s, UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
+
+
+def is_repeated(at_s: float) -> bool:
+    """Whether local clocks show this time twice, as at the end of daylight saving time."""
+    local = datetime.fromtimestamp(at_s)
+    return local.replace(fold=0).timestamp() != local.replace(fold=1).timestamp()
+
+
+def short_name(at_s: float) -> bytes:
+    """The local time. In the second pass of a repeated hour, it has its offset."""
+    local = datetime.fromtimestamp(at_s)
+    return (f"{local.astimezone():{_FORMAT}%z}" if local.fold else f"{local:{_FORMAT}}").encode()
+
+
+def _long_name(moment: Moment) -> bytes:
+    return b"%s.%06d" % (short_name(moment.at_s), micros(moment.at_s) % 1_000_000)
+
+
+def names_of(moments: Sequence[Moment], space: Sequence[Moment]) -> dict[bytes, Moment]:
+    """The list of a folder ``.snapshots``. ``space``: all moments, so that a name means the same in each folder.
+
+    The first moment of a second has the short name, so that later ones do not change what it means.
+    """
+    first = {int(each.at_s): each.seq for each in reversed(space)}
+    taken = {each.snapshot for each in space}
+    found = {each.snapshot: each for each in moments if each.snapshot}
+    for moment in moments:
+        if not moment.snapshot:
+            name = short_name(moment.at_s)
+            if name in found or name in taken or first.get(int(moment.at_s)) != moment.seq:
+                name = _long_name(moment)
+            while name in found or name in taken:
+                name += _SPARE
+            found[name] = moment
+    return found
+
+
+def moment_called(name: bytes, space: Sequence[Moment]) -> Moment | None:
+    """The moment of a time in ``names_of``, also if it is listed under another name meanwhile."""
+    for moment in space:
+        short = short_name(moment.at_s)
+        if name.startswith(short) and name.rstrip(_SPARE) in (short, _long_name(moment)):
+            return moment
+    return None

@@ -1,0 +1,120 @@
+"""Decides which names an undo changes, and how. Pure.
+
+Each name should get the inode that it had. The plan begins with all of these changes, and drops those that would do
+harm, and those that depend on them. Above all, only an inode that the device has created may lose its last name.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping
+from typing import Literal, NamedTuple
+
+from cloudverge_protocol.inodes import Inode
+
+Kind = Literal["rename", "remove", "restore", "replace", "rewrite", "link"]
+Place = tuple[int, bytes]
+
+
+class Step(NamedTuple):
+    """``rename`` moves ``now`` from ``place`` to its old name, and ``link`` gives it that name, too. ``remove`` deletes
+    the name. ``restore`` and ``replace`` put ``then`` there. ``rewrite`` gives ``now`` its old contents and attributes.
+    """
+
+    kind: Kind
+    parent: int
+    name: bytes
+    then: Inode | None
+    now: Inode | None
+    place: Place = (0, b"")
+    path: str = ""
+
+
+class Wanted(NamedTuple):
+    """The inode that a name had. ``alive``: it can return itself. Otherwise the name gets a copy of ``then``."""
+
+    ino: int
+    alive: Inode | None
+    then: Inode | None
+
+    @property
+    def is_deleted_folder(self) -> bool:
+        return self.alive is None and self.then is not None and self.then.is_dir
+
+
+class NamePlan:
+    """``found``: what the names have now. ``leaving``: which of that may go. ``gone``: deleted folders with names.
+
+    Afterwards, ``wanted`` and ``leaving`` have only what is possible.
+    """
+
+    def __init__(
+        self,
+        wanted: Mapping[Place, Wanted],
+        found: Mapping[Place, Inode],
+        leaving: Collection[Place],
+        created: Collection[int],
+        gone: Collection[int],
+    ) -> None:
+        self.wanted, self.leaving = dict(wanted), {place: found[place] for place in leaving}
+        self._found, self._created, self._gone = found, created, gone
+        while self._drop_arrivals() | self._drop_departures():
+            pass
+
+    def _drop_arrivals(self) -> bool:
+        returning = {each.ino for each in self.wanted.values()}
+        movable = {inode.ino for inode in self.leaving.values()}
+        dropped = [
+            place
+            for place, each in self.wanted.items()
+            if (place[0] in self._gone and place[0] not in returning)
+            or (each.alive is not None and each.alive.is_dir and each.ino not in movable)
+            or (place in self._found and place not in self.leaving and not self._merges(place))
+        ]
+        for place in dropped:
+            del self.wanted[place]
+        return bool(dropped)
+
+    def _merges(self, place: Place) -> bool:
+        """A folder that stays takes the contents of the deleted one whose name it has."""
+        return self.wanted[place].is_deleted_folder and self._found[place].is_dir
+
+    def _drop_departures(self) -> bool:
+        returning = {each.ino for each in self.wanted.values() if each.alive is not None}
+        lost = Counter(inode.ino for inode in self.leaving.values())
+        emptied = Counter(parent for parent, _ in self.leaving)
+        emptied.subtract(parent for parent, _ in self.wanted)
+        count = len(self.leaving)
+        for place, inode in list(self.leaving.items()):
+            if inode.is_dir:
+                may_go = inode.ino in self._created and emptied[inode.ino] >= inode.entries
+            else:
+                may_go = inode.ino in self._created or lost[inode.ino] < inode.nlink
+            if not may_go and inode.ino not in returning:
+                del self.leaving[place]
+                lost[inode.ino] -= 1
+        return len(self.leaving) < count
+
+    def steps(self) -> list[Step]:
+        """Removals come first, because they make room."""
+        leaving, names, steps = dict(self.leaving), defaultdict[int, list[Place]](list), []
+        for place, inode in leaving.items():
+            names[inode.ino].append(place)
+        for place, (ino, alive, _) in self.wanted.items():
+            if alive is not None and names[ino]:
+                away = names[ino].pop()
+                steps.append(Step("rename", *place, None, leaving.pop(away), away))
+            elif alive is not None:
+                steps.append(Step("link", *place, None, alive))
+        for place, (_, alive, then) in self.wanted.items():
+            if alive is not None or then is None:
+                continue
+            now = self._found.get(place)
+            is_spare = now is not None and now.ino in self._created and now.is_dir == then.is_dir
+            if now is not None and (place not in self.leaving or (place in leaving and is_spare)):
+                leaving.pop(place, None)
+                steps.append(Step("replace", *place, then, now))
+            else:
+                steps.append(Step("restore", *place, then, None))
+        # What is in a folder usually has a higher number than the folder.
+        removed = sorted(leaving.items(), key=lambda each: -each[1].ino)
+        steps.sort(key=lambda step: step.parent)
+        return [Step("remove", *place, None, inode) for place, inode in removed] + steps

@@ -1,0 +1,314 @@
+"""Restore and undo give all that ``rsync -aHAX`` compares, keep what they replace, and say what they cannot do."""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import stat
+import subprocess
+import time
+
+import pytest
+
+from cloudverge_protocol.errors import NoRoom, Refused
+from tests.faults.test_sharing import Someone
+from tests.fixtures.cluster import program, try_program
+from tests.fixtures.sharing import Sharer
+from tests.fixtures.trees import contents
+from tests.history.conftest import ask, record_always, space_of
+from tests.history.test_snapshots import Changer, described
+
+SEEDS = range(int(os.environ.get("SEEDS", "4")))
+ODD = "\udce9" * 251 + ".txt"
+KIB = 1024
+
+
+class OddChanger(Changer):
+    def place(self):
+        place = super().place()
+        return place.with_name(ODD) if place.name == "c" else place
+
+    def symlink(self):
+        if self.random.random() < 0.5:
+            return super().symlink()
+        os.mknod(self.place(), stat.S_IFSOCK | 0o640)
+
+    def mode(self):
+        path, kind = self.any(), self.random.randrange(4)
+        if kind == 0:
+            os.lchown(path, self.random.randrange(3), self.random.randrange(3))
+        elif kind == 1:
+            os.utime(path, (5, self.random.randrange(10**9)), follow_symlinks=False)
+        elif kind == 2:
+            subprocess.run(
+                ["setfacl", "-m", "u:7:r,d:u:8:w" if path.is_dir() else "u:7:r", path], check=False
+            )
+        else:
+            path.chmod(self.random.choice((0o700, 0o2755)))
+
+    def run(self):
+        for _ in range(4):
+            super().run()
+            if not (path := self.any()).is_symlink() and path.exists():
+                path.chmod(0o2750)
+
+
+def state(root):
+    return {name: (*each, (root / name).lstat()[4:6]) for name, each in described(root).items()}
+
+
+def now(mount):
+    mount.sync()
+    return time.time()
+
+
+def undo(mount, since, path="", device=""):
+    return ask(mount, "undo", path=path, since=since, device=device, go=True)
+
+
+def kept(mount, path):
+    """The contents of all listed versions."""
+    found = []
+    for version in ask(mount, "history", path=path)["versions"]:
+        ask(mount, "restore", path=path, at=version["at"], to="out")
+        found.append((mount / "out").read_text())
+    return [text for text in found if text]  # a moment can lie between creating and writing
+
+
+def stop_recording(cluster, mount):
+    mount.sync()
+    cluster.sql(
+        "update meta.spaces set moment_every_s = 3600, moment_due = now() + interval '1 hour',"
+        " revision = revision + 1 where space = $1",
+        space_of(mount),
+    )
+
+
+@pytest.fixture
+def owned(cluster):
+    mount = cluster.mount("-o", "preserve_owner")
+    record_always(cluster, mount)
+    return mount
+
+
+def changed_tree(mount, seed):
+    top = mount / str(seed)
+    changer = OddChanger(top / "tree", seed)
+    changer.root.mkdir(parents=True)
+    changer.run()
+    before, since = state(top), now(mount)
+    changer.run()
+    return top, before, since
+
+
+def test_undo_of_random_changes_is_exact_and_can_be_undone(owned):
+    for seed in SEEDS:
+        top, before, since = changed_tree(owned, seed)
+        after, again = state(top), now(owned)
+        assert undo(owned, since, f"{seed}/tree" if seed % 2 else "")["failed"] == [], seed
+        assert state(top) == before, seed
+        assert undo(owned, again)["failed"] == [], seed
+        assert state(top) == after, seed
+
+
+def test_a_restore_after_random_changes_is_exact_and_can_be_undone(owned):
+    for seed in SEEDS:
+        top, before, since = changed_tree(owned, seed)
+        after, again = state(top), now(owned)
+        copy = owned / f"copy {seed}"
+        ask(owned, "restore", path=str(seed), at=since, to=copy.name)
+        assert state(copy) == before, seed
+        ask(owned, "restore", path=str(seed), at=since)
+        compared = subprocess.run(
+            ["rsync", "-naHAXci", "-@-1", f"{copy}/", top], capture_output=True, check=True
+        )
+        assert compared.stdout == b"", seed
+        assert len({(top / name).lstat().st_ino for name in before}) == len({e[3] for e in before.values()})
+        assert ask(owned, "restore", path=str(seed), at=since)["restored"] == 0, seed
+        assert undo(owned, again)["failed"] == [], seed
+        assert state(top) == after, seed
+
+
+def test_a_deleted_folder_comes_back_exactly_also_with_links_to_files_outside(owned):
+    top, _, _ = changed_tree(owned, 1)
+    subprocess.run(["cp", "-al", top / "tree", top / "linked"], check=True)
+    before = state(top)
+    owned.sync()
+    shutil.rmtree(top / "linked")
+    ask(owned, "restore", path="1/linked")
+    assert state(top) == before
+
+
+def test_a_restore_keeps_what_it_replaces_however_young(cluster, mount):
+    (mount / "d").mkdir()
+    for name in ("d/f", "d/g", "single"):
+        (mount / name).write_text("old")
+    mount.sync()
+    shutil.rmtree(mount / "d")
+    stop_recording(cluster, mount)
+    (mount / "d").mkdir()
+    for name in ("d/f", "single"):
+        (mount / name).write_text("new")
+    assert ask(mount, "restore", path="d")["stayed"] == ["/d/f"]
+    ask(mount, "restore", path="single")
+    assert contents(mount.path) == {"d/f": b"new", "d/g": b"old", "single": b"old"}
+    assert kept(mount, "single") == ["old", "new", "old"]
+    assert kept(mount, "d/f") == ["new", "old"]
+
+
+def test_each_listed_time_and_name_gives_its_version_in_any_time_zone(mount):
+    file, out, far = mount / ODD, mount / "out", os.environ | {"TZ": "XXX-5:30"}
+    for text in ("1", "2", "3"):
+        (mount / "new").write_text(text)
+        (mount / "new").rename(file)
+        mount.sync()
+    ask(mount, "snapshot", path="", name="2h")
+    lines = program("cv", "history", file, env=far).splitlines()[1:]
+    rows = json.loads(program("cv", "history", file, "--json"))
+    names = {
+        each.name: (each / ODD).read_text()
+        for each in (mount / ".snapshots").iterdir()
+        if (each / ODD).exists()
+    }
+    assert set(names.values()) == {"1", "2", "3"}
+    for name, text in names.items():
+        ask(mount, "restore", path=ODD, name=name, to="out")
+        assert out.read_text() == text
+    for line, text in zip(lines, "321", strict=True):
+        when = " ".join(line.split()[:2])
+        assert when in program("cv", "restore", file, "--at", when, "--to", out, env=far)
+        assert out.read_text() == text
+    for when, text in (("2h", "3"), (rows[2]["version"], "1"), (rows[1]["at"], "2"), (min(names), "1")):
+        program("cv", "restore", file, "--at", when, "--to", out, env=far)
+        assert out.read_text() == text
+    with pytest.raises(Refused, match="not the name of a kept state"):
+        ask(mount, "restore", path=ODD, name="draft")
+
+
+def test_the_snapshot_of_a_renamed_or_deleted_folder_comes_back_by_its_name(mount):
+    for name in ("a", "b"):
+        (mount / name).mkdir()
+        (mount / name / "file").write_text(name)
+        ask(mount, "snapshot", path=name, name="draft")
+        (mount / name / "file").write_text("later")
+    shutil.rmtree(mount / "a")
+    (mount / "b").rename(mount / "c")
+    for path in ("a", "c/file"):
+        ask(mount, "restore", path=path, name="draft")
+    assert contents(mount.path) == {"a/file": b"a", "c/file": b"b"}
+
+
+def test_the_longest_names_are_in_the_trash_and_come_back_by_their_times(mount):
+    for folder in ("a", "b"):
+        (mount / folder).mkdir()
+        (mount / folder / ODD).write_text(folder)
+        mount.sync()
+        (mount / folder / ODD).unlink()
+    rows, trash = json.loads(program("cv", "trash", mount.path, "--json")), mount / f".Trash-{os.getuid()}"
+    assert sorted(each.read_text() for each in (trash / "files").glob("*.txt")) == ["a", "b"]
+    assert [len(os.fsencode(name)) for name in os.listdir(trash / "info")] == [255, 255]
+    for row in rows:
+        ask(mount, "restore", path=row["path"], at=row["at"])
+    assert contents(mount.path) == {f"a/{ODD}": b"a", f"b/{ODD}": b"b"}
+
+
+@pytest.mark.parametrize("table", ["spaces", "users"])
+def test_a_result_that_fits_the_quota_comes_back_and_another_says_what_is_left(cluster, table):
+    ann = Sharer(cluster, "ann")
+    cluster.sql(
+        f"update auth.{table} set quota_bytes = $2, quota_inodes = 5 where name = $1", ann.name, 1000 * KIB
+    )
+    mount = ann.mount()
+    record_always(cluster, mount)
+
+    def save(**sizes):
+        for name, size in sizes.items():
+            (mount / name).write_bytes(os.urandom(size * KIB))
+            mount.sync()
+        return contents(mount.path), now(mount)
+
+    first, first_s = save(a=800, b=100, c=1, d=1)
+    second, second_s = save(a=100, b=800, c=2, d=2)
+    ask(mount, "restore", path="", at=first_s)
+    assert contents(mount.path) == first
+    assert undo(mount, second_s)["failed"] == []
+    assert contents(mount.path) == second
+    (mount / "b").rename(mount / "e")
+    with pytest.raises(NoRoom, match=r"incomplete.* 2 are left: /a, /b\."):
+        ask(mount, "restore", path="", at=first_s)
+    assert contents(mount.path) == {"a": second["a"], "e": second["b"], "c": first["c"], "d": first["d"]}
+
+
+def test_undo_leaves_changes_from_before_its_time_although_no_moment_has_them(cluster, mount):
+    for name in ("edited", "twice", "later"):
+        (mount / name).write_text("draft")
+    ask(mount, "snapshot", path="", name="last moment")
+    stop_recording(cluster, mount)
+    for name in ("edited", "twice", "new", "moved"):
+        (mount / name).write_text("final")
+    since = now(mount)
+    (mount / "moved").rename(mount / "away")
+    (mount / "later").write_text("damaged")
+    with (mount / "twice").open("a") as file:
+        file.write("!")
+    done = try_program("cv", "undo", mount.path, "--since", since, "--yes")
+    assert done.returncode == 1
+    assert "/twice: its state of that time is not kept" in done.stderr
+    finals = dict.fromkeys(("edited", "new", "moved"), b"final")
+    assert contents(mount.path) == finals | {"later": b"draft", "twice": b"final!"}
+
+
+def test_undo_of_a_path_keeps_an_older_file_that_was_moved_there(mount):
+    (mount / "in").mkdir()
+    for name in ("older", "file", "in/left"):
+        (mount / name).write_text("old")
+    since = now(mount)
+    (mount / "older").rename(mount / "in/older")
+    (mount / "in/left").rename(mount / "left")
+    (mount / "file").write_text("new")
+    undo(mount, since, "in")
+    old = dict.fromkeys(("in/older", "in/left", "left", "file"), b"old")
+    assert contents(mount.path) == old | {"file": b"new"}
+    undo(mount, since, "file")
+    assert contents(mount.path) == old
+
+
+def test_undo_tells_devices_of_one_name_apart_and_leaves_the_last_name_of_an_older_file(cluster):
+    ann, bob = Sharer(cluster, "ann"), Sharer(cluster, "bob")
+    space = ann.team(editor=bob)
+    mine, his = ann.mount("--space", space), bob.mount("--space", space)
+    record_always(cluster, mine)
+    (mine / "notes").write_text("years")
+    since = now(mine)
+    (mine / "notes").rename(mine / "notes.old")
+    (mine / "own").write_text("ann")
+    mine.sync()
+    (his / "notes").write_text("bob")
+    his.sync()
+    with pytest.raises(Refused, match=f"no device 'labtop': choose one of {bob.name}/mounts, mounts"):
+        undo(mine, since, device="labtop")
+    assert undo(mine, since, device="mounts")["theirs"] == 1
+    assert contents(mine.path) == {"notes.old": b"years", "notes": b"bob"}
+    undo(mine, since, device=f"{bob.name}/mounts")
+    assert contents(mine.path) == {"notes.old": b"years"}
+
+
+def test_changes_under_a_host_name_are_undone_by_that_name_or_that_of_the_device(cluster):
+    ann = Someone(cluster, "ann").enter()
+    mount = ann.mount()
+    (mount / "file").write_text("text")
+    assert ask(mount, "history", path="file")["versions"][0]["device"] == ann.home.name
+    cluster.sql("update meta.sessions set device_name = 'host' where space = $1", space_of(mount))
+    assert ask(mount, "undo", path="", since=0, device="host")["count"] == 1
+    said = ann.cv("undo", mount.path, "--since", "1h", "--device", ann.home.name, "--yes")
+    assert contents(mount.path) == {}
+    ann.cv(*shlex.split(re.search("To undo this: cv (.*)", said)[1]), "--yes")
+    assert contents(mount.path) == {"file": b"text"}
+    mount.umount()
+    program("cvmount", "--cache-dir", mount.cache, mount.path, env=ann.environment)
+    mount = cluster.adopt(type(mount)(mount.path, mount.cache, mount.user))
+    for name in ("host", ann.home.name):
+        assert ask(mount, "undo", path="", since=0, device=name)["steps"][-1:] == [
+            {"do": "remove", "path": "/file"}
+        ]
