@@ -7,7 +7,7 @@ rows stay until the time for it is over.
 History is limited. If it takes more than half of a quota, or if the chunkservers get full, the oldest part is removed
 earlier. Moments with a name stay, and do not count. One file can take the whole quota, and replacing or restoring it
 must not destroy it. So the states of the last day may take one quota more, and for a day after a restore, all states
-may take two more.
+may take two more. Full disks take the last day only if that frees a noticeable amount.
 """
 
 import asyncio
@@ -32,6 +32,7 @@ AT_ONCE: Final = 2_000  # rows in one transaction
 PIECES_AT_ONCE: Final = 100_000  # extents in them
 # The part of the time that a history covers which is removed at once if it is too large, and if the disks are full
 OLDEST_PART: Final = {False: 1 / 8, True: 1 / 2}
+NOTICEABLE: Final = 0.05  # of the free space of the fullest chunkserver
 TABLES: Final = ("dentries", "inodes", "extents", "xattrs")
 
 _SPACES: Final = """
@@ -134,7 +135,9 @@ class Thinning:
     async def _cutoff(self, row: asyncpg.Record, now_s: float, *, is_full: bool) -> float:
         """The time before which history is removed, because there is too much of it; 0: there is not."""
         space = SpaceId(row["space"])
-        latest_s = math.inf if is_full else await self._may_remove_until(row, now_s)
+        latest_s = await self._may_remove_until(row, now_s)
+        if is_full:
+            latest_s = max(latest_s, math.inf if await self._fills_disks(space) else now_s - DAY_S)
         if not latest_s:
             return 0.0
         async with self._database.connection() as connection:
@@ -146,6 +149,12 @@ class Thinning:
         reason = "the chunkservers are almost full" if is_full else "they take too much of the quota"
         _log.warning("the oldest states of a space are deleted early", space=space, reason=reason)
         return min(latest_s, oldest_s + OLDEST_PART[is_full] * max(0.0, now_s - oldest_s) + 1.0)
+
+    async def _fills_disks(self, space: SpaceId) -> bool:
+        free = [row.state.free_bytes for row in await self._servers.all() if not row.state.silent]
+        async with self._database.connection() as connection:
+            size, _ = await size_and_limit(connection, space)
+        return size > NOTICEABLE * min(free, default=0)
 
     async def _may_remove_until(self, row: asyncpg.Record, now_s: float) -> float:
         """The time up to which history gives way to the quota; 0: it is small enough."""
