@@ -19,6 +19,7 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.audit.lines import COLUMNS, is_true
 from cloudverge_metaserver.audit.pastpaths import NOWHERE, Moment, Whereabouts
 from cloudverge_metaserver.audit.recorder import Auditor
+from cloudverge_metaserver.database.authors import authors_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.paths import (
@@ -176,6 +177,10 @@ class _Reading:
                     break
                 rows.append(row)
                 lines.append(line)
+        if self.identity.sees_past:  # labels are for cv undo, and would tell guests about other devices
+            authors = await authors_of(self.connection, self.identity.space, self.identity.name)
+            for line in lines:
+                line.device = authors.label(line.user, line.device)
         return LogOut(entries=lines, intact=await self._intact(rows), next=self.reached)
 
     async def _back(self, ino: InodeId, asked: Asked) -> AsyncGenerator[tuple[asyncpg.Record, LogLine], None]:

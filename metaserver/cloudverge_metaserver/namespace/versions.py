@@ -12,6 +12,7 @@ import asyncpg
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past
+from cloudverge_metaserver.database.authors import Authors, authors_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.places import places_of
 from cloudverge_metaserver.database.rows import INODE, INODE_FIELDS
@@ -31,8 +32,8 @@ _WHO: Final = """
     left join lateral (
         select extract(epoch from o.at)::float8 as at_s, coalesce(ss.user_name, '') as user_name,
             coalesce(ss.device_name, '') as device_name
-        from meta.oplog o left join meta.sessions ss on ss.session = o.session where o.space = $1 and o.seq = {}
-        offset 0
+        from meta.oplog o left join meta.authors ss on ss.incarnation = o.incarnation
+        where o.space = $1 and o.seq = {} offset 0
     ) who on true
 """
 _VERSIONS: Final = f"""
@@ -118,6 +119,7 @@ class PastFiles:
         check_past(identity, message.space)
         async with self._database.snapshot() as connection:
             rows = await connection.fetch(_VERSIONS, message.space, message.parent, message.name)
+            authors = await authors_of(connection, message.space, identity.name)
             kept = [row for row in rows if row["is_now"] or row["deleted"] or row["number"]]
             alike = {one["ino"] for one, other in pairwise(kept) if _contents(one) == _contents(other)}
             changes = {row[0]: row[1] for row in await connection.fetch(_CHANGES, message.space, list(alike))}
@@ -125,7 +127,7 @@ class PastFiles:
         def state(row: asyncpg.Record) -> tuple[int, ...]:
             return *_contents(row), bisect_right(changes.get(row["ino"], ()), row["version"])
 
-        return VersionsReply(tuple(_version(list(same)) for _, same in groupby(kept, state)))
+        return VersionsReply(tuple(_version(list(same), authors) for _, same in groupby(kept, state)))
 
     async def trash(self, identity: Identity, message: Trash) -> TrashReply:
         """The deleted files and folders; raises Refused(NOT_FOUND) if the caller may not see them."""
@@ -138,6 +140,7 @@ class PastFiles:
                 )
             query = _IN_FOLDER if message.folder else _EVERYWHERE
             rows = await connection.fetch(query, message.space, message.folder)
+            authors = await authors_of(connection, message.space, identity.name)
             kept_s = retention_of(await connection.fetchval(_POLICY, message.space) or self._policy).trash_s
             places = await places_of(connection, message.space, list({row["folder"] for row in rows}))
         deleted = tuple(
@@ -148,7 +151,7 @@ class PastFiles:
                 row["ended_s"],
                 row["ended_s"] + kept_s,
                 row["user_name"] or "",
-                row["device_name"] or "",
+                authors.label(row["user_name"] or "", row["device_name"] or ""),
             )
             for row in rows
         )
@@ -160,7 +163,7 @@ def _contents(row: asyncpg.Record) -> tuple[int, ...]:
     return row["ino"], row["size"], row["mtime_ns"], row["mode"], row["uid"], row["gid"]
 
 
-def _version(rows: list[asyncpg.Record]) -> Version:
+def _version(rows: list[asyncpg.Record], authors: Authors) -> Version:
     """``rows`` begin with the newest, from which the contents can be read. The oldest tells who made them."""
     newest, oldest = rows[0], rows[-1]
     number = 0 if newest["is_now"] else DELETED if newest["deleted"] else newest["number"]
@@ -168,6 +171,6 @@ def _version(rows: list[asyncpg.Record]) -> Version:
         inode_then(Inode(*newest[:_COLUMNS]), number),
         oldest["at_s"] or oldest["ctime_ns"] / 1e9,
         oldest["user_name"] or "",
-        oldest["device_name"] or "",
+        authors.label(oldest["user_name"] or "", oldest["device_name"] or ""),
         newest["ended_s"] or 0.0 if newest["deleted"] else 0.0,
     )
