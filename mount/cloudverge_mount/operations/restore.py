@@ -27,7 +27,7 @@ from cloudverge_mount.operations.inheritance import changes_to, traits_of
 from cloudverge_mount.operations.keeping import keep_state
 from cloudverge_mount.operations.listing import Listing
 from cloudverge_mount.operations.names import Names
-from cloudverge_protocol.errors import CloudVergeError, NoRoom, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
@@ -55,7 +55,7 @@ class Manner(NamedTuple):
 
     replaces: bool = True  # False: they stay
     relinks: bool = False  # a name that was a hard link of one of them is one again
-    in_place: bool = False  # a file that gets an earlier version of itself keeps its number
+    in_place: bool = False  # they keep their numbers, by which apps know them
 
 
 PLAIN: Final = Manner()
@@ -229,7 +229,7 @@ class Restoring:
             return True
         if there.nlink > 1:  # its other names change, too, which is wrong for links that were made since
             is_better = is_itself and there.nlink <= row.nlink and self._manner.relinks
-        elif row.is_file and there.is_file and (not self._fits(row) or (is_itself and self._manner.in_place)):
+        elif row.is_file and there.is_file and (not self._fits(row) or self._manner.in_place):
             is_better = True
         else:
             is_better = await core.retry(same_contents, core, row, there)
