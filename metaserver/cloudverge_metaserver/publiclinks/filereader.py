@@ -151,7 +151,8 @@ class Contents:
             record = await connection.fetchrow(_INODE, space, inode.ino)
             row = await connection.fetchrow(_REGION, space, inode.ino, region)
         now = inode_of(record) if record is not None else None
-        if now is None or not now.nlink or _changed(inode, now, row["version"] if row else 0):
+        # A region without a row may have lost it by the last change.
+        if now is None or not now.nlink or _changed(inode, now, row["version"] if row else now.version):
             raise Refused(Code.STALE, "the file was changed while it was read")
         extents = unpack_extents(row["packed"]) if row else ()
         if len(reading.places) > KNOWN_MAX:

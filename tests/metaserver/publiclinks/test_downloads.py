@@ -163,6 +163,16 @@ async def test_a_file_that_is_overwritten_while_it_is_sent_is_not_mixed(browser,
     assert got.whole(b"\x07")
 
 
+async def test_a_file_that_is_emptied_and_gets_its_time_back_is_not_mixed(browser, running, share):
+    link, ino = await large_file(running, share)
+    await running.do(Setattr(ino, 4, mtime_ns=6))
+    async with slow(browser, link) as got:
+        await running.do(Truncate(ino, 0, 5), Truncate(ino, 150 * MIB, 6))
+        with pytest.raises(httpx.HTTPError):
+            await got.rest()
+    assert got.whole(b"\x07")
+
+
 async def test_a_change_of_rights_does_not_end_a_download(browser, running, share):
     link, ino = await large_file(running, share)
     async with slow(browser, link) as got:
