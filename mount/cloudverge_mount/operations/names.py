@@ -303,3 +303,17 @@ class Names:
         core.pages.drop(new_parent)
         if target:
             pin_nameless(core, target)
+
+    # --- attempts, for callers of ``Core.change`` that check a condition in the same step ------------------
+
+    def try_link(self, ino: int, parent: int, name: bytes) -> Inode:
+        """See ``link``."""
+        return self._link(ino, parent, name)
+
+    def try_trash(self, parent: int, name: bytes) -> None:
+        """See ``unlink``. The history keeps the file."""
+        self._unlink(parent, name, True)
+
+    def try_move(self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int) -> None:
+        """See ``rename``. The history keeps what it replaces."""
+        self._rename(parent, name, new_parent, new_name, flags, True)
