@@ -71,6 +71,13 @@ async def list_spaces(pool: asyncpg.Pool, user: UserId) -> list[Space]:
     return [msgspec.convert(dict(row), Space) for row in rows]
 
 
+async def list_share_names(pool: asyncpg.Pool, user: UserId) -> list[asyncpg.Record]:
+    """The folder names of the user's further spaces and received grants. New ones get their names now."""
+    async with transaction(pool) as connected:
+        await connected.execute("select name_shares($1, false)", user)
+        return await connected.fetch(_SHARE_NAMES, user)
+
+
 def choose_space(spaces: list[Space], wanted: int | str) -> Space:
     """Find a space in ``list_spaces`` by id, name, or "" (the first own one); raises Refused(NOT_FOUND).
 
@@ -197,6 +204,11 @@ where m.user_id = $1 and s.deleted_at is null
 -- The first one must stay the first: apps know only that. Spaces of others come by the age of the membership, so that
 -- nobody can take the place of a team by a space with its name.
 order by s.owner_id <> $1, s.owner_id = $1 and s.kind <> 'personal', case when s.owner_id <> $1 then m.since end, s.id
+"""
+_SHARE_NAMES = """
+select space_id as space, grant_id as grant, name, extract(epoch from since)::float8 as since from share_names n
+where user_id = $1 and (grant_id = 0 or exists (select from working_grants where id = n.grant_id))
+order by since, grant_id, space_id
 """
 _SEEN = """
 select s.id, s.name, s.kind, s.owner_id, m.role

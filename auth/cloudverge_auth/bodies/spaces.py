@@ -27,6 +27,15 @@ class SpaceOut(BaseModel):
     quota_inodes: int
 
 
+class ShareNameOut(BaseModel):
+    """The folder name of a space or a grant in apps; the other number is 0. ``since`` in Unix seconds."""
+
+    space: int
+    grant: int
+    name: str
+    since: float
+
+
 class DeletedSpaceOut(BaseModel):
     """A deleted space that you can restore until ``until``."""
 

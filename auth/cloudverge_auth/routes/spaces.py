@@ -1,5 +1,7 @@
 """Routes for spaces and their logs."""
 
+from typing import Literal
+
 from fastapi import APIRouter, Request
 
 from cloudverge_auth import audit, spaces
@@ -49,11 +51,14 @@ def make_space_routes(services: Services) -> APIRouter:
     router = APIRouter(responses=refusals(401))
 
     @router.get("/v1/spaces")
-    async def list_spaces(request: Request) -> list[bodies.SpaceOut]:
-        """Your spaces."""
-        return [
-            _shown(each) for each in await spaces.list_spaces(services.pool, caller_of_request(request).user)
-        ]
+    async def list_spaces(
+        request: Request, view: Literal["spaces", "folders"] = "spaces"
+    ) -> list[bodies.SpaceOut] | list[bodies.ShareNameOut]:
+        """Your spaces. With ``view=folders``, the folder names of your further spaces and grants in apps."""
+        pool, user = services.pool, caller_of_request(request).user
+        if view == "folders":
+            return [bodies.ShareNameOut(**dict(row)) for row in await spaces.list_share_names(pool, user)]
+        return [_shown(each) for each in await spaces.list_spaces(pool, user)]
 
     @router.post("/v1/spaces", status_code=201, responses=refusals(409, 507))
     async def create(request: Request, body: bodies.NewSpace) -> bodies.SpaceOut:
