@@ -18,7 +18,9 @@ from cloudverge_mount.process.openspace import patiently, sole_error
 from cloudverge_protocol.errors import CloudVergeError, file_error
 from cloudverge_web.app import App, make_app
 from cloudverge_web.connections import Listener
+from cloudverge_web.contenttags import Cutoffs
 from cloudverge_web.devices import Devices
+from cloudverge_web.sharenames import ShareNames
 from cloudverge_web.spaces import Spaces
 from cloudverge_web.thumbnails import Thumbnails
 from cloudverge_web.uploadlinks import UploadLinks
@@ -62,12 +64,14 @@ async def serve(settings: WebSettings) -> None:
     async with AuthClient(base.auth_url, base.tls()) as auth, trio.open_nursery() as nursery:
         cluster = (await patiently(auth.keys)).cluster
         devices = Devices(settings.data_dir / "devices", auth, base, cluster, proof)
-        spaces = Spaces(settings.data_dir / "spaces", cluster, locate, devices.of_user)
+        cutoffs = Cutoffs(settings.data_dir / "tags", was_used=(settings.data_dir / "devices").exists())
+        spaces = Spaces(settings.data_dir / "spaces", cluster, locate, devices.of_user, cutoffs)
         await nursery.start(spaces.run)
         nursery.start_soon(memory.trim_now_and_then)
         upload_links = UploadLinks(settings.data_dir / "upload-links", auth, cluster)
         thumbnails = Thumbnails(settings.data_dir / "thumbnails")
-        app = make_app(devices, spaces, upload_links, thumbnails, is_secure=settings.tls is not None)
+        names, is_secure = ShareNames(settings.data_dir / "share-names"), settings.tls is not None
+        app = make_app(devices, spaces, upload_links, thumbnails, is_secure=is_secure, share_names=names)
         nursery.start_soon(_expire, app)
         stop = trio.Event()
         nursery.start_soon(_wait_for_signal, stop)

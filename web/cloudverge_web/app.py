@@ -14,8 +14,10 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Scope
 
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
+from cloudverge_protocol.jsontext import readable
 from cloudverge_web.dav.server import Dav
 from cloudverge_web.devices import Devices
+from cloudverge_web.download import status_for
 from cloudverge_web.nextcloud.answers import make_answer_routes
 from cloudverge_web.nextcloud.chunks import Chunks
 from cloudverge_web.nextcloud.past import make_past_routes
@@ -29,12 +31,12 @@ from cloudverge_web.pages.past import make_trash_routes
 from cloudverge_web.pages.rendering import PACKAGE, Pages
 from cloudverge_web.pages.sharing import make_log_routes
 from cloudverge_web.pages.uploadlinkpage import make_upload_link_routes
+from cloudverge_web.sharenames import ShareNames
 from cloudverge_web.spaces import Spaces
 from cloudverge_web.thumbnails import Thumbnails
 from cloudverge_web.tus import Uploads, make_upload_routes
 from cloudverge_web.uploadlinks import UploadLinks
 from cloudverge_web.visits import Doors
-from cloudverge_wire.httperrors import status_of
 
 
 class AnyPath(PathConvertor):
@@ -67,7 +69,13 @@ class App(NamedTuple):
 
 
 def make_app(
-    devices: Devices, spaces: Spaces, upload_links: UploadLinks, thumbnails: Thumbnails, *, is_secure: bool
+    devices: Devices,
+    spaces: Spaces,
+    upload_links: UploadLinks,
+    thumbnails: Thumbnails,
+    *,
+    is_secure: bool,
+    share_names: ShareNames | None = None,
 ) -> App:
     """The application. ``is_secure``: browsers reach it by HTTPS."""
     pages = Pages()
@@ -101,17 +109,18 @@ def make_app(
         await uploads.expire()
         await chunks.expire()
         await devices.sweep()
+        await spaces.sweep()
 
-    return App(Doors(api, devices, spaces), expire)
+    return App(Doors(api, devices, spaces, share_names), expire)
 
 
 def answer_errors(api: FastAPI, pages: Pages) -> None:
     """Answer errors with a page for browsers, and with text for programs."""
 
     def answer(request: Request, error: CloudVergeError, status: int = 0) -> Response:
-        status = status or status_of(error.code)
+        status = status or status_for(error)
         if "text/html" not in request.headers.get("accept", ""):
-            return PlainTextResponse(error.message, status)
+            return PlainTextResponse(readable(error.message), status)
         heading = HEADINGS.get(status, "This did not work")
         return pages.public("message.html", status, heading=heading, message=error.message)
 

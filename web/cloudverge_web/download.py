@@ -6,19 +6,28 @@ as downloads, and every answer forbids scripts by its content security policy.
 
 import mimetypes
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
 from email.utils import formatdate
 from typing import Final
 from urllib.parse import quote
 
+import structlog
 import trio
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
+from cloudverge_protocol.checksum import Buffer
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.jsontext import readable
 from cloudverge_web.files import Files
+from cloudverge_web.utf8names import for_apps
+from cloudverge_wire.httperrors import status_of
 
 READ_BYTES: Final = 1024 * 1024
+TRIES: Final = 10
+APP_TIME_MAX_S: Final = 2**32 - 2
 SHOWN_BY_BROWSERS: Final = frozenset(
     ("image/png", "image/jpeg", "image/gif", "image/webp", "image/avif", "image/bmp", "image/svg+xml",
      "image/x-icon", "image/vnd.microsoft.icon", "application/pdf", "text/plain")
@@ -26,6 +35,8 @@ SHOWN_BY_BROWSERS: Final = frozenset(
 FOR_MEDIA: Final = ("video/", "audio/")
 # PDF viewers of browsers do not work in a sandbox. All others need no right at all.
 _POLICY: Final = "default-src 'none'; style-src 'unsafe-inline'; img-src 'self'; media-src 'self'"
+
+_log = structlog.get_logger()
 
 
 def type_of(name: bytes) -> str:
@@ -39,8 +50,29 @@ def is_shown(kind: str) -> bool:
 
 
 def etag_of(inode: Inode) -> str:
-    """A validator that changes with the contents."""
-    return f"{inode.ino:x}-{inode.mtime_ns:x}-{inode.size:x}"
+    """A key for caches that changes with each change of a file, also a rename. For ETags, see ``contenttags``."""
+    return f"{inode.ino:x}-{inode.mtime_ns:x}-{inode.size:x}-{inode.ctime_ns:x}"
+
+
+def is_listed(tag: str, header: str) -> bool:
+    """Whether If-Match or If-None-Match names this tag. Proxies that compress make tags weak."""
+    return any(each.strip().removeprefix("W/").strip('"') in (tag, "*") for each in header.split(","))
+
+
+def modified_s(inode: Inode, *, is_for_apps: bool) -> int:
+    """The time of the last change. Nextcloud's apps skip files that are not from 1970 to 2106."""
+    seconds = inode.mtime_ns // 10**9
+    return max(1, min(seconds, APP_TIME_MAX_S)) if is_for_apps else seconds
+
+
+def refusal(error: CloudVergeError) -> Response:
+    """An error as text, for programs."""
+    return Response(readable(error.message), status_for(error), media_type="text/plain")
+
+
+def status_for(error: CloudVergeError) -> int:
+    """The HTTP status of an error. STALE means that a condition of the request has failed."""
+    return 412 if error.code == Code.STALE else status_of(error.code)
 
 
 def range_of(header: str, size: int) -> tuple[int, int] | None:
@@ -70,6 +102,7 @@ class Download(Response):
         headers: Mapping[str, str],
         *,
         is_attachment: bool = False,
+        is_for_apps: bool = False,
     ) -> None:
         kind = type_of(name)
         if not is_shown(kind):  # a page could use it as a script or a style
@@ -79,26 +112,27 @@ class Download(Response):
         policy = _POLICY if kind == "application/pdf" else f"{_POLICY}; sandbox"
         answer = {
             "content-type": f"{kind}; charset=utf-8" if kind == "text/plain" else kind,
-            "content-disposition": f"{shown}; filename*=UTF-8''{quote(name)}",
+            "content-disposition": f"{shown}; filename*=UTF-8''{quote(for_apps(name))}",
             "content-security-policy": policy,
-            "etag": f'"{etag_of(inode)}"',
-            "last-modified": formatdate(inode.mtime_ns / 1e9, usegmt=True),
             "accept-ranges": "bytes",
             "cache-control": "private, no-cache",
         }
-        status = self._select(headers, answer)
-        super().__init__(status_code=status, headers=answer)
-        self.headers["content-length"] = str(self._end - self._start)
+        super().__init__(headers=answer)
+        self._asked, self._is_for_apps, self._contents = headers, is_for_apps, ""
 
     def _select(self, asked: Mapping[str, str], answer: dict[str, str]) -> int:
         """Choose the range to send; returns the status."""
-        if answer["etag"] in asked.get("if-none-match", ""):
+        tag = answer["etag"].strip('"')
+        if not is_listed(tag, asked.get("if-match", "*")):
+            self._end = 0
+            return 412
+        if is_listed(tag, asked.get("if-none-match", "")):
             self._end = 0
             return 304
-        if "range" not in asked or asked.get("if-range", answer["etag"]) not in (
-            answer["etag"],
-            answer["last-modified"],
-        ):
+        # A date proves nothing if a program has set it.
+        is_true_date = self._inode.mtime_ns // 10**9 == self._inode.ctime_ns // 10**9
+        known = (answer["etag"], tag, answer["last-modified"] if is_true_date else tag)
+        if "range" not in asked or asked.get("if-range", tag) not in known:
             return 200
         try:
             chosen = range_of(asked["range"], self._inode.size)
@@ -113,25 +147,60 @@ class Download(Response):
         return 206
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Send the answer, until the client is gone."""
-        await send({"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers})
-        if scope["method"] != "HEAD" and self._end > self._start:
+        """Send the answer, until the client is gone. If the file changes, the connection ends too early."""
+        async with AsyncExitStack() as stack:
+            try:
+                fh = await stack.enter_async_context(self._files.opened(self._inode))
+                first = await self._begin(fh, 0 if scope["method"] == "HEAD" else READ_BYTES)
+            except CloudVergeError as error:
+                return await refusal(error)(scope, receive, send)
+            await send(
+                {"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers}
+            )
+            is_whole = False
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(until_gone, receive, nursery.cancel_scope)
-                await self._send(send)
+                is_whole = await self._send(send, fh, first)
                 nursery.cancel_scope.cancel()
-        await send({"type": "http.response.body", "body": b""})
+        if is_whole:
+            await send({"type": "http.response.body", "body": b""})
 
-    async def _send(self, send: Send) -> None:
+    async def _begin(self, fh: int, most: int) -> Sequence[Buffer]:
+        """Set the headers, and read the first bytes. Until they are sent, a change only means another try."""
+        files = self._files
+        for _ in range(TRIES):
+            self._inode, tag, self._contents = await files.fs.core.retry(files.state, self._inode.ino)
+            self._start, self._end = 0, self._inode.size
+            at_s = modified_s(self._inode, is_for_apps=self._is_for_apps)
+            answer = {"etag": f'"{tag}"', "last-modified": formatdate(at_s, usegmt=True)}
+            self.status_code = self._select(self._asked, answer)
+            length = self._end - self._start
+            try:
+                first = await files.read_unchanged(fh, self._contents, self._start, min(most, length))
+            except Refused as error:
+                if error.code != Code.STALE:
+                    raise
+            else:
+                self.headers.update(answer | {"content-length": str(length)})
+                return first
+        raise Refused(Code.BUSY, "another device keeps changing this file: try again later")
+
+    async def _send(self, send: Send, fh: int, pieces: Sequence[Buffer]) -> bool:
         at = self._start
-        async with self._files.opened(self._inode) as fh:
-            while at < self._end:
-                pieces = await self._files.fs.views(fh, at, min(READ_BYTES, self._end - at))
-                if not pieces:
-                    break  # the file has become shorter: the client notices it by the length
-                for piece in pieces:
-                    await send({"type": "http.response.body", "body": piece, "more_body": True})
-                    at += len(piece)
+        while pieces:
+            for piece in pieces:
+                await send({"type": "http.response.body", "body": piece, "more_body": True})
+                at += len(piece)
+            if at == self._end:
+                break
+            try:
+                pieces = await self._files.read_unchanged(
+                    fh, self._contents, at, min(READ_BYTES, self._end - at)
+                )
+            except Refused as error:
+                _log.info("a download was ended", reason=error.message)
+                return False
+        return True
 
 
 async def until_gone(receive: Receive, scope: trio.CancelScope) -> None:

@@ -6,28 +6,33 @@ get the owner of their folder. After a change, call ``store`` before the user ge
 
 import os
 import stat
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from typing import Final
 
 import trio
 
+from cloudverge_mount.metadata.cache import UNKNOWN
 from cloudverge_mount.metadata.virtualfolders import FILES, SNAPSHOTS
+from cloudverge_mount.metadata.workingset import NotLoaded
 from cloudverge_mount.operations.filesystem import Caller, SetattrRequest
 from cloudverge_mount.operations.vfs import Vfs
 from cloudverge_mount.process.openspace import OpenSpace
+from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE
-from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import RENAME_NOREPLACE
+from cloudverge_web.contenttags import NO_SHORT_TAGS, ContentTags, Cutoff
 from cloudverge_web.treeversions import TreeVersions
 
 Path = tuple[bytes, ...]  # the names from the root of the space
+Check = Callable[[], None]  # raises to prevent a change; a part of its attempt, see ``Core.change``
 
 FILE_MODE: Final = 0o644
 FOLDER_MODE: Final = 0o755
 COPY_BYTES: Final = 64 * 1024 * 1024
-OWN_NAME: Final = b".cv-upload-%d"  # until a finished file replaces another one
+OWN_NAME: Final = b".cv-upload-%d"  # of older versions, until a finished file replaced another one
 
 
 def names_in(path: str) -> Path:
@@ -65,13 +70,26 @@ def unless_gone() -> Iterator[None]:
             raise
 
 
+def unconditional() -> None:
+    """The ``Check`` of a request without conditions."""
+
+
+def check_ordinary(name: bytes, there: Inode | None) -> None:
+    """Raise Refused for a symlink, fifo, socket or device. Apps do not see them, so they must not replace them."""
+    if there is not None and not (there.is_file or there.is_dir):
+        raise Refused(
+            Code.EXISTS, f"there is a symlink or special file called {os.fsdecode(name)}: choose another name"
+        )
+
+
 class Files:
     """The files of one open space. ``number``: differs for each space of a user, see ``devices.Place``."""
 
-    def __init__(self, space: OpenSpace, number: int) -> None:
+    def __init__(self, space: OpenSpace, number: int, cutoff: Cutoff = NO_SHORT_TAGS) -> None:
         self.space, self.number = space, number
         self.fs: Vfs = space.vfs
         self.versions = TreeVersions(space.vfs)
+        self.tags = ContentTags(space.vfs.core, cutoff)
         self.is_closed = False  # nothing can be stored any more: open the space again
 
     # --- reading -----------------------------------------------------------------------------------------
@@ -117,7 +135,57 @@ class Files:
             with trio.CancelScope(shield=True):
                 await self.fs.release(fh)
 
+    async def find_shown(self, ino: int, shown: Path, above: Path = ()) -> Path:
+        """The path of a file that the metaserver has named as text, with escapes for bytes that are not UTF-8."""
+        if not any(b"\\x" in name for name in shown):
+            if above and (await self.find((*above, *shown))).ino != ino:
+                raise Refused(Code.NOT_FOUND, "there is no such file")
+            return (*above, *shown)
+        for name, inode in await self.children(await self.find(above)):
+            if name.decode(errors="backslashreplace").encode() == shown[0] and (
+                inode.is_dir or not shown[1:]
+            ):
+                with unless_gone():
+                    return await self.find_shown(ino, shown[1:], (*above, name))
+        raise Refused(Code.NOT_FOUND, "there is no such file")
+
+    # --- versions of contents ----------------------------------------------------------------------------
+
+    def tag(self, row: Inode) -> str:
+        """The ETag for the current row of a file or folder. An attempt for ``Core.retry``."""
+        if row.is_dir:
+            return f"{row.ino:x}-{self.versions.known(row.ino):x}-{self.space.session.history[:8]}"
+        return self.tags.tag(row)
+
+    def state(self, ino: int) -> tuple[Inode, str, str]:
+        """The row of a file, its ETag, and the hash of its contents. An attempt for ``Core.retry``."""
+        row = self.fs.core.row(ino)
+        return row, self.tags.tag(row), self.tags.contents(row)
+
+    async def read_unchanged(self, fh: int, contents: str, offset: int, size: int) -> Sequence[Buffer]:
+        """A range of an open file. Raises Refused(STALE) unless its contents still have this hash."""
+        core = self.fs.core
+        ino = core.handles.file(fh).ino
+        before = await core.retry(self.state, ino)
+        pieces = await self.fs.views(fh, offset, size)
+        if {before[2], (await core.retry(self.state, ino))[2]} != {contents}:
+            raise Refused(Code.STALE, "the file was changed while it was read: try again")
+        return pieces
+
     # --- changing ----------------------------------------------------------------------------------------
+
+    def held(self, folder: int, name: bytes) -> Inode | None:
+        """What has this name, which no other device can change now. An attempt for ``Core.change``."""
+        core = self.fs.core
+        core.check_writable(folder)
+        entry = core.rows.name(folder, name)
+        if entry is UNKNOWN:
+            core.row(folder)
+            raise NotLoaded(name=(folder, name))
+        if not isinstance(entry, Dentry):
+            return None
+        core.check_writable(folder, entry.ino)
+        return core.row(entry.ino)
 
     async def make_folder(self, parent: Inode, name: bytes, *, may_exist: bool = False) -> Inode:
         """A new folder; with ``may_exist``, the existing one."""
@@ -135,12 +203,20 @@ class Files:
             raise Refused(Code.NOT_DIR, f"{os.fsdecode(name)} is not a folder")
         return inode
 
-    async def move(self, path: Path, folder: Inode, name: bytes, *, replaces: bool = False) -> None:
+    async def move(
+        self, path: Path, folder: Inode, name: bytes, *, replaces: bool = False, check: Check = unconditional
+    ) -> None:
         """Move or rename. Raises Refused(EXISTS) if the new name exists, unless it ``replaces`` that."""
         parent = await self.find(path[:-1])
         flags = 0 if replaces else RENAME_NOREPLACE
+
+        def attempt() -> None:
+            self.fs.core.check_writable(parent.ino, folder.ino)
+            check()
+            self.fs.names.try_move(parent.ino, path[-1], folder.ino, checked_name(name), flags)
+
         try:
-            await self.fs.rename(parent.ino, path[-1], folder.ino, checked_name(name), flags)
+            await self.fs.core.change(attempt)
         except Refused as error:
             if error.code == Code.EXISTS:
                 error.message = (
@@ -148,25 +224,36 @@ class Files:
                 )
             raise
 
-    async def delete(self, path: Path) -> None:
+    async def delete(self, path: Path, check: Check = unconditional) -> None:
         """Move a file, or a folder with all that is in it, to the trash."""
         if not path:
             raise Refused(Code.INVALID, "a space cannot be deleted here")
         parent = await self.find(path[:-1])
-        if self.space.session.confined:  # a granted folder has no trash
-            await self.remove(parent, path[-1])
+
+        def delete_file() -> bool:
+            there = self.held(parent.ino, path[-1])
+            check()
+            if there is not None and there.is_dir:
+                return False
+            self.fs.names.try_trash(parent.ino, path[-1])
+            return True
+
+        if await self.fs.core.change(delete_file):
+            return
+        if self.space.session.confined:  # guests do not see the trash, but the members do
+            await self.remove(parent, path[-1], trashed=True)
         else:
             await self.fs.rename(parent.ino, path[-1], FILES, path[-1], 0)
 
-    async def remove(self, parent: Inode, name: bytes) -> None:
-        """Delete a file, or a folder with all that is in it. They do not go to the trash."""
+    async def remove(self, parent: Inode, name: bytes, *, trashed: bool = False) -> None:
+        """Delete a file, or a folder with all that is in it. ``trashed``: the trash keeps even new ones."""
         inode = await self.fs.lookup(parent.ino, name)
         if not inode.is_dir:
-            return await self.fs.unlink(parent.ino, name)
+            return await self.fs.names.unlink(parent.ino, name, trashed=trashed)
         for child, _ in await self.children(inode):
             with unless_gone():
-                await self.remove(inode, child)
-        await self.fs.rmdir(parent.ino, name)
+                await self.remove(inode, child, trashed=trashed)
+        await self.fs.names.rmdir(parent.ino, name, trashed=trashed)
 
     async def copy(self, source: Inode, folder: Inode, name: bytes, new: int = 0) -> Inode:
         """Copy a file, or a folder with all that is in it. No bytes are moved: both files refer to the same ones.
@@ -189,7 +276,9 @@ class Files:
         fh, made = await fs.tmpfile(folder.ino, stat.S_IMODE(source.mode), os.O_RDWR, ctx)
         try:
             async with self.opened(source) as taken:
-                await self.clone(taken, fh, 0, source.size)
+                row, _, contents = await fs.core.retry(self.state, source.ino)
+                await self.clone(taken, fh, 0, row.size)
+                await self.read_unchanged(taken, contents, 0, 0)
             await fs.flush(fh)
             await fs.link(made.ino, folder.ino, name)
         finally:

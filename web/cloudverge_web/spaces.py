@@ -1,13 +1,16 @@
-"""The open spaces. Each user has one session for each space, which all browsers and apps of the user share.
+"""The open spaces. Each browser and app has its own session for each space, so that the history has its name.
 
 A space is opened at the first request, and closed when it was not used for ``IDLE_S``. For the servers, it is one more
 device: it has leases, a journal and a cache folder of its own.
 """
 
+import shutil
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -22,13 +25,18 @@ from cloudverge_mount.operations.startup import OwnerPolicy
 from cloudverge_mount.process.cachefolder import CacheFolder, Home
 from cloudverge_mount.process.openspace import OpenSpace, SpaceUse, sole_error
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
+from cloudverge_web.contenttags import NO_SHORT_TAGS, Cutoffs
 from cloudverge_web.devices import Device, Place, signed_out
 from cloudverge_web.files import Files
+from cloudverge_wire.limits import Turns
 
 IDLE_S: Final = 60.0
 LOOK_EVERY_S: Final = 2.0
 OPEN_MAX: Final = 600
-OPEN_EACH: Final = 64  # for each user
+OPEN_EACH: Final = 64  # for each device of a user
+DEVICES_COUNTED: Final = 4
+CATCH_UP_S: Final = 5.0
+UNUSED_S: Final = 7 * 24 * 3600  # then a cache folder is deleted
 BUDGETS: Final = Budgets(disk_cache_bytes=256 * MIB, spill_bytes=1024 * MIB)
 ALL_DIRTY_BYTES: Final = 192 * MIB  # in memory, of all spaces together
 ALL_CACHE_BYTES: Final = 64 * MIB
@@ -80,7 +88,7 @@ class AnyDevice(TicketKeeper):
 class Slot:
     """A space that is opening, open or closing. ``used``: the number of requests that use it now.
 
-    ``payer``: the user for whom it counts.
+    ``payer``: the user for whom it counts. ``committed``: the seq after its last change.
     """
 
     payer: str
@@ -91,6 +99,7 @@ class Slot:
     error: CloudVergeError | None = None
     used: int = 0
     unused_since: float = field(default_factory=trio.current_time)
+    committed: int = 0
 
     @property
     def is_ending(self) -> bool:
@@ -107,9 +116,12 @@ class Spaces:
         cluster: str,
         locate: Callable[[Ticket], Endpoints],
         devices: Callable[[str], Sequence[Device]],
+        cutoffs: Cutoffs | None = None,
     ) -> None:
+        self._cutoffs = cutoffs
         self._folder, self._cluster, self._locate, self._devices = folder, cluster, locate, devices
         self.slots: dict[tuple[str, Place], Slot] = {}
+        self._retiring = Turns(1, trio.Semaphore)
         self._nursery: trio.Nursery
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -136,13 +148,20 @@ class Spaces:
 
     @asynccontextmanager
     async def use(
-        self, user: str, place: Place, identity: TicketKeeper | None = None, payer: str = ""
+        self,
+        user: str,
+        place: Place,
+        identity: TicketKeeper | None = None,
+        payer: str = "",
+        device: Device | None = None,
     ) -> AsyncIterator[Files]:
         """The files of a space, which stays open meanwhile. Raises CloudVergeError if the right to it has ended.
 
-        ``payer``: the user for whom it counts, if that is another one.
+        ``payer``: the user for whom it counts, if that is another one. ``device``: whose session to use.
         """
-        slot = await self._slot(user, place, identity, payer or user)
+        if device is not None and (_holder(user, device), place) not in self.slots:
+            await self._retire_shared(user, place)
+        slot = await self._slot(user, place, identity, payer or user, device)
         slot.used += 1
         if slot.unused_since < trio.current_time() - LOOK_EVERY_S:
             self._divide_memory()
@@ -152,19 +171,66 @@ class Spaces:
             if slot.error is not None:
                 raise type(slot.error)(slot.error.code, slot.error.message)
             assert slot.files is not None
+            await self._catch_up(slot.payer, place, slot.files)
             yield slot.files
         finally:
             slot.used -= 1
             slot.unused_since = trio.current_time()
 
-    async def _slot(self, user: str, place: Place, identity: TicketKeeper | None, payer: str) -> Slot:
-        while (slot := self.slots.get((user, place))) is not None and slot.is_ending:
+    def is_read_only(self, user: str, place: Place, device: Device) -> bool:
+        """Whether this device has the space open as a reader."""
+        slot = self.slots.get((_holder(user, device), place))
+        return slot is not None and slot.files is not None and slot.files.space.session.read_only
+
+    def end_read_only(self, user: str, place: Place, device: Device) -> None:
+        """Close the session of a reader who may write now."""
+        if self.is_read_only(user, place, device):
+            self.slots[_holder(user, device), place].end.set()
+
+    async def sweep(self) -> None:
+        """Delete the cache folders of devices that stay away. All that they were told is stored, is on the servers."""
+        await trio.to_thread.run_sync(_sweep, self._folder)
+
+    async def _catch_up(self, payer: str, place: Place, files: Files) -> None:
+        """Wait for what the user's other browsers and apps have stored, so that the tags of folders show it."""
+        seqs = (each.committed for (_, at), each in self.slots.items() if at == place and each.payer == payer)
+        seq, changes = max(seqs, default=0), files.fs.changes
+        if changes.seq < seq:
+            with (
+                trio.move_on_after(CATCH_UP_S),
+                suppress(CloudVergeError),
+            ):  # else they show it a little later
+                await changes.until(seq)
+
+    async def _retire_shared(self, user: str, place: Place) -> None:
+        """Older versions had one session for all devices of a user. Send the rest of its journal, and delete it."""
+        folder = self._folder / f"{user}-{place}"
+        if not folder.exists():
+            return
+        async with self._retiring.of((user, place)):
+            with suppress(CloudVergeError):  # the next device tries again
+                if folder.exists():
+                    async with self.use(user, place) as files:
+                        slot = self.slots[user, place]
+                        await files.space.sync()
+                    slot.end.set()
+                    await slot.closed.wait()
+                    await trio.to_thread.run_sync(_remove, folder)
+
+    async def _slot(
+        self, user: str, place: Place, identity: TicketKeeper | None, payer: str, device: Device | None
+    ) -> Slot:
+        def devices() -> Sequence[Device]:  # with the others, the session can be closed after a sign-out
+            return [*filter(None, [device]), *(each for each in self._devices(user) if each is not device)]
+
+        holder = _holder(user, device)
+        while (slot := self.slots.get((holder, place))) is not None and slot.is_ending:
             await slot.closed.wait()
         if slot is None:
             self.make_room(payer)
-            slot = self.slots[user, place] = Slot(payer)
-            identity = identity or AnyDevice(self._cluster, user, place, lambda: self._devices(user))
-            self._nursery.start_soon(self._keep_open, user, place, identity, slot)
+            slot = self.slots[holder, place] = Slot(payer)
+            identity = identity or AnyDevice(self._cluster, user, place, devices)
+            self._nursery.start_soon(self._keep_open, holder, place, identity, slot)
         return slot
 
     def make_room(self, payer: str) -> None:
@@ -175,10 +241,14 @@ class Spaces:
         """
         open_slots = [slot for slot in self.slots.values() if not slot.is_ending]
         counts = Counter(slot.payer for slot in open_slots)
-        has_too_many = counts[payer] >= OPEN_EACH
+        holders = {
+            holder for (holder, _), slot in self.slots.items() if slot.payer == payer and "@" in holder
+        }
+        allowed = OPEN_EACH * max(1, min(len(holders), DEVICES_COUNTED))
+        has_too_many = counts[payer] >= allowed
         if not has_too_many and len(self.slots) < OPEN_MAX:
             return
-        most = OPEN_EACH if has_too_many else counts[payer] + 1
+        most = OPEN_MAX if has_too_many else counts[payer] + 1
         idle = [
             slot
             for slot in open_slots
@@ -220,18 +290,27 @@ class Spaces:
         if not folder.lock():
             raise Unavailable(Code.BUSY, f"another process uses {folder.path}")
         try:
+            folder.path.touch()  # for ``sweep``
             folder.belong_to(Home(self._cluster, ticket.space, user, ticket.grant or None))
             use = SpaceUse(
-                OwnerPolicy(False, 0, 0), "the web page", "cloudverge-web", is_strict=True, budgets=BUDGETS
+                OwnerPolicy(True, 0, 0), "the web page", "cloudverge-web", is_strict=True, budgets=BUDGETS
             )
             await self._run(OpenSpace(identity, ticket, self._locate, folder, use), place, slot)
         finally:
             folder.unlock()  # else the space could not be opened again after an error
 
     async def _run(self, space: OpenSpace, place: Place, slot: Slot) -> None:
+        def committed(tell: Callable[[Sequence[int], int], None], seqs: Sequence[int], seq: int) -> None:
+            slot.committed = seq
+            tell(seqs, seq)
+
         async def work(nursery: trio.Nursery) -> None:
+            shipper = space.vfs.core.shipper
+            shipper.on_committed = partial(committed, shipper.on_committed)
             nursery.start_soon(self._heed_loss, space, slot)
-            slot.files = files = Files(space, place.number)
+            session, cutoffs = space.session, self._cutoffs
+            cutoff = await cutoffs.of(session.space, session.seq) if cutoffs else NO_SHORT_TAGS
+            slot.files = files = Files(space, place.number, cutoff)
             self._divide_memory()
             slot.ready.set()
             try:
@@ -247,3 +326,24 @@ class Spaces:
             space.folder.path, tuple, space.vfs, space.content, lambda inodes, names: None
         )
         slot.end.set()
+
+
+def _holder(user: str, device: Device | None) -> str:
+    """The name for a session and its cache folder."""
+    return user if device is None else f"{user}@{device.key[-16:]}"
+
+
+def _sweep(folder: Path) -> None:
+    for path in folder.glob("*@*"):
+        if path.stat().st_mtime < time.time() - UNUSED_S:
+            _remove(path)
+
+
+def _remove(path: Path) -> None:
+    """Delete a cache folder that is not in use. It first loses its name, so that nobody opens half of it."""
+    folder = CacheFolder(path)
+    if folder.lock():
+        try:
+            shutil.rmtree(path.rename(path.with_name(f"@{time.time_ns()}")), ignore_errors=True)
+        finally:
+            folder.unlock()

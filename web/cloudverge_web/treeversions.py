@@ -14,6 +14,7 @@ import trio
 
 from cloudverge_mount.operations.vfs import Vfs
 from cloudverge_protocol.errors import Refused
+from cloudverge_protocol.operations import Operation
 from cloudverge_protocol.touched import Touched, inodes_met
 
 KNOWN_MAX: Final = 100_000
@@ -33,8 +34,16 @@ class TreeVersions:
         self._arriving: set[int] = set()
         self._lock = trio.Lock()
         vfs.changes.watchers = self
-        vfs.core.ledger.on_accepted = lambda op: self._changed.update(map(int, inodes_met(op)))
+        vfs.core.ledger.on_accepted = self._accepted
         vfs.core.aside.invalidate = self._put_back
+
+    def _accepted(self, op: Operation) -> None:
+        self._changed.update(map(int, inodes_met(op)))
+        self._limit()
+
+    def _limit(self) -> None:
+        if len(self._changed) > KNOWN_MAX:
+            self._versions, self._first, self._changed = {}, time.time_ns(), set()
 
     def note(self, touched: Touched) -> None:
         """Others have changed these inodes and names. The new rows are put in place later."""
@@ -46,6 +55,7 @@ class TreeVersions:
         """The new rows are in place."""
         self._changed |= self._arriving
         self._arriving = set()
+        self._limit()
 
     def _put_back(
         self,
@@ -70,10 +80,15 @@ class TreeVersions:
             except BaseException:
                 self._changed |= changed
                 raise
+        return self.known(ino)
+
+    def known(self, ino: int) -> int:
+        """The version of a folder at the last call of ``of``."""
         return self._versions.get(ino, self._first)
 
     async def _climb(self, inodes: Iterable[int]) -> None:
         now, done, is_unclear = time.time_ns(), set[int](), False
+        homes: dict[int, set[int]] = {}
         for ino in inodes:
             while ino and ino not in done:
                 done.add(ino)
@@ -86,6 +101,18 @@ class TreeVersions:
                 is_unclear |= is_named and (
                     row.nlink > 1 or not row.parent
                 )  # we do not know all folders above
+                if is_named:
+                    homes.setdefault(row.parent, set()).add(ino)
                 ino = row.parent
-        if is_unclear or len(self._versions) > KNOWN_MAX:
+        if is_unclear or len(self._versions) > KNOWN_MAX or not await self._are_at_home(homes):
             self._versions, self._first = {}, now
+
+    async def _are_at_home(self, homes: dict[int, set[int]]) -> bool:
+        """Whether these folders have the names of their files. After ``ln`` and ``rm``, a file names its old folder."""
+        try:
+            for folder, files in homes.items():
+                if files - {inode.ino async for _, inode in self._vfs.listing.children(folder)}:
+                    return False
+        except Refused:
+            return False
+        return True

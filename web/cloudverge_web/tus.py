@@ -2,13 +2,17 @@
 
 An upload that is interrupted continues where it stopped. ``Upload-Offset`` counts only bytes that this process has; if
 the process ends, the upload does not exist any more, and the browser starts it again.
+
+The metadata ``if_exists`` says what happens if the name is taken: ``replace`` (the default), ``keep-both``, or
+``refuse`` with status 412, after which the page asks the user.
 """
 
 import base64
 import binascii
+import re
 import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -20,9 +24,9 @@ from starlette.responses import Response
 from cloudverge_protocol.errors import Code, NoRoom, Refused
 from cloudverge_protocol.ids import FILE_BYTES_MAX
 from cloudverge_web.devices import Place
-from cloudverge_web.files import Files, Path, checked_name
+from cloudverge_web.files import Files, Path, checked_name, unless_gone
 from cloudverge_web.spaces import Spaces
-from cloudverge_web.upload import NewFile
+from cloudverge_web.upload import NewFile, name_taken
 from cloudverge_web.views import DEPTH_MAX, where
 from cloudverge_web.visits import pieces_of, visit_of
 
@@ -30,6 +34,8 @@ VERSION: Final = {"tus-resumable": "1.0.0"}
 UNFINISHED_MAX: Final = 50  # for each user
 EXPIRY_S: Final = 3600.0  # until then, the bytes of a broken upload count for the quota
 DONE_S: Final = 600.0
+CHOICES: Final = (b"replace", b"keep-both", b"refuse")
+MILLISECONDS: Final = re.compile(rb"-?[0-8]?[0-9]{1,12}")  # as far as nanoseconds fit into 64 bits
 BODY_TYPE: Final = "application/offset+octet-stream"
 
 
@@ -58,6 +64,9 @@ class Upload:
     lock: trio.Lock = field(default_factory=trio.Lock)
     scope: trio.CancelScope | None = None
     is_done: bool = False  # remembered for a browser that did not get the last answer
+    if_exists: bytes = b"replace"
+    folder: tuple[Files, Path] | None = None
+    is_cut: bool = False  # a connection was lost
 
 
 def metadata_of(header: str) -> dict[str, bytes]:
@@ -97,6 +106,9 @@ class Uploads:
         *above, name = [checked_name(each) for each in relative.split(b"/")]
         if len(target.path) + len(above) >= DEPTH_MAX:  # nobody could open or delete them on the page
             raise Refused(Code.INVALID, "there are too many folders in this path")
+        if_exists = told.get("if_exists", b"replace") if target.may_replace else b"keep-both"
+        if if_exists not in CHOICES:
+            raise Refused(Code.INVALID, "if_exists must be replace, keep-both or refuse")
         self._check_number(target.owner)
         async with AsyncExitStack() as stack:
             files = await stack.enter_async_context(target.open())
@@ -108,10 +120,16 @@ class Uploads:
             folder = await files.find_folder(target.path)
             for each in above:
                 folder = await files.make_folder(folder, each, may_exist=True)
+            # A browser that is still sending would not get this answer.
+            if if_exists == b"refuse" and headers.get("content-type") != BODY_TYPE:
+                with unless_gone():
+                    await files.fs.lookup(folder.ino, name)
+                    raise name_taken(name)
             mtime = told.get("mtime_ms", b"")
             upload = Upload(
                 target, await NewFile.begin(files, folder), length, name,
-                int(mtime) * 10**6 if mtime.isdigit() else None, stack.pop_all(), trio.current_time(),
+                int(mtime) * 10**6 if MILLISECONDS.fullmatch(mtime) else None, stack.pop_all(), trio.current_time(),
+                if_exists=if_exists, folder=(files, (*target.path, *above)),
             )  # fmt: skip
         key = secrets.token_urlsafe(18)
         self._held[key] = upload
@@ -156,14 +174,25 @@ class Uploads:
                 raise
             if upload.file.size == upload.length and not upload.is_done:
                 try:
-                    await upload.file.finish(
-                        upload.name, upload.mtime_ns, may_replace=upload.target.may_replace
-                    )
+                    await self._finish(upload)
                 except BaseException:  # the browser must not take the number of bytes for success
                     await self.end(key, upload)
                     raise
                 upload.is_done = True
                 await upload.stack.aclose()
+
+    async def _finish(self, upload: Upload) -> None:
+        if upload.folder is not None:
+            files, path = upload.folder
+            await upload.file.store()
+            with suppress(Refused):  # if no other folder has taken the path, the file follows the renamed one
+                upload.file.belong_to(files, await files.find_folder(path))
+        await upload.file.finish(
+            upload.name,
+            upload.mtime_ns,
+            may_replace=upload.target.may_replace and upload.if_exists != b"keep-both",
+            must_be_new=upload.if_exists == b"refuse",
+        )
 
     async def _take(self, request: Request, upload: Upload) -> None:
         with trio.CancelScope() as upload.scope:
@@ -174,7 +203,7 @@ class Uploads:
                     await upload.file.write(piece)
                     upload.touched_s = trio.current_time()
             except ClientDisconnect:
-                pass
+                upload.is_cut = True
         upload.scope = None
         await upload.file.settle()
 
@@ -192,9 +221,9 @@ def make_upload_routes(uploads: Uploads, spaces: Spaces) -> APIRouter:
     router = APIRouter()
 
     async def target(request: Request) -> Target:
-        user = visit_of(request).who.user
+        visit = visit_of(request)
         place, path = where(request.scope["raw_path"]) if "place" in request.path_params else (Place(0), ())
-        return Target(user, lambda: spaces.use(user, place), path)
+        return Target(visit.who.user, lambda: visit.briefly(place), path)
 
     add_upload_routes(router, uploads, ("/upload/{place}", "/upload/{place}/{path:path}"), "/uploads", target)
     return router
@@ -214,10 +243,12 @@ def add_upload_routes(
         target = await target_of(request)
         key, upload = await uploads.begin(request.headers, target)
         if request.headers.get("content-type") == BODY_TYPE or not upload.length:
+            is_answered = False
             try:
                 await uploads.receive(request, key, upload, 0)
+                is_answered = not upload.is_cut
             finally:
-                if not upload.is_done:  # the client does not know the address, and cannot go on
+                if not is_answered:  # the client does not know the address, and cannot go on
                     await uploads.end(key, upload)
         headers = {"location": f"{target.base}/uploads/{key}", "upload-offset": str(upload.file.size)}
         return Response(status_code=201, headers=VERSION | headers)

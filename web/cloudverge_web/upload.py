@@ -1,23 +1,38 @@
 """A file that is being uploaded. It has no name until it is complete and on the servers.
 
 A partial file is never visible. A cancelled upload leaves nothing behind, and neither does a crash of the web server.
-If a file with the name exists, the new one replaces it at once, and the old one stays in the history.
+If a file with the name exists, it gets the new contents at once, and the old ones stay in the history.
 """
 
 import os
-import stat
 from typing import Final
 
 import trio
 
+from cloudverge_mount.operations.attributes import set_attributes
 from cloudverge_mount.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.download import etag_of
-from cloudverge_web.files import FILE_MODE, OWN_NAME, Files, caller_in, checked_name
+from cloudverge_web.files import (
+    FILE_MODE,
+    Check,
+    Files,
+    caller_in,
+    check_ordinary,
+    checked_name,
+    unconditional,
+)
+from cloudverge_web.overwrite import overwrite
+from cloudverge_web.utf8names import cut
 
 WRITE_BYTES: Final = 1024 * 1024
 NAMES_TRIED: Final = 1000
+
+
+def name_taken(name: bytes) -> Refused:
+    """The answer to an upload that must not replace anything."""
+    return Refused(Code.STALE, f"{os.fsdecode(name)} already exists")
 
 
 class NewFile:
@@ -26,6 +41,7 @@ class NewFile:
     def __init__(self, files: Files, folder: Inode, fh: int, inode: Inode) -> None:
         self._files, self._folder, self.fh, self.inode = files, folder, fh, inode
         self.size = 0
+        self.tag = ""  # the ETag after ``finish``
         self._pieces: list[bytes] = []
         self._held_bytes = 0
 
@@ -72,6 +88,21 @@ class NewFile:
             await self.write(data)
             await self.settle()
 
+    async def store(self) -> None:
+        """Wait until all bytes are on the servers."""
+        await self.settle()
+        await self._files.fs.fsync(self.fh, False)
+
+    async def read(self, offset: int) -> bytes:
+        """Some of the settled bytes; none at the end."""
+        return await self._files.fs.read(self.fh, offset, WRITE_BYTES)
+
+    def belong_to(self, files: Files, folder: Inode) -> None:
+        """The file will get its name in this folder: another one can have taken the path during the upload."""
+        if files is not self._files:
+            raise Refused(Code.STALE, "the folder was replaced during the upload: send the file again")
+        self._folder = folder
+
     async def finish(
         self,
         name: bytes,
@@ -79,67 +110,58 @@ class NewFile:
         replaced: Inode | None = None,
         *,
         may_replace: bool = True,
+        must_be_new: bool = False,
+        check: Check = unconditional,
     ) -> Inode:
         """Store the file, and give it its name. It replaces a file with this name, but not a folder.
 
         ``replaced``: the file that the client knows. Raises Refused(STALE) if that has changed meanwhile. If it may not
-        replace a file, it gets a name with a number.
+        replace a file, it gets a name with a number. If it must be new, an existing file raises Refused(STALE).
         """
-        fs, folder = self._files.fs, self._folder
+        files, folder = self._files, self._folder.ino
         checked_name(name)
-        await self.settle()
-        await fs.fsync(self.fh, False)
-        if not may_replace:
-            name = await self._free_name(name)
-        old = await self._there(name)
-        changes = SetattrRequest(mode=None if old is None else stat.S_IMODE(old.mode), mtime_ns=mtime_ns)
-        if changes != SetattrRequest():
-            await fs.setattr(self.inode.ino, changes, caller_in(folder))
-        if old is None and replaced is None:
-            await fs.link(self.inode.ino, folder.ino, name)
-        else:
-            await self._replace(name, replaced)
-        await fs.fsync(self.fh, False)
-        stored = await fs.getattr(self.inode.ino)  # while it is open: another upload may replace it now
+        await self.store()
+
+        def attempt() -> Inode:
+            free = name if may_replace else self._free_name(name)
+            old = files.held(folder, free)
+            check()
+            if replaced is not None and (old is None or etag_of(old) != etag_of(replaced)):
+                raise Refused(Code.STALE, f"{os.fsdecode(name)} was changed by another device")
+            if must_be_new and old is not None:
+                raise name_taken(name)
+            return self._put(free, old, mtime_ns)
+
+        stored = await files.fs.core.change(attempt)
+        await files.store(stored)
+        await files.fs.fsync(self.fh, False)
         await self.close()
         return stored
 
-    async def _replace(self, name: bytes, replaced: Inode | None) -> None:
-        def check(there: Inode | None) -> None:
-            if replaced is not None and (there is None or etag_of(there) != etag_of(replaced)):
-                raise Refused(Code.STALE, f"{os.fsdecode(name)} was changed by another device")
+    def _put(self, name: bytes, old: Inode | None, mtime_ns: int | None) -> Inode:
+        files = self._files
+        check_ordinary(name, old)
+        new, _, _ = files.state(self.inode.ino)  # loads all that the tag needs
+        if old is None:
+            if mtime_ns is not None:
+                set_attributes(files.fs.core, new.ino, SetattrRequest(mtime_ns=mtime_ns))
+            files.fs.names.try_link(new.ino, self._folder.ino, name)
+        elif old.is_dir:
+            raise Refused(Code.IS_DIR, f"there is a folder called {os.fsdecode(name)}: choose another name")
+        else:
+            overwrite(files.fs.core, old, new, new.mtime_ns if mtime_ns is None else mtime_ns)
+        stored, self.tag, _ = files.state((old or new).ino)  # now: the next upload may replace it soon
+        return stored
 
-        fs, folder, own = self._files.fs, self._folder.ino, OWN_NAME % self.inode.ino
-        await fs.link(self.inode.ino, folder, own)
-        try:
-            await fs.names.replace(folder, own, name, check)
-        except BaseException:
-            with trio.CancelScope(shield=True):
-                await fs.unlink(folder, own)
-            raise
-
-    async def _free_name(self, name: bytes) -> bytes:
+    def _free_name(self, name: bytes) -> bytes:
         """This name, or the first one like "photo (2).jpg" that no file has."""
         stem, dot, ending = name.rpartition(b".")
         stem, end = (stem, dot + ending) if stem else (name, b"")
         for number in range(2, NAMES_TRIED):
-            try:
-                await self._files.fs.lookup(self._folder.ino, name)
-            except Refused:
+            if self._files.held(self._folder.ino, name) is None:
                 return name
-            name = b"%s (%d)%s" % (stem[:200], number, end[:40])
+            name = b"%s (%d)%s" % (cut(stem, 200), number, cut(end, 40))
         raise Refused(Code.EXISTS, f"there are too many files called {os.fsdecode(name)}")
-
-    async def _there(self, name: bytes) -> Inode | None:
-        try:
-            found = await self._files.fs.lookup(self._folder.ino, name)
-        except Refused as error:
-            if error.code == Code.NOT_FOUND:
-                return None
-            raise
-        if found.is_dir:
-            raise Refused(Code.IS_DIR, f"there is a folder called {os.fsdecode(name)}: choose another name")
-        return found
 
     async def close(self) -> None:
         """Close the file. Without a name, it is deleted."""

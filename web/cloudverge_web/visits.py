@@ -8,7 +8,7 @@ import base64
 import binascii
 import re
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
@@ -22,6 +22,7 @@ from cloudverge_mount.account.answers import Grant, Space, Who
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
 from cloudverge_web.devices import BROWSER, Device, Devices, Place, signed_out
 from cloudverge_web.files import Files
+from cloudverge_web.sharenames import ShareNames
 from cloudverge_web.spaces import Spaces
 from cloudverge_web.views import name_of
 from cloudverge_wire.limits import Turns
@@ -56,12 +57,39 @@ HEADERS: Final = {
 class Visit:
     """One request of a signed-in browser or app."""
 
-    def __init__(self, device: Device, who: Who, spaces: Spaces, stack: AsyncExitStack) -> None:
+    def __init__(
+        self,
+        device: Device,
+        who: Who,
+        spaces: Spaces,
+        stack: AsyncExitStack,
+        share_names: ShareNames | None = None,
+    ) -> None:
         self.device, self.who, self._spaces, self._stack = device, who, spaces, stack
+        self.share_names = share_names or ShareNames()
 
     async def files(self, place: Place) -> Files:
         """The files of a space, which stays open until the answer is sent."""
-        return await self._stack.enter_async_context(self._spaces.use(self.who.user, place))
+        return await self._stack.enter_async_context(self.briefly(place))
+
+    @asynccontextmanager
+    async def briefly(self, place: Place) -> AsyncIterator[Files]:
+        """The files of a space, which stays open within this block."""
+        user, device = self.who.user, self.device
+        if self._spaces.is_read_only(user, place, device) and await self._may_write(place):
+            self.forget_places()  # the list may be older than the session
+            if await self._may_write(place):
+                self._spaces.end_read_only(user, place, device)
+        async with self._spaces.use(user, place, device=device) as files:
+            yield files
+
+    async def _may_write(self, place: Place) -> bool:
+        found = None if place.grant else dict(await self.places()).get(place)  # grants never change
+        return isinstance(found, Space) and found.role != "reader"
+
+    def forget_places(self) -> None:
+        """The next call of ``places`` asks auth."""
+        self.device.listed_s = float("-inf")
 
     async def places(self) -> Sequence[tuple[Place, Space | Grant]]:
         """The spaces of the user, and the folders that others have shared."""
@@ -69,7 +97,7 @@ class Visit:
         if now > self.device.listed_s + FRESH_S:
             spaces = [(Place(each.id), each) for each in await people.spaces()]
             grants = [each for each in await people.grants() if each.direction == "received"]
-            grants.sort(key=lambda each: each.id)  # a new one must not take the name of an older one
+            grants.sort(key=lambda each: each.id)
             self.device.places = [*spaces, *((Place(0, each.id), each) for each in grants)]
             self.device.listed_s = now
         return self.device.places
@@ -118,7 +146,10 @@ def own_address(request: Request) -> str:
 class Doors:
     """Lets signed-in devices in, and everyone to the public pages. Sets the security headers of all answers."""
 
-    def __init__(self, app: ASGIApp, devices: Devices, spaces: Spaces) -> None:
+    def __init__(
+        self, app: ASGIApp, devices: Devices, spaces: Spaces, share_names: ShareNames | None = None
+    ) -> None:
+        self._share_names = share_names or ShareNames()
         self._app, self._devices, self._spaces = app, devices, spaces
         self._turns = Turns(AT_ONCE, trio.Semaphore)
 
@@ -149,7 +180,7 @@ class Doors:
                 _check_origin(request)
                 if not _is_public(request):
                     device, who = await self._identify(request)
-                    visit = state["visit"] = Visit(device, who, self._spaces, stack)
+                    visit = state["visit"] = Visit(device, who, self._spaces, stack, self._share_names)
             except Denied as error:
                 return await _refused(request, error)(scope, receive, send_safely)
             except CloudVergeError as error:
@@ -229,7 +260,9 @@ def _refused(request: Request, error: Denied) -> Response:
     target = f"/sign-in?next={quote(request.url.path)}"
     if "hx-request" in request.headers:
         return Response(status_code=200, headers={"hx-redirect": target})
-    if request.method == "GET" and "text/html" in request.headers.get("accept", ""):
+    # Nextcloud's desktop app opens no page to sign in if the root asks for a password.
+    is_page = request.url.path == "/" or "text/html" in request.headers.get("accept", "")
+    if request.method == "GET" and is_page:
         return RedirectResponse(target, 303)
     # For requests of a browser, the header would open the browser's own window for passwords.
     asks = {"www-authenticate": 'Basic realm="CloudVerge", charset="UTF-8"'}

@@ -23,6 +23,7 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.download import READ_BYTES, until_gone
 from cloudverge_web.files import Files
+from cloudverge_web.utf8names import for_zip
 
 VERSION: Final = 45  # of the format, with zip64
 UNIX: Final = 3
@@ -40,7 +41,7 @@ class Zip(Response):
     def __init__(self, files: Files, names: Sequence[bytes], folder: Inode, title: bytes) -> None:
         super().__init__(media_type="application/zip")
         del self.headers["content-length"]
-        self.headers["content-disposition"] = f"attachment; filename*=UTF-8''{quote(title)}.zip"
+        self.headers["content-disposition"] = f"attachment; filename*=UTF-8''{quote(for_zip(title))}.zip"
         self._files, self._names, self._folder = files, names, folder
         self._list: IO[bytes] = tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES)  # noqa: SIM115  closed in __call__
         self._count, self._sent_bytes = 0, 0
@@ -52,8 +53,8 @@ class Zip(Response):
         with self._list:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(until_gone, receive, nursery.cancel_scope)
-                for name in self._names:
-                    await self._add(send, self._folder.ino, name, name)
+                for name in dict.fromkeys(self._names):
+                    await self._add(send, self._folder.ino, name, for_zip(name))
                 await self._end(send)
                 nursery.cancel_scope.cancel()
         await send({"type": "http.response.body", "body": b""})
@@ -83,21 +84,20 @@ class Zip(Response):
             below = await self._files.children(inode)
             await self._entry(send, path + b"/", inode)
             for child, _ in below:
-                await self._add(send, inode.ino, child, path + b"/" + child)
+                await self._add(send, inode.ino, child, path + b"/" + for_zip(child))
         elif stat.S_ISLNK(inode.mode):
             await self._entry(send, path, inode, await self._files.fs.readlink(inode.ino))
         elif inode.is_file:
             async with self._files.opened(inode) as fh:
                 await self._entry(send, path, inode, fh=fh)
 
-    async def _entry(self, send: Send, path: bytes, inode: Inode, data: bytes = b"", fh: int = 0) -> None:
+    async def _entry(self, send: Send, name: bytes, inode: Inode, data: bytes = b"", fh: int = 0) -> None:
         """Add one entry with this data, or with the contents of the open file ``fh``."""
-        name = path.decode(errors="replace").encode()
         start, common = self._sent_bytes, struct.pack("<HHHHH", VERSION, FLAGS, 0, *_moment(inode.mtime_ns))
         sizes = struct.pack("<LLLHH", 0, IN_EXTRA, IN_EXTRA, len(name), 20)
         await self._put(send, b"PK\3\4" + common + sizes + name + struct.pack("<HHQQ", 1, 16, 0, 0))
         if fh:
-            crc, size = await self._contents(send, fh)
+            crc, size = await self._contents(send, inode, fh)
         else:
             crc, size = crc32(data), len(data)
             await self._put(send, data)
@@ -109,10 +109,13 @@ class Zip(Response):
         self._list.write(b"PK\1\2" + struct.pack("<BB", VERSION, UNIX) + common + sizes + name + extra)
         self._count += 1
 
-    async def _contents(self, send: Send, fh: int) -> tuple[int, int]:
-        """Send the contents of a file. Returns their checksum and their size."""
+    async def _contents(self, send: Send, inode: Inode, fh: int) -> tuple[int, int]:
+        """Send the contents of a file. Returns their checksum and their size. Raises if they change."""
         crc = size = 0
-        while data := await self._files.fs.read(fh, size, READ_BYTES):
+        row, _, contents = await self._files.fs.core.retry(self._files.state, inode.ino)
+        while size < row.size and (
+            data := b"".join(await self._files.read_unchanged(fh, contents, size, READ_BYTES))
+        ):
             crc, size = crc32(data, crc), size + len(data)
             await self._put(send, data)
         return crc, size

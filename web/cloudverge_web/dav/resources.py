@@ -8,25 +8,34 @@ import os
 import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from email.utils import formatdate
 from typing import Any, Final, TypeVar
-from urllib.parse import quote
+from urllib.parse import quote, unquote
+from xml.etree.ElementTree import register_namespace
 
 import trio
 from wsgidav import util
-from wsgidav.dav_error import HTTP_FORBIDDEN, HTTP_NOT_FOUND, HTTP_PRECONDITION_FAILED, DAVError
+from wsgidav.dav_error import (
+    HTTP_CONFLICT,
+    HTTP_FORBIDDEN,
+    HTTP_NOT_FOUND,
+    DAVError,
+)
 from wsgidav.dav_provider import _DAVResource
 from wsgidav.util import etree
 from wsgidav.xml_tools import string_to_xml
 
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.jsontext import readable
 from cloudverge_protocol.moments import at_moment
+from cloudverge_web.dav.announced import time_ns_of
 from cloudverge_web.dav.tree import Tree
-from cloudverge_web.download import etag_of, type_of
-from cloudverge_web.files import Files, Path, names_in
-from cloudverge_web.upload import NewFile
+from cloudverge_web.download import modified_s, status_for, type_of
+from cloudverge_web.files import Check, Files, Path, check_ordinary, checked_name, names_in, unconditional
+from cloudverge_web.upload import NewFile, name_taken
+from cloudverge_web.utf8names import for_apps
 from cloudverge_web.views import shown, shown_in_xml
-from cloudverge_wire.httperrors import status_of
 
 T = TypeVar("T")
 Environ = dict[str, Any]
@@ -35,25 +44,29 @@ TREE: Final = "cloudverge.tree"
 NEW_FILE: Final = "cloudverge.file"  # the body of a PUT, already received
 MTIME_NS: Final = "cloudverge.mtime"
 ADDED: Final = "cloudverge.headers"  # of the answer
+CHECK: Final = "cloudverge.check"  # of the conditions
+DESTINATION: Final = "cloudverge.destination"
 ATTRIBUTE: Final = b"user.dav."
 ATTRIBUTE_MAX: Final = 255
 SAFE: Final = "/!*'(),$-_|."
 OC: Final = "{http://owncloud.org/ns}"
+WINDOWS_TIME: Final = "{urn:schemas-microsoft-com:}Win32LastModifiedTime"
+TIMES: Final = (WINDOWS_TIME, "{DAV:}lastmodified")  # with which clients set the time of a file
 
-
-# WsgiDAV takes these characters in a destination for the end of the path. So they are replaced while it has it.
-_HIDDEN: Final = str.maketrans(";?#", "\ue03b\ue03f\ue023")
-_PLAIN: Final = str.maketrans("\ue03b\ue03f\ue023", ";?#")
+# The apps for macOS and iOS find elements by these prefixes.
+register_namespace("d", "DAV:")
+register_namespace("oc", OC.strip("{}"))
+register_namespace("nc", "http://nextcloud.org/ns")
 
 
 def hidden(path: str) -> str:
-    """A path that WsgiDAV does not cut."""
-    return path.translate(_HIDDEN)
+    """A path for WsgiDAV, which cuts destinations at ';', '?' and '#', and knows only UTF-8."""
+    return quote(os.fsencode(path))
 
 
 def plain_names(path: str) -> Path:
     """The names in a path that WsgiDAV has passed on."""
-    return names_in(path.translate(_PLAIN))
+    return names_in(unquote(path, errors="surrogateescape"))
 
 
 def call(action: Callable[..., Awaitable[T]], *arguments: object) -> T:
@@ -61,23 +74,35 @@ def call(action: Callable[..., Awaitable[T]], *arguments: object) -> T:
     try:
         return trio.from_thread.run(action, *arguments)
     except CloudVergeError as error:
-        raise DAVError(status_of(error.code), error.message) from None
+        raise DAVError(status_for(error), shown_in_xml(readable(error.message))) from None
 
 
 class Resource(_DAVResource):  # type: ignore[misc]
-    """A file or folder. ``inner``: its path in its space."""
+    """A file or folder. ``inner``: its path in its space. ``tag``: its ETag, if the answer has that."""
 
     def __init__(
-        self, path: str, environ: Environ, files: Files, inner: Path, inode: Inode, version: int = 0
+        self,
+        path: str,
+        environ: Environ,
+        files: Files,
+        inner: Path,
+        inode: Inode,
+        version: int = 0,
+        *,
+        tag: str = "",
     ) -> None:
         super().__init__(path, inode.is_dir, environ)
-        self._version = version
+        self._tag = tag or f"{inode.ino:x}-{version:x}"
+        self._names = plain_names(path)
+        self._check: Check = environ.get(CHECK, unconditional)
         self.files, self.inner, self.inode = files, inner, inode
         self._tree: Tree = environ[TREE]
 
     def get_href(self) -> str:
         """The address. Names need not be UTF-8."""
-        return quote(os.fsencode(f"{self.provider.mount_path}{self.get_preferred_path()}"), safe=SAFE)
+        names = map(for_apps, self._names) if self.provider.is_for_apps else self._names
+        address = b"/".join((self.provider.mount_path.encode(), *names))
+        return quote(address + b"/" * self.is_collection, safe=SAFE)
 
     def get_ref_url(self) -> str:
         """The name for locks."""
@@ -85,7 +110,8 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
     def get_display_name(self) -> str:
         """The name for people."""
-        return shown_in_xml(shown(os.fsencode(self.name)))
+        name = b"".join(self._names[-1:])
+        return shown_in_xml(shown(for_apps(name) if self.provider.is_for_apps else name))
 
     # --- properties --------------------------------------------------------------------------------------
 
@@ -103,7 +129,11 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
     def get_last_modified(self) -> float:
         """The time of the last change."""
-        return self.inode.mtime_ns / 1e9
+        return modified_s(self.inode, is_for_apps=self.provider.is_for_apps)
+
+    def support_ranges(self) -> bool:
+        """``Download`` sends them."""
+        return not self.is_collection
 
     def support_etag(self) -> bool:
         """All have one."""
@@ -111,9 +141,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
     def get_etag(self) -> str:
         """A tag that changes with the contents; for a folder, with all that is below it."""
-        if self.is_collection:
-            return f"{self.inode.ino:x}-{self._version:x}"
-        return etag_of(self.inode)
+        return self._tag
 
     def get_used_bytes(self) -> int | None:
         """The used space of the root."""
@@ -130,6 +158,11 @@ class Resource(_DAVResource):  # type: ignore[misc]
     def _is_alone(self) -> bool:
         return bool(self.environ["REQUEST_METHOD"] != "PROPFIND" or self.environ.get("HTTP_DEPTH") == "0")
 
+    def get_properties(self, mode: str, *, name_list: list[str] | None = None) -> list[tuple[str, Any]]:
+        """Those that exist come first: the apps for macOS and iOS read only the first block of an answer."""
+        found = super().get_properties(mode, name_list=name_list)
+        return sorted(found, key=lambda each: isinstance(each[1], DAVError))
+
     def get_property_names(self, *, is_allprop: bool) -> list[str]:
         """The standard properties, and those that clients have set."""
         names = list[str](super().get_property_names(is_allprop=is_allprop))
@@ -142,6 +175,8 @@ class Resource(_DAVResource):  # type: ignore[misc]
         """The value of a property. Raises DAVError(HTTP_NOT_FOUND)."""
         if name == "{DAV:}getcontentlength" and self.is_collection and self.provider.is_for_apps:
             return "0"  # apps insist on it
+        if name == WINDOWS_TIME:
+            return formatdate(self.get_last_modified(), usegmt=True)
         if name.startswith("{DAV:}"):
             return super().get_property_value(name)
         if name.startswith(OC) and (value := self._of_apps(name.removeprefix(OC))) is not None:
@@ -157,6 +192,10 @@ class Resource(_DAVResource):  # type: ignore[misc]
         """A property of the Nextcloud client protocol."""
         if name in ("id", "fileid"):
             return file_id(self.files, self.inode) if name == "id" else str(number_of(self.files, self.inode))
+        if (
+            name == "data-fingerprint"
+        ):  # if it changes, clients upload what the server lacks, and delete nothing
+            return self.files.space.session.history
         if name == "size":
             return str(self.inode.size if self.inode.is_file else 0)
         if name == "permissions":
@@ -169,6 +208,8 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
     def set_property_value(self, name: str, value: Any, *, dry_run: bool = False) -> None:  # noqa: ANN401
         """Set or remove a property."""
+        if name in TIMES and value is not None:
+            return self._set_time(value.text or "", dry_run=dry_run)
         if name.startswith("{DAV:}"):
             raise DAVError(HTTP_FORBIDDEN)
         if dry_run:
@@ -183,6 +224,14 @@ class Resource(_DAVResource):  # type: ignore[misc]
                 pass
         call(self.files.store, self.inode)
 
+    def _set_time(self, text: str, *, dry_run: bool) -> None:
+        try:
+            time_ns = time_ns_of(text)
+        except Refused as error:
+            raise DAVError(HTTP_CONFLICT, error.message) from None
+        if not dry_run:
+            call(self.files.store, call(self.files.touch, self.inode, time_ns))
+
     def remove_all_properties(self, *, recursive: bool) -> None:
         """They vanish with the file."""
 
@@ -193,11 +242,11 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
         async def listed() -> list[Resource]:
             found = []
-            for name, files, inode in await self._tree.children(self.files, self.inode, names_in(self.path)):
-                version = await files.versions.of(inode.ino) if inode.is_dir else 0
-                path = util.join_uri(self.path, os.fsdecode(name))
+            for name, files, seen in await self._tree.children(self.files, self.inode, self._names):
+                inode, tag = await self._tree.tagged(files, seen)
+                path = util.join_uri(self.path, quote(name))
                 inner = (*self.inner, name) if files is self.files else ()
-                found.append(Resource(path, self.environ, files, inner, inode, version))
+                found.append(Resource(path, self.environ, files, inner, inode, tag=tag))
             return found
 
         return call(listed)
@@ -212,20 +261,36 @@ class Resource(_DAVResource):  # type: ignore[misc]
         """Make a folder."""
 
         async def make() -> None:
-            made = await self.files.make_folder(self.inode, os.fsencode(name))
+            inner = await self._below(name)
+            check_ordinary(
+                inner[-1], await self.files.fs.core.change(self.files.held, self.inode.ino, inner[-1])
+            )
+            made = await self.files.make_folder(self.inode, inner[-1])
             await self.files.store(made)
+            self.environ[ADDED].append(("OC-FileId", file_id(self.files, made)))
 
         call(make)
 
+    async def _below(self, name: str) -> Path:
+        """The path in this space for a new member."""
+        files, inner = await self._tree.locate((*self._names, *plain_names(name)))
+        if files is not self.files:
+            raise Refused(Code.EXISTS, "a shared folder has this name: choose another one")
+        checked_name(inner[-1])
+        return inner
+
     def create_empty_resource(self, name: str) -> "Resource":
         """Make a file. That of a PUT gets its name only when it is complete."""
-        path = util.join_uri(self.path, name)
-        inner = (*self.inner, os.fsencode(name))
+        path, inner = util.join_uri(self.path, name), call(self._below, name)
         if NEW_FILE in self.environ:
             return Resource(path, self.environ, self.files, inner, self.environ[NEW_FILE].inode)
 
         async def make() -> Inode:
-            return await (await NewFile.begin(self.files, self.inode)).finish(os.fsencode(name))
+            new = await NewFile.begin(self.files, self.inode)
+            try:
+                return await new.finish(inner[-1], must_be_new=True)
+            finally:
+                await new.close()
 
         return Resource(path, self.environ, self.files, inner, call(make))
 
@@ -239,12 +304,13 @@ class Resource(_DAVResource):  # type: ignore[misc]
     def close(self) -> None:
         """Store the file, and replace the old one."""
         new: NewFile = self.environ[NEW_FILE]
-        known = self.inode if "HTTP_IF_MATCH" in self.environ else None
-        try:
-            self.inode = trio.from_thread.run(new.finish, self.inner[-1], self.environ[MTIME_NS], known)
-        except CloudVergeError as error:
-            status = HTTP_PRECONDITION_FAILED if error.code == Code.STALE else status_of(error.code)
-            raise DAVError(status, error.message) from None
+
+        async def finish() -> Inode:
+            new.belong_to(self.files, await self.files.find_folder(self.inner[:-1]))
+            return await new.finish(self.inner[-1], self.environ[MTIME_NS], check=self._check)
+
+        self.inode = call(finish)
+        self._tag = new.tag
         self.environ[ADDED] += [
             ("OC-ETag", f'"{self.get_etag()}"'),
             ("OC-FileId", file_id(self.files, self.inode)),
@@ -266,7 +332,8 @@ class Resource(_DAVResource):  # type: ignore[misc]
         """Move the file or folder to the trash."""
 
         async def remove() -> None:
-            await self.files.delete(self.inner)
+            is_target = self._names == plain_names(self.environ["PATH_INFO"])
+            await self.files.delete(self.inner, self._check if is_target else unconditional)
             await self.files.store(await self.files.find(self.inner[:-1]))
 
         call(remove)
@@ -290,24 +357,36 @@ class Resource(_DAVResource):  # type: ignore[misc]
             raise Refused(Code.NOT_SUPPORTED, "files cannot be moved or copied between spaces in this way")
         if self.inner[: len(inner)] == inner:
             raise Refused(Code.INVALID, "a file cannot replace the folder that it is in")
-        folder, name, there = await files.find(inner[:-1]), inner[-1], None
-        try:
-            there = await files.find(inner)
-        except Refused as error:
-            if error.code != Code.NOT_FOUND:
-                raise
-            self.environ["cloudverge.created"] = True
-        else:
-            if is_move and (there.is_dir or self.is_collection):
-                await files.delete(inner)
+        folder, name = await files.find(inner[:-1]), checked_name(inner[-1])
+
+        def check() -> None:
+            there = files.held(folder.ino, name)
+            self._check()
+            check_ordinary(name, there)
+            if there is not None and self.environ["HTTP_OVERWRITE"] == "F":
+                raise name_taken(name)
+            self.environ["cloudverge.created"] = there is None
+
         if is_move:
-            await files.move(self.inner, folder, name, replaces=True)
+            await self._put_at(self.inner, inner, folder, check)
             made = self.inode
         else:
-            made = await self._copy_to(inner, folder, there, is_whole=is_whole)
+            made = await self._copy_to(inner, folder, check, is_whole=is_whole)
         await files.store(made)
+        self.environ[ADDED].append(("OC-FileId", file_id(files, made)))
 
-    async def _copy_to(self, inner: Path, folder: Inode, there: Inode | None, *, is_whole: bool) -> Inode:
+    async def _put_at(self, source: Path, inner: Path, folder: Inode, check: Check) -> None:
+        """Move ``source``. The history keeps what it replaces."""
+        files = self.files
+        there = await files.fs.core.change(files.held, folder.ino, inner[-1])
+        # A rename does not replace folders, and does nothing to two names of one file.
+        if there is not None and (there.is_dir or self.is_collection or there.ino == self.inode.ino):
+            await files.delete(inner, check)
+            await files.move(source, folder, inner[-1])
+        else:
+            await files.move(source, folder, inner[-1], replaces=True, check=check)
+
+    async def _copy_to(self, inner: Path, folder: Inode, check: Check, *, is_whole: bool) -> Inode:
         """Copy, and then replace what is there: so a copy that fails loses nothing."""
         files, own = self.files, b".cv-copy-%s" % secrets.token_hex(8).encode()
         try:
@@ -316,9 +395,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
             else:
                 made = await files.make_folder(folder, own)
             await self._copy_properties(made)
-            if there is not None and (there.is_dir or made.is_dir):
-                await files.delete(inner)
-            await files.move((*inner[:-1], own), folder, inner[-1], replaces=True)
+            await self._put_at((*inner[:-1], own), inner, folder, check)
         except BaseException:
             with trio.CancelScope(shield=True), suppress(Refused):
                 await files.remove(folder, own)

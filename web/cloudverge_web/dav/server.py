@@ -5,14 +5,13 @@ one. A file that is written is received first, and then goes through the checks 
 """
 
 import io
-import os
 import re
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any, Final
-from urllib.parse import quote, unquote, unquote_to_bytes, urlsplit
+from urllib.parse import quote, urlsplit
 
 import trio
 from cachetools import LRUCache
@@ -26,15 +25,15 @@ from wsgidav.request_resolver import RequestResolver
 from wsgidav.wsgidav_app import WsgiDAVApp
 
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
-from cloudverge_web.dav.provider import Provider
-from cloudverge_web.dav.resources import ADDED, MTIME_NS, NEW_FILE, TREE, Environ, hidden
+from cloudverge_web.dav.announced import Checksums, check_length, time_ns_of
+from cloudverge_web.dav.provider import Provider, path_at
+from cloudverge_web.dav.resources import ADDED, DESTINATION, MTIME_NS, NEW_FILE, TREE, Environ, hidden
 from cloudverge_web.dav.tree import Tree
-from cloudverge_web.download import Download
+from cloudverge_web.download import Download, refusal
 from cloudverge_web.files import Path, text_of
 from cloudverge_web.upload import NewFile
 from cloudverge_web.views import path_in
 from cloudverge_web.visits import body_of, pieces_of, visit_of
-from cloudverge_wire.httperrors import status_of
 from cloudverge_wire.limits import Turns
 
 THREADS: Final = 16
@@ -102,6 +101,8 @@ class Dav:
         tree, path = Tree(visit_of(request)), path_in(raw)
         if request.path_params.get("user", tree.visit.who.user) != tree.visit.who.user:
             raise Refused(Code.NOT_FOUND, "these are the files of another user")
+        if self._is_for_apps:
+            path = await tree.stored(path)
         if request.method in ("GET", "HEAD"):
             files, inner = await tree.locate(path)
             inode = await files.find(inner)
@@ -109,33 +110,53 @@ class Dav:
                 return Response("this is a folder: open it with a WebDAV client", media_type="text/plain")
             if not inode.is_file:
                 raise Refused(Code.NOT_FOUND, "this is not a file")
-            return Download(files, inode, path[-1], request.headers)
+            return Download(files, inode, path[-1], request.headers, is_for_apps=self._is_for_apps)
         if request.method == "PROPFIND" and request.headers.get("depth") not in ("0", "1"):
             return Response("list one folder at a time, with the header Depth: 0 or 1", 403)
         if request.method != "PUT":
             body = await body_of(request)
             if request.method == "LOCK" and len(body) > LOCK_BYTES_MAX:
                 raise Refused(Code.TOO_BIG, "this description of a lock is too long")
-            return await self._run(prefix, _environ_of(request, prefix, body), tree)
+            environ = _environ_of(request, prefix, path, body)
+            if request.method in ("COPY", "MOVE") and "destination" in request.headers:
+                environ |= await self._destination(tree, prefix, request.headers["destination"])
+            return await self._run(prefix, environ, tree)
+        return await self._put(request, prefix, path, tree)
+
+    async def _destination(self, tree: Tree, prefix: str, address: str) -> Environ:
+        path = await path_at(tree, prefix, address, is_for_apps=self._is_for_apps)
+        if path is None:
+            return {"HTTP_DESTINATION": "/"}  # which WsgiDAV refuses
+        target = urlsplit(address)
+        host = f"{target.scheme}://{target.netloc}" * bool(target.netloc)
+        return {DESTINATION: path, "HTTP_DESTINATION": host + quote(prefix + hidden(text_of(path)))}
+
+    async def _put(self, request: Request, prefix: str, path: Path, tree: Tree) -> Response:
+        checksums = Checksums(request.headers)
         async with begun(tree, path) as new:
             async for piece in pieces_of(request):
+                checksums.update(piece)
                 await new.write(piece)
+            check_length(request.headers, "x-expected-entity-length", new.received)
+            check_length(request.headers, "oc-total-length", new.received)
+            checksums.check()
             return await self.store(request, prefix, path, tree, new)
 
     async def store(self, request: Request, prefix: str, path: Path, tree: Tree, new: NewFile) -> Response:
         """Give a file that has arrived its name, if WsgiDAV finds that this is allowed."""
-        await new.settle()
         mtime = request.headers.get("x-oc-mtime", "")
-        environ = _environ_of(request, prefix, b"") | {
+        environ = _environ_of(request, prefix, path, b"") | {
             "REQUEST_METHOD": "PUT",
-            "PATH_INFO": text_of(path),
             NEW_FILE: new,
-            MTIME_NS: int(mtime) * 10**9 if mtime.isdecimal() else None,
+            MTIME_NS: time_ns_of(mtime) if mtime else None,
         }
-        if known := KNOWN_TAG.fullmatch(
-            request.headers.get("if", "")
-        ):  # so the desktop app ends an upload in parts
-            environ.setdefault("HTTP_IF_MATCH", known[1])
+        if request.method == "MOVE":  # the end of an upload in parts
+            if known := KNOWN_TAG.fullmatch(request.headers.get("if", "")):
+                environ.setdefault("HTTP_IF_MATCH", known[1])
+                del environ["HTTP_IF"]
+            if request.headers.get("overwrite", "").upper() == "F":
+                environ["HTTP_IF_NONE_MATCH"] = "*"
+        await new.store()  # this takes long, so folders and locks are looked up after it
         return await self._run(prefix, environ, tree)
 
     async def _run(self, prefix: str, environ: Environ, tree: Tree) -> Response:
@@ -155,7 +176,7 @@ async def answer(
     try:
         response = await respond(Request(scope, receive))
     except CloudVergeError as error:
-        response = Response(error.message, status_of(error.code))
+        response = refusal(error)
     except ClientDisconnect:
         return
     await response(scope, receive, send)
@@ -192,20 +213,13 @@ def _make_app(prefix: str, *, is_for_apps: bool) -> WsgiDAVApp:
     )
 
 
-def _environ_of(request: Request, prefix: str, body: bytes) -> dict[str, Any]:
-    """The request as WSGI describes it, but for the path: it has surrogates for bytes that are not UTF-8."""
+def _environ_of(request: Request, prefix: str, path: Path, body: bytes) -> dict[str, Any]:
+    """The request as WSGI describes it, but for the path, which is ``hidden``."""
     headers = {f"HTTP_{name.upper().replace('-', '_')}": value for name, value in request.headers.items()}
-    if "destination" in request.headers:
-        target = urlsplit(request.headers["destination"])
-        path_in(os.fsencode(target.path))  # refuses dots
-        path = hidden(unquote(target.path, errors="surrogateescape"))
-        headers["HTTP_DESTINATION"] = f"{target.scheme}://{target.netloc}" * bool(target.netloc) + quote(
-            os.fsencode(path)
-        )
     return headers | {
         "REQUEST_METHOD": request.method,
         "SCRIPT_NAME": prefix,
-        "PATH_INFO": os.fsdecode(unquote_to_bytes(request.scope["raw_path"][len(prefix.encode()) :])) or "/",
+        "PATH_INFO": hidden(text_of(path)),
         "QUERY_STRING": "",
         "CONTENT_TYPE": request.headers.get("content-type", ""),
         "CONTENT_LENGTH": str(len(body)),
@@ -225,12 +239,7 @@ def _call(app: WsgiDAVApp, environ: Environ) -> Response:
     def start(status: str, headers: list[tuple[str, str]], _error: object = None) -> None:
         started.append((status, headers))
 
-    try:
-        body = b"".join(app(environ, start))
-    except UnicodeEncodeError as error:  # the page with an error names a path that is not UTF-8
-        if not isinstance(error.__context__, DAVError):
-            raise
-        return Response(status_code=error.__context__.value)
+    body = b"".join(app(environ, start))
     status, headers = started[-1]
     code = int(status.split()[0])
     if code == 204 and environ.get("cloudverge.created"):

@@ -2,24 +2,27 @@
 
 The root is the user's first space. The other spaces, and the folders that others have shared, are folders in it.
 Those of other people have the name of the owner behind their own: else somebody could share a folder with the name
-that an app uses, and get its files. If a file of the user has the same name, only that file is seen.
+that an app uses, and get its files. ``sharenames`` decides between equal names.
 """
 
+import os
 from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final
 
-from cloudverge_mount.account.answers import Grant, Space
-from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.errors import Code, Denied, Refused
+from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import moment_of, present
 from cloudverge_web.devices import Place
-from cloudverge_web.files import Files, Path, names_in
-from cloudverge_web.views import name_of
+from cloudverge_web.files import Files, Path, names_in, unless_gone
+from cloudverge_web.sharenames import RootNames, settled
+from cloudverge_web.utf8names import for_apps, from_apps, may_be_shortened
+from cloudverge_web.views import shown
 from cloudverge_web.visits import Visit
 
-OTHERS_MAX: Final = 30  # of each kind
-NAME_CHARS: Final = 180
+OTHERS_MAX: Final = 30  # that stay open during a request; further ones are opened one at a time
+NAME_CHARS: Final = 180  # of the name of a share, as auth cuts it
 DIGITS_MAX: Final = 20
 
 
@@ -28,19 +31,90 @@ class Tree:
 
     def __init__(self, visit: Visit) -> None:
         self.visit = visit
-        self._others: dict[bytes, Place] | None = None
+        self._settled: RootNames | None = None
+        self._tops: dict[Files, str] = {}  # the tags of the other spaces
         self._opened: Sequence[tuple[bytes, Files, Inode]] | None = None
 
     async def locate(self, path: Path) -> tuple[Files, Path]:
         """The space of a path, and the path in it."""
-        places = [place for place, _ in await self.visit.places()]
+        if not path:
+            return await self._own(), path
+        first, live = os.fsdecode(path[0]), await self._live()
+        names = self.visit.share_names.cached(self.visit.who.user)
+        if names is None or not _is_clear(names, live, first):
+            names, live = await self._names(), await self._live()
+        if names.shares.get(first) in live:
+            return await self.visit.files(names.shares[first]), path[1:]
+        if first in names.aliases:
+            return await self._own(), (names.aliases[first].encode(), *path[1:])
+        if first in names.aliases.values():
+            raise Refused(Code.NOT_FOUND, f"{first} is not shared with you any more")
+        return await self._own(), path
+
+    async def _own(self) -> Files:
+        places = await self.visit.places()
         if not places:
             raise Refused(Code.NOT_FOUND, "you have no space")
-        own = await self.visit.files(places[0])
-        other = (await self.others()).get(path[0]) if path else None
-        if other is None or await self._has(own, path[0]):
-            return own, path
-        return await self.visit.files(other), path[1:]
+        return await self.visit.files(places[0][0])
+
+    async def _live(self) -> set[Place]:
+        return {place for place, _ in (await self.visit.places())[1:]}
+
+    async def _names(self, listed: Sequence[tuple[bytes, Inode]] | None = None) -> RootNames:
+        """The names in the root, after new shares and files have got theirs. ``listed``: the own files."""
+        visit = self.visit
+
+        async def decide(known: RootNames | None) -> RootNames:
+            live, named = await self._live(), set(known.shares.values() if known else ())
+            if not live and not (known and known.used):
+                return RootNames()
+            files = await self._own()
+            found = await files.children(await files.find(())) if listed is None else listed
+            own = {os.fsdecode(name): inode.btime_ns / 1e9 for name, inode in found}
+            if known and any(name in own and place not in live for name, place in known.shares.items()):
+                visit.forget_places()  # the share may be newer than the list of this device
+                live = await self._live()
+            return settled(known, live, await visit.device.people.share_names() if live - named else (), own)
+
+        if self._settled is None or listed is not None:
+            self._settled = await visit.share_names.update(visit.who.user, decide)
+        return self._settled
+
+    async def stored(self, path: Path) -> Path:
+        """The true names in a path that an app has sent (see ``utf8names``)."""
+        found: Path = ()
+        for sent in path:
+            name = from_apps(sent)
+            if name != sent and for_apps(name) != sent:
+                raise Refused(Code.INVALID, f"{shown(sent)} has characters from U+EF80 to U+EFFF: rename it")
+            if may_be_shortened(sent):
+                with unless_gone():
+                    files, inner = await self.locate(found)
+                    below = await files.children(await files.find_folder(inner))
+                    name = next((each for each, _ in below if for_apps(each) == sent), name)
+            found = (*found, name)
+        return found
+
+    async def tagged(self, files: Files, inode: Inode, *, is_root: bool = False) -> tuple[Inode, str]:
+        """A file or folder as it is now, and its ETag."""
+        if inode.ino == ROOT_INODE and files in self._tops:
+            return inode, self._tops[files]
+        if inode.is_dir:
+            version = await files.versions.of(inode.ino)
+            tag = files.tag(inode)
+            return inode, f"{tag}-{await self.version_of_root(version):x}" if is_root else tag
+
+        def attempt() -> tuple[Inode, str]:
+            row = files.fs.core.row(inode.ino)
+            return row, files.tag(row)
+
+        try:
+            return await files.fs.core.retry(attempt)
+        except Refused as error:
+            if error.code != Code.NOT_FOUND:
+                raise
+        # Another file may have replaced it just now. If a list lacked the name, clients would delete their copy.
+        return inode, f"{inode.ino:x}-gone"
 
     async def with_number(self, number: str) -> tuple[Files, Path]:
         """The file with this number (``number_of``): its space, and the path in it. Raises Refused(NOT_FOUND)."""
@@ -51,40 +125,31 @@ class Tree:
             if place.number == moment_of(ino):
                 ticket = await people.ticket(place.space or "", place.grant or None)
                 if path := (await people.places(ticket, [present(ino)])).get(present(ino)):
-                    return await self.visit.files(place), names_in(path)
+                    files = await self.visit.files(place)
+                    return files, await files.find_shown(present(ino), names_in(path))
         raise Refused(Code.NOT_FOUND, "there is no such file")
 
     async def others(self) -> dict[bytes, Place]:
         """The other spaces, by their names in the root."""
-        if self._others is None:
-            self._others = {}
-            places = (await self.visit.places())[1:]
-            spaces = [each for each in places if not each[0].grant][:OTHERS_MAX]
-            grants = [each for each in places if each[0].grant][:OTHERS_MAX]
-            for place, found in (*spaces, *grants):
-                first, number = _shared_name(found, self.visit.who.user), 1
-                name = first
-                while name.encode() in self._others:
-                    number += 1
-                    name = f"{first} {number}"
-                self._others[name.encode()] = place
-        return self._others
+        names, live = await self._names(), await self._live()
+        return {name.encode(): place for name, place in names.shares.items() if place in live}
 
     async def children(self, files: Files, folder: Inode, path: Path) -> list[tuple[bytes, Files, Inode]]:
         """All that is in a folder: the name, the space, and the file. Apps know only files and folders."""
-        found = [
-            (name, files, inode)
-            for name, inode in await files.children(folder)
-            if inode.is_dir or inode.is_file
+        listed = await files.children(folder)
+        found = [(name, files, inode) for name, inode in listed if inode.is_dir or inode.is_file]
+        if path:
+            return found
+        aliases = {
+            name.encode(): alias.encode() for alias, name in (await self._names(listed)).aliases.items()
+        }
+        return [(aliases.get(name, name), files, inode) for name, _, inode in found] + [
+            *await self._open_others()
         ]
-        if not path:
-            taken = {name for name, _, _ in found}
-            found += [each for each in await self._open_others() if each[0] not in taken]
-        return found
 
     async def version_of_root(self, own: int) -> int:
         """A number that changes with everything in the tree. ``own``: the version of the first space."""
-        others = [(name, await files.versions.of(top.ino)) for name, files, top in await self._open_others()]
+        others = [(name, self._tops[files]) for name, files, _ in await self._open_others()]
         return int.from_bytes(blake2b(repr((own, others)).encode(), digest_size=8).digest())
 
     async def _open_others(self) -> Sequence[tuple[bytes, Files, Inode]]:
@@ -97,26 +162,24 @@ class Tree:
             opened = []
             for name, place in (await self.others()).items():
                 try:
-                    files = await self.visit.files(place)
-                    opened.append((name, files, await files.check_root()))
+                    if len(opened) < OTHERS_MAX:
+                        await self.visit.files(place)
+                    async with self.visit.briefly(place) as files:
+                        top, self._tops[files] = await self.tagged(files, await files.check_root())
+                    opened.append((name, files, top))
                 except Refused as error:
                     if error.code != Code.NOT_FOUND:
+                        raise
+                except Denied:
+                    self.visit.forget_places()  # it may have been revoked just now
+                    if place in await self._live():
                         raise
             self._opened = opened
         return self._opened
 
-    @staticmethod
-    async def _has(files: Files, name: bytes) -> bool:
-        try:
-            await files.find((name,))
-        except Refused as error:
-            if error.code == Code.NOT_FOUND:
-                return False
-            raise
-        return True
 
-
-def _shared_name(found: Space | Grant, user: str) -> str:
-    """The name of another space in the root."""
-    giver, name = found.owner if isinstance(found, Space) else found.by, name_of(found).replace("/", "-")
-    return name if giver == user else f"{name[:NAME_CHARS]} ({giver})"
+def _is_clear(names: RootNames, live: set[Place], name: str) -> bool:
+    """Whether the record tells what a name stands for, without a look at the user's own files."""
+    if name in names.shares:
+        return names.shares[name] in live
+    return name not in names.aliases and live <= set(names.shares.values())

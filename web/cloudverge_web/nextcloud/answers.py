@@ -81,7 +81,9 @@ def _add_user(router: APIRouter, thumbnails: Thumbnails) -> None:
     async def preview(request: Request, file: str = "", fileId: str = "") -> Response:
         """A small picture of a file, which apps name by its path or by its number."""
         tree = Tree(visit_of(request))
-        files, inner = await (tree.with_number(fileId) if fileId else tree.locate(names_in(file)))
+        files, inner = await (
+            tree.with_number(fileId) if fileId else tree.locate(await tree.stored(names_in(file)))
+        )
         answer = picture(await thumbnails.get(files, inner, await files.find(inner)))
         answer.headers["cache-control"] = "private, no-cache"  # this address does not change with the file
         return answer

@@ -4,9 +4,10 @@ The parts are files without a name in the user's space. Joining them moves no by
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
+from itertools import accumulate
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -16,8 +17,10 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_web.dav.announced import Checksums, check_length
 from cloudverge_web.dav.server import Dav, answer, begun
 from cloudverge_web.dav.tree import Tree
+from cloudverge_web.devices import Device
 from cloudverge_web.files import Files, Path
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
 from cloudverge_web.spaces import Spaces
@@ -41,6 +44,7 @@ class Parts:
     stack: AsyncExitStack
     touched_s: float
     parts: dict[bytes, NewFile] = field(default_factory=dict)
+    withdrawn: set[bytes] = field(default_factory=set)  # parts that the app has deleted: they are not missing
 
     async def close(self) -> None:
         """Delete the parts."""
@@ -68,7 +72,7 @@ class Chunks:
         key = user, path[0]
         await self._forget_lost(key)
         if request.method == "MKCOL":
-            await self._begin(request, key)
+            await self._begin(request, key, visit_of(request).device)
             return Response(status_code=201)
         upload = self._uploads.get(key)
         if upload is None:
@@ -78,6 +82,7 @@ class Chunks:
             if len(path) == 1:
                 await self._end(key)
             elif part := upload.parts.pop(path[1], None):
+                upload.withdrawn.add(path[1])
                 await part.close()
             return Response(status_code=204)
         if request.method == "PROPFIND":
@@ -100,12 +105,12 @@ class Chunks:
             if trio.current_time() > upload.touched_s + EXPIRY_S:
                 await self._end(key)
 
-    async def _begin(self, request: Request, key: tuple[str, bytes]) -> None:
+    async def _begin(self, request: Request, key: tuple[str, bytes], device: Device | None = None) -> None:
         if sum(user == key[0] for user, _ in self._uploads) >= UPLOADS_MAX:
             raise Refused(Code.BUSY, "too many uploads at once: wait until some have ended")
         async with AsyncExitStack() as stack:
             place = (await visit_of(request).places())[0][0]
-            files = await stack.enter_async_context(self._spaces.use(key[0], place))
+            files = await stack.enter_async_context(self._spaces.use(key[0], place, None, "", device))
             if key in self._uploads:  # an app may repeat its request while the space is opened
                 raise Refused(Code.EXISTS, "this upload has begun already")
             self._uploads[key] = Parts(files, stack.pop_all(), trio.current_time())
@@ -123,13 +128,14 @@ class Chunks:
 
     async def _receive(self, request: Request, key: tuple[str, bytes], upload: Parts, name: bytes) -> None:
         """Take one part. It replaces an earlier one with this name."""
-        if len(upload.parts) >= PARTS_MAX:
+        if len(upload.parts) + len(upload.withdrawn) >= PARTS_MAX:
             raise Refused(Code.TOO_BIG, "too many parts")
         part = await NewFile.begin(upload.files, await upload.files.find(()))
         try:
             async for piece in pieces_of(request):
                 await part.write(piece)
             await part.settle()
+            check_length(request.headers, "x-expected-entity-length", part.size)
             if self._uploads.get(key) is not upload:  # nothing would delete this part
                 raise Refused(Code.NOT_FOUND, "this upload has ended")
         except BaseException:
@@ -143,20 +149,40 @@ class Chunks:
         """Make the file from all parts, and give it its name."""
         prefix, path = _destination(request.headers)
         tree = Tree(visit_of(request))
+        path, names = await tree.stored(path), sorted(upload.parts, key=_part_number)
+        sizes = [upload.parts[name].size for name in names]
+        check_length(request.headers, "oc-total-length", sum(sizes))
+        if "oc-total-length" not in request.headers and not _is_gapless(names, sizes, upload.withdrawn):
+            raise Refused(Code.INVALID, "a part of this upload is missing: send the file again")
         async with begun(tree, path) as new:
-            for name in sorted(upload.parts, key=_part_number):
+            for name in names:
                 part = upload.parts.pop(name)
                 try:
                     await new.append(part)
                 finally:
                     await part.close()  # now, because both count for the quota
-            total = request.headers.get("oc-total-length", str(new.size))
-            if total != str(new.size):
-                raise Refused(Code.INVALID, f"the parts have {new.size} bytes, and should have {total}")
+            await _verify(new, Checksums(request.headers))
             response = await self._dav.store(request, prefix, path, tree, new)
         if response.status_code == LOCKED:  # rclone would repeat the request, and take the 404 for success
             response.status_code = 409
         return response
+
+
+async def _verify(new: NewFile, checksums: Checksums) -> None:
+    at = 0
+    while checksums.wanted and (data := await new.read(at)):
+        checksums.update(data)
+        at += len(data)
+    checksums.check()
+
+
+def _is_gapless(names: Sequence[bytes], sizes: Sequence[int], withdrawn: set[bytes]) -> bool:
+    """Whether the parts are numbered from 0 or 1, or by their first bytes, without a gap."""
+    if not names:
+        return False
+    numbers = sorted(_part_number(name)[0] for name in {*names, *withdrawn})
+    is_counted = numbers[0] <= 1 and numbers == [*range(numbers[0], numbers[0] + len(numbers))]
+    return is_counted or [_part_number(name)[0] for name in names] == [0, *accumulate(sizes[:-1])]
 
 
 def _part_number(name: bytes) -> list[int]:
@@ -169,7 +195,7 @@ def _destination(headers: Mapping[str, str]) -> tuple[str, Path]:
     parts = target.split("/", 5)
     if parts[1:4] != ["remote.php", "dav", "files"] or len(parts) < 6:
         raise Refused(Code.INVALID, "the destination of an upload must be a file")
-    return "/".join(parts[:5]), path_in(parts[5].encode())
+    return "/".join(parts[:5]), path_in(parts[5].encode("latin-1"))
 
 
 def _listed(request: Request, upload: Parts) -> Response:

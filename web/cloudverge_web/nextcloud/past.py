@@ -4,17 +4,23 @@ To restore something, apps move it to the folder ``restore``.
 """
 
 import os
+from collections.abc import Sequence
 from email.utils import formatdate
+from hashlib import blake2b
 from typing import Any
 
 from fastapi import APIRouter, Request
 from starlette.responses import Response
 
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.moments import DELETED, moment_of
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.download import Download, type_of
 from cloudverge_web.files import Files, text_of
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
 from cloudverge_web.pages.past import ask_past, item_in, item_key
+from cloudverge_web.utf8names import for_apps
 from cloudverge_web.visits import visit_of
 
 TRASH = "/remote.php/dav/trashbin/{user}/trash"
@@ -36,6 +42,7 @@ def make_past_routes() -> APIRouter:
 
 def _add_trash(router: APIRouter) -> None:
     @router.api_route(TRASH, methods=["PROPFIND"])
+    @router.api_route(f"{TRASH}/", methods=["PROPFIND"])
     async def listed(request: Request) -> Response:
         """All that can be restored."""
         files, here = await _own(request), request.url.path.rstrip("/")
@@ -45,18 +52,24 @@ def _add_trash(router: APIRouter) -> None:
         )
 
     @router.delete(TRASH)
+    @router.delete(f"{TRASH}/")
     async def empty(request: Request) -> Response:
-        """Remove everything for good."""
+        """Remove everything for good. Named snapshots keep their files."""
         files = await _own(request)
         # An answer has only the newest deleted item of each name.
         while found := (await ask_past(files, "trash", path="/"))["deleted"]:
             await ask_past(files, "purge", path="/", items=[each["item"] for each in found])
         return Response(status_code=204)
 
-    @router.api_route(f"{TRASH}/{{item}}", methods=["MOVE", "DELETE"])
+    @router.api_route(f"{TRASH}/{{item}}", methods=["PROPFIND", "MOVE", "DELETE"])
+    @router.api_route(f"{TRASH}/{{item:path}}", methods=["PROPFIND", "MOVE", "DELETE"])
     async def change(request: Request, item: str) -> Response:
-        """Restore an item, or remove it for good."""
-        files, found = await _own(request), item_in(item)
+        """List a deleted folder, restore an item, or remove it for good."""
+        files, found = await _own(request), item_in(item.rstrip("/").rpartition("/")[2])
+        if moment_of(found["item"]) != DELETED:
+            raise Refused(Code.NOT_FOUND, "this file is not in the trash")
+        if request.method == "PROPFIND":
+            return await _listed_item(request, files, found)
         if request.method == "MOVE":
             await ask_past(files, "restore", **found)
             return Response(status_code=201)
@@ -64,9 +77,28 @@ def _add_trash(router: APIRouter) -> None:
         return Response(status_code=204)
 
 
+async def _listed_item(request: Request, files: Files, found: dict[str, Any]) -> Response:
+    """An item of the trash, and what is in it. All have the time at which the topmost folder was deleted."""
+    path, here = found["path"], request.url.path.rstrip("/")
+    trash = (await ask_past(files, "trash", path="/"))["deleted"]
+    top = next((each for each in trash if f"{path}/".startswith(f"{each['path']}/")), None)
+    if top is None:
+        raise Refused(Code.NOT_FOUND, "this file is not in the trash")
+
+    def told(above: str, at: str, row: Inode) -> tuple[str, dict[str, object]]:
+        kind = "folder" if row.is_dir else "file"
+        return _item(above, files, top | {"path": at, "item": row.ino, "kind": kind, "size": row.size})
+
+    inode = await files.fs.getattr(found["item"])
+    below = await files.children(inode) if inode.is_dir and request.headers.get("depth") != "0" else []
+    members = [told(here, f"{path}/{os.fsdecode(name)}", row) for name, row in below]
+    return multistatus([told(here.rpartition("/")[0], path, inode), *members])
+
+
 def _item(here: str, files: Files, deleted: dict[str, Any]) -> tuple[str, dict[str, object]]:
-    raw = os.fsencode(deleted["path"])
-    name = raw.rpartition(b"/")[2].decode(errors="replace")
+    raw = b"/".join(map(for_apps, os.fsencode(deleted["path"]).split(b"/")))
+    name = raw.rpartition(b"/")[2].decode()
+    number = int.from_bytes(blake2b(item_key(deleted).encode(), digest_size=7).digest())
     is_folder = deleted["kind"] == "folder"
     return f"{here}/{item_key(deleted)}", {
         "d:resourcetype": FOLDER if is_folder else "",
@@ -74,33 +106,44 @@ def _item(here: str, files: Files, deleted: dict[str, Any]) -> tuple[str, dict[s
         "d:getcontenttype": "" if is_folder else type_of(raw),
         "d:getlastmodified": formatdate(deleted["at"], usegmt=True),
         "oc:size": deleted["size"],
-        "oc:id": f"{deleted['at']:.0f}cv{files.space.session.space}",
+        "oc:id": f"{number}cv{files.space.session.space}",
+        "oc:fileid": number,
         "nc:trashbin-filename": name,
         "nc:trashbin-original-location": raw.decode(errors="replace").strip("/"),
         "nc:trashbin-deletion-time": f"{deleted['at']:.0f}",
     }
 
 
+def by_second(versions: Sequence[dict[str, Any]]) -> dict[int, dict[str, Any]]:
+    """The earlier versions by their time, the newest first. Pure.
+
+    Android names a version by its time in seconds. So one that shares its second with an older one gets the next.
+    """
+    found, second = {}, 0
+    for each in reversed(versions):
+        second = max(second + 1, int(each["at"]))
+        if not each["is_current"]:
+            found[second] = each
+    return dict(reversed(found.items()))
+
+
 def _add_versions(router: APIRouter) -> None:
+    @router.api_route(f"{VERSIONS}/", methods=["PROPFIND"])
     @router.api_route(VERSIONS, methods=["PROPFIND"])
     async def listed(request: Request, number: str) -> Response:
         """The earlier versions of a file."""
         files, names = await Tree(visit_of(request)).with_number(number)
         path, here = text_of(names), request.url.path.rstrip("/")
-        found = [
-            each
-            for each in (await ask_past(files, "history", path=path))["versions"]
-            if not each["is_current"]
-        ]
+        found = by_second((await ask_past(files, "history", path=path))["versions"])
         told = [
-            (f"{here}/{each['item']}", {
+            (f"{here}/{second}", {
                 "d:resourcetype": "",
                 "d:getcontentlength": each["size"],
                 "d:getcontenttype": type_of(os.fsencode(path)),
-                "d:getlastmodified": formatdate(each["at"], usegmt=True),
+                "d:getlastmodified": formatdate(second, usegmt=True),
                 "d:getetag": f'"{each["item"]}"',
             })
-            for each in found
+            for second, each in found.items()
         ]  # fmt: skip
         return multistatus([(f"{here}/", {"d:resourcetype": FOLDER}), *told])
 
@@ -108,6 +151,13 @@ def _add_versions(router: APIRouter) -> None:
     async def use(request: Request, number: str, item: int) -> Response:
         """Download a version, or restore it."""
         files, names = await Tree(visit_of(request)).with_number(number)
+        if not moment_of(item):  # else an inode of the past, by which older versions named it
+            found = by_second((await ask_past(files, "history", path=text_of(names)))["versions"])
+            if item not in found:
+                raise Refused(
+                    Code.NOT_FOUND, "this file has no version of that time: list its versions again"
+                )
+            item = found[item]["item"]
         if request.method != "GET":
             await ask_past(files, "restore", path=text_of(names), item=item)
             return Response(status_code=201)

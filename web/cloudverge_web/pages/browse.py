@@ -112,8 +112,8 @@ class Browser:
         found = await people.search(ticket, text) if text else {}
         rows = []
         for ino, path in sorted(found.items(), key=lambda each: each[1])[:PAGE_ROWS]:
-            names = names_in(path)
             with unless_gone():
+                names = await files.find_shown(ino, names_in(path))
                 inode = await files.fs.getattr(ino)
                 rows.append((url_of("files", place, names), path, row_of(names[-1], inode)))
         return await self._pages.page(

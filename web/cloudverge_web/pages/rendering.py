@@ -7,6 +7,7 @@ from typing import Any, Final
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.responses import HTMLResponse
 
+from cloudverge_protocol.jsontext import readable
 from cloudverge_web.devices import Place
 from cloudverge_web.views import name_of
 from cloudverge_web.visits import Visit
@@ -55,7 +56,7 @@ class Pages:
         """A page for everyone. ``message``: an error, which becomes a sentence."""
         if message := values.get("message"):
             values["message"] = message[:1].upper() + message[1:] + ("" if message.endswith(".") else ".")
-        return HTMLResponse(self._templates.get_template(template).render(values), status)
+        return HTMLResponse(readable(self._templates.get_template(template).render(values)), status)
 
     async def page(
         self,

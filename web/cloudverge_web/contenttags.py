@@ -1,0 +1,99 @@
+"""The ETags of files: inode, mtime, size, and a hash of the extents.
+
+Stored bytes never change (I4), so other contents have other extents, whatever a program does to the times. A rename or
+a new mode leaves the tag as it is: a sync client with unsent work would take a new tag for a conflict.
+
+For the same reason, a file keeps the *short tag* of older versions, without the hash, until it changes.
+"""
+
+import struct
+import time
+from collections.abc import Iterable, Iterator
+from hashlib import blake2b
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import trio
+from cachetools import LRUCache
+
+from cloudverge_mount.operations.context import Core
+from cloudverge_protocol.inodes import Extent, Inode
+from cloudverge_web import statefile
+
+HASHES_MAX: Final = 256
+MANY_EXTENTS: Final = 16  # shorter lists are hashed each time
+
+
+class Cutoff(NamedTuple):
+    """Files whose last change was before this time, and not after this seq, have short tags.
+
+    The time alone would trust the clocks of devices. The seq alone would miss changes of this process, because local
+    rows do not get their new version.
+    """
+
+    time_ns: int = 0
+    seq: int = -1
+
+
+NO_SHORT_TAGS: Final = Cutoff()
+
+
+class Cutoffs:
+    """The cutoff of each space, in files of ``folder``. ``was_used``: clients may know tags from this data folder."""
+
+    def __init__(self, folder: Path, *, was_used: bool) -> None:
+        self._folder, self._lock = folder, trio.Lock()
+        self._time_ns = self._first("since", time.time_ns() if was_used else 0)
+
+    async def of(self, space: int, seq: int) -> Cutoff:
+        """The cutoff of a space that is at ``seq`` now."""
+        if not self._time_ns:
+            return NO_SHORT_TAGS
+        async with self._lock:
+            return Cutoff(self._time_ns, await trio.to_thread.run_sync(self._first, str(space), seq))
+
+    def _first(self, name: str, value: int) -> int:
+        known = statefile.load(self._folder / name, int)
+        if known is None:
+            statefile.save(self._folder / name, value)
+        return value if known is None else known
+
+
+class ContentTags:
+    """The tags of one space. The methods are attempts for ``Core.retry``, and take the current row of a file."""
+
+    def __init__(self, core: Core, cutoff: Cutoff) -> None:
+        self._core, self._cutoff = core, cutoff
+        self._hashes: LRUCache[Inode, str] = LRUCache(HASHES_MAX)
+
+    def tag(self, row: Inode) -> str:
+        """The ETag, without quotes."""
+        short = f"{row.ino:x}-{row.mtime_ns:x}-{row.size:x}"
+        if row.ctime_ns < self._cutoff.time_ns and row.version <= self._cutoff.seq:
+            return short
+        return f"{short}-{self.contents(row)}"
+
+    def contents(self, row: Inode) -> str:
+        """A hash that changes with each change of the contents."""
+        if known := self._hashes.get(row):
+            return known
+        local = self._core.ledger.local
+        regions = sorted(local.regions(row.ino)) if row.is_file else []
+        extents = [each for region in regions for each in local.extents(row.ino, region)]
+        digest = blake2b(b"%d" % row.size, digest_size=8)
+        for run in _runs(extents):
+            digest.update(struct.pack("<4Q", *run))
+        if len(extents) > MANY_EXTENTS:
+            self._hashes[row] = digest.hexdigest()
+        return digest.hexdigest()
+
+
+def _runs(extents: Iterable[Extent]) -> Iterator[tuple[int, int, int, int]]:
+    """The extents with neighbours joined, so that the hash does not depend on how they were cut."""
+    offset = length = chunk = at = 0
+    for each in extents:
+        if (each.offset, each.chunk, each.chunk_offset) != (offset + length, chunk, at + length):
+            yield offset, length, chunk, at
+            offset, length, chunk, at = each.offset, 0, each.chunk, each.chunk_offset
+        length += each.length
+    yield offset, length, chunk, at

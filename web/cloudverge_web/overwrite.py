@@ -1,0 +1,49 @@
+"""Gives an existing file the contents of a finished upload. No bytes are moved.
+
+The inode stays, and with it the id for apps, owner, mode, attributes, hard links and public links.
+"""
+
+from typing import Final
+
+from cloudverge_mount.journal.quota import Spent
+from cloudverge_mount.operations.context import Core
+from cloudverge_mount.operations.keeping import keep_state
+from cloudverge_protocol.errors import NoRoom
+from cloudverge_protocol.ids import REGION_BYTES
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.operations import CloneRange, PunchHole, Setattr, Truncate
+
+SLICES: Final = 256
+
+
+def overwrite(core: Core, old: Inode, new: Inode, mtime_ns: int) -> None:
+    """An attempt for ``Core.change``. ``new`` is stored, has no name, and is empty afterwards."""
+    # All that can make the attempt run again comes before the first operation.
+    core.check_writable(old.ino, new.ino)
+    for row in (old, new):
+        core.ledger.local.regions(row.ino)
+    step = _slice_bytes(core, old, new)
+    keep_state(core, old.ino)
+    accept, now_ns = core.ledger.accept, core.clock_ns()
+    for at in range(0, new.size, step):
+        length = min(step, new.size - at)
+        accept(CloneRange(new.ino, at, length, old.ino, at, now_ns))
+        accept(PunchHole(new.ino, at, length, now_ns))
+    if new.size < old.size:
+        accept(Truncate(old.ino, new.size, now_ns))
+    accept(Setattr(old.ino, now_ns, mtime_ns=mtime_ns))
+
+
+def _slice_bytes(core: Core, old: Inode, new: Inode) -> int:
+    """How much to hand over at once. Meanwhile both files have these bytes, and both count for the quota."""
+
+    def checked(step: int) -> int:
+        growth = step - max(0, min(step, old.size) - old.hole_bytes)
+        if growth:
+            core.ledger.quota.check_bytes(growth)
+        return max(1, step)
+
+    try:
+        return checked(new.size)
+    except (Spent, NoRoom):
+        return checked(min(-(-new.size // SLICES), REGION_BYTES))
