@@ -1,5 +1,6 @@
 """The page in a real browser: a user signs up, uploads, looks, deletes, restores, and loses the browser."""
 
+import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,7 +22,7 @@ def page(cluster: Cluster, browser: Browser, web_url: str) -> Iterator[Page]:
     page.on("console", lambda message: troubles.append(message.text) if message.type == "error" else None)
     yield page
     page.close()
-    assert [each for each in troubles if "401" not in each] == []
+    assert [each for each in troubles if "401" not in each and "412" not in each] == []
 
 
 def sign_up(page: Page, name: str) -> None:
@@ -77,3 +78,36 @@ def test_the_page_shows_changes_of_other_devices_and_notices_that_it_was_revoked
     (number,) = [line.split()[0] for line in devices.splitlines() if "(web " in line]
     program("cv", "devices", *account, "revoke", number)
     expect(page.get_by_role("heading", name="Sign in")).to_be_visible(timeout=SIGNED_OUT_WITHIN_MS)
+
+
+def test_the_page_asks_before_it_replaces_a_file_and_downloads_the_selected_ones(page):
+    def upload(*versions: bytes) -> None:
+        files = [{"name": "a.txt", "mimeType": "text/plain", "buffer": data} for data in versions]
+        page.locator("#files").set_input_files(files)
+
+    def expect_state(text: str) -> None:
+        expect(page.locator("#uploads-state")).to_have_text(text, timeout=30_000)
+
+    sign_up(page, "browser-erin")
+    upload(b"same", b"same", b"same")
+    expect_state("1 of 3 files uploaded, 2 waiting for your answer")
+    page.get_by_label("Do the same for all files").first.check()
+    page.get_by_role("button", name="Keep both").first.click()
+    expect_state("3 of 3 files uploaded")
+    upload(b"new")
+    page.get_by_role("button", name="Replace").click()
+    expect_state("1 of 1 files uploaded")
+    upload(bytes(2 << 20))
+    page.get_by_role("button", name="Skip").click()
+    expect_state("0 of 1 files uploaded, 1 skipped")
+    page.reload()
+    for name in ("a.txt", "a (3).txt"):
+        page.get_by_label(f"Select {name}").check()
+    with page.expect_download() as download:
+        page.get_by_role("button", name="Download selected").click()
+    with zipfile.ZipFile(download.value.path()) as packed:
+        assert {name: packed.read(name) for name in packed.namelist()} == {
+            "a.txt": b"new",
+            "a (3).txt": b"same",
+        }
+    expect(page.get_by_label("Select a (2).txt")).to_be_visible()

@@ -47,6 +47,11 @@
     }
   });
 
+  // htmx reads hx-boost only from forms, and would show a download as the next page.
+  document.addEventListener("submit", (event) => {
+    if (event.submitter?.getAttribute("hx-boost") === "false") event.stopPropagation();
+  }, true);
+
   // Without this, an answer that is not one of our pages would leave an empty window: auth or a proxy may be down.
   document.addEventListener("htmx:after:request", (event) => {
     const {text, hx, response} = event.detail.ctx;
@@ -83,13 +88,18 @@
   // --- uploads -----------------------------------------------------------------------------------------
 
   const waiting = [];
-  let running = 0, total = 0, done = 0, failed = 0;
+  let running = 0, total = 0, done = 0, failed = 0, skipped = 0;
+  const questions = new Set();  // each is the function that takes its answer
+  let answerForAll = "";
 
   const folder = () => find("[data-upload]")?.dataset.upload;
 
+  const isIdle = () => !running && !waiting.length && !questions.size;
+
   function add(files, target = folder()) {
     if (!target || !files.length) return;
-    if (!running && !waiting.length) total = done = failed = 0;
+    if (isIdle()) total = done = failed = skipped = 0;
+    answerForAll = "";
     total += files.length;
     for (const [file, path] of files) waiting.push({file, path, target});
     find("#uploads").hidden = false;
@@ -98,6 +108,8 @@
 
   function tell() {
     const told = [`${done} of ${total} files uploaded`];
+    if (skipped) told.push(`${skipped} skipped`);
+    if (questions.size) told.push(`${questions.size} waiting for your answer`);
     if (failed) told.push(`${failed} failed`);
     find("#uploads-state").textContent = told.join(", ");
   }
@@ -110,11 +122,38 @@
     }
     if (!running) {
       if (page()?.dataset.watch) show();  // others may show a new link or password, which would vanish
-      if (!failed) setTimeout(() => { if (!running && !failed) find("#uploads").hidden = true; }, 3000);
+      if (!failed) setTimeout(() => { if (isIdle() && !failed) find("#uploads").hidden = true; }, 3000);
     }
   }
 
-  function start({file, path, target}) {
+  // The name of this file is taken. Other uploads go on until the user has answered.
+  function ask(job, row) {
+    const decide = (choice) => {
+      questions.delete(decide);
+      row.remove();
+      if (choice === "skip") skipped++;
+      else waiting.push({...job, choice});
+    };
+    if (answerForAll) return decide(answerForAll);
+    questions.add(decide);
+    const make = (tag, values) => Object.assign(document.createElement(tag), values);
+    const choices = make("div"), label = make("label"), forAll = make("input", {type: "checkbox"});
+    for (const [choice, textContent] of [["replace", "Replace"], ["keep-both", "Keep both"], ["skip", "Skip"]]) {
+      choices.append(make("button", {textContent, type: "button", onclick: () => {
+        if (forAll.checked) answerForAll = choice;
+        for (const each of forAll.checked ? [...questions] : [decide]) each(choice);
+        next();
+      }}));
+    }
+    label.append(forAll, " Do the same for all files");
+    row.className = "question";
+    row.append(" already exists. If you replace it, it stays as an earlier version.", choices);
+    if (total > 1) row.append(label);
+    row.parentNode.prepend(row);
+  }
+
+  function start(job) {
+    const {file, path, target, choice = "refuse"} = job;
     const row = document.createElement("li"), bar = document.createElement("progress");
     row.append(path, bar);
     bar.max = file?.size || 1;
@@ -124,7 +163,9 @@
     const end = (error) => {
       running--;
       bar.remove();
-      if (error) {
+      if (error?.originalResponse?.getStatus() === 412 && choice === "refuse") {
+        ask(job, row);
+      } else if (error) {
         failed++;
         row.className = "failed";
         row.append(`: ${error.reason || error.originalResponse?.getBody() || "the connection was lost: add this file again"}`);
@@ -132,18 +173,18 @@
         done++;
         row.append(" ✓");
       }
-      for (const old of [...list.querySelectorAll("li:not(.failed):not(:has(progress))")].slice(DONE_SHOWN)) old.remove();
+      for (const old of [...list.querySelectorAll("li:not(.failed, .question):not(:has(progress))")].slice(DONE_SHOWN)) old.remove();
       next();
     };
     if (!file) return void setTimeout(end, 0, {reason: "this cannot be read"});
     const upload = new tus.Upload(file, {
       endpoint: target,
-      metadata: {path, mtime_ms: String(file.lastModified)},
+      metadata: {path, mtime_ms: String(file.lastModified), if_exists: choice},
       uploadDataDuringCreation: file.size < SMALL_BYTES,  // a longer one could not be resumed
       retryDelays: [0, 1000, 3000, 5000, 10000, 20000, 30000, ...Array(60).fill(60000)],  // as long as the server waits
       onShouldRetry: (error) => {
         const answer = error.originalResponse, status = answer?.getStatus() ?? 0;
-        const isFinal = status === 409 ? !answer.getHeader("Upload-Offset") : [400, 401, 403, 404, 413, 507].includes(status);
+        const isFinal = status === 409 ? !answer.getHeader("Upload-Offset") : [400, 401, 403, 404, 412, 413, 507].includes(status);
         return navigator.onLine && !isFinal;
       },
       storeFingerprintForResuming: false,
@@ -193,5 +234,5 @@
     for (const entry of entries) await walk(entry, found);
     add(found, target);
   });
-  addEventListener("beforeunload", (event) => { if (running) event.preventDefault(); });
+  addEventListener("beforeunload", (event) => { if (!isIdle()) event.preventDefault(); });
 })();
