@@ -1,5 +1,6 @@
 """The process cloudverge-auth."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -8,6 +9,7 @@ from cloudverge_auth.passwords import Passwords
 from cloudverge_auth.services import open_services
 from cloudverge_auth.settings import AuthSettings
 from cloudverge_wire.arguments import parse
+from cloudverge_wire.clusterid import end_with_history
 from cloudverge_wire.httpserve import serve_http
 from cloudverge_wire.listen import check_listener
 from cloudverge_wire.process import Endpoints, run
@@ -21,9 +23,11 @@ async def serve(settings: AuthSettings) -> AsyncIterator[Endpoints]:
         server = await serve_http(
             make_app(services), settings.host, settings.port, tls=settings.tls, insecure=settings.insecure
         )
+        watching = asyncio.create_task(end_with_history(services.pool, services.ids))
         try:
             yield Endpoints(http=server.url)
         finally:
+            watching.cancel()
             await server.close()
 
 

@@ -98,6 +98,7 @@ async def _save_damage(server: ChunkServer, registration: Registration) -> None:
     while True:
         await asyncio.sleep(SAVE_S)
         await server.workers.run(server.store.damage.save)
+        await server.workers.run(server.home.marks.save)
         if len(server.store.damage) > known:
             registration.poke()
         known = len(server.store.damage)
@@ -127,7 +128,9 @@ async def _serving(
     await server.listen(settings.host, settings.frame_port)
     host = settings.advertise_host or settings.host
     renewal = Renewal(settings.tls, host)
-    registration = Registration(client, lambda: join_token, server.home, server.report, server.trust, renewal)
+    registration = Registration(
+        client, lambda: join_token, server.home, server.report, server.trust, renewal, server.clock
+    )
     app = _gated_app(server, registration, join_token)
     http = await serve_http(app, settings.host, settings.port, tls=settings.tls, insecure=settings.insecure)
     url = f"{urlsplit(http.url).scheme}://{bracketed(host)}:{http.port}"

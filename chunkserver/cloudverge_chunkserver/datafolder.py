@@ -3,7 +3,8 @@
 ``lock`` is locked while the server runs, so two processes never share a folder. It contains the server's pid.
 ``receipt.key`` is secret (0600). ``membership.json`` contains the last answer of the metaserver. With it, the server
 can start and work while the metaserver is away. A folder is never used for a second cluster, because the same chunk
-ids have another meaning there.
+ids have another meaning there. The same holds for a new database with the old cluster id, which has another signing
+key. ``mark.json`` shows whether the database is an older copy (``cloudverge_wire.marks``).
 """
 
 import fcntl
@@ -18,6 +19,7 @@ import msgspec
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import ServerId
 from cloudverge_protocol.receipts import KEY_BYTES
+from cloudverge_wire.marks import MarkFile
 
 
 class Membership(msgspec.Struct, frozen=True):
@@ -45,6 +47,7 @@ class Home:
                 f"{folder}/receipt.key is damaged: restore it from a backup, or use an empty folder",
             )
         self.membership = self._read_membership()
+        self.marks = MarkFile(folder / "mark.json")
 
     def _read_membership(self) -> Membership | None:
         path = self.folder / "membership.json"
@@ -66,12 +69,19 @@ class Home:
                 f"{self.folder} belongs to cluster {known.cluster}, but the metaserver to {membership.cluster}: "
                 "use an empty data folder, or the metaserver of the first cluster",
             )
+        if known is not None and known.meta_keys and known.meta_keys.keys().isdisjoint(membership.meta_keys):
+            raise ProtocolFault(
+                Code.WRONG_CLUSTER,
+                f"the contents in {self.folder} were stored with another database than the metaserver has now: put "
+                "that database back, or restore it with cv restore-backup",
+            )
         if known != membership:
             write_private(self.folder / "membership.json", msgspec.json.encode(membership))
             self.membership = membership
 
     def close(self) -> None:
         """Unlock the folder."""
+        self.marks.save()
         os.close(self._lock)
 
 

@@ -16,6 +16,7 @@ from typing import Annotated, Final
 from urllib.parse import urlsplit
 
 import fastapi  # noqa: F401  report a missing extra before the code is used
+import httpx
 import msgspec
 import platformdirs
 import typer
@@ -23,7 +24,9 @@ import typer
 from cloudverge_chunkserver.datafolder import check_unused
 from cloudverge_chunkserver.enrolment import enrol, fetch_authority
 from cloudverge_chunkserver.nodefolder import Node, NodeFolder, address_towards, free_port
+from cloudverge_protocol.clocks import difference_in_words
 from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
+from cloudverge_wire.listen import bracketed, client_tls
 
 READY_WITHIN_S: Final = 30.0
 ROOT_FOLDER: Final = Path("/var/lib/cloudverge-node")
@@ -86,10 +89,23 @@ def join(
         pid = _start(place, node)
         typer.echo(f"joined cluster {node.cluster}: process {pid} at {node.host}, {place.log}")
         typer.echo(f"to start it with this machine: cv autostart {place.root}")
+        if words := difference_in_words(_clock_ahead_s(place, node)):
+            typer.echo(f"the clock of this machine {words}", err=True)
         return
     typer.echo(f"joined cluster {node.cluster}: serving {place.data} at {node.host}", err=True)
     command = server_command(place, node)
     os.execv(command[0], command)  # noqa: S606  no shell is needed
+
+
+def _clock_ahead_s(place: NodeFolder, node: Node) -> float:
+    """What the running chunkserver has measured; 0 if it does not tell."""
+    headers = {"authorization": f"Bearer {place.join_token.read_text().strip()}"}
+    url = f"https://{bracketed(node.host)}:{node.port}/v1/status"
+    try:
+        answer = httpx.get(url, headers=headers, verify=client_tls(place.authority), trust_env=False)
+        return float(answer.raise_for_status().json()["clock_ahead_seconds"])
+    except httpx.HTTPError:
+        return 0.0
 
 
 def default_folder() -> Path:

@@ -2,26 +2,30 @@
 
 The metaserver may be away at any time. Every request is repeated forever, with growing pauses. The last answer is
 stored in the data folder, so this server continues to work meanwhile. In two cases, ``run`` raises instead: the
-metaserver belongs to another cluster, or it refuses this server permanently, because it was removed or uses the uuid
-of another one.
+metaserver has another cluster or database, or it refuses this server permanently, because it was removed, uses the
+uuid of another one, or has seen a newer state of the database.
 """
 
 import asyncio
 import base64
 import random
+import time
 from collections.abc import Callable, Mapping
+from dataclasses import asdict
 from typing import Any, Final
 
 import httpx
 import msgspec
 import structlog
 
+from cloudverge_chunkserver.clock import ClusterClock
 from cloudverge_chunkserver.datafolder import Home, Membership
 from cloudverge_chunkserver.enrolment import Renewal
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import ServerId
 from cloudverge_protocol.receipts import HEARTBEAT_HEADER, heartbeat_proof
 from cloudverge_protocol.refusals import read_refusal
+from cloudverge_wire.marks import Mark
 
 log = structlog.get_logger("cloudverge.chunkserver.registration")
 
@@ -46,6 +50,7 @@ class Report(msgspec.Struct, frozen=True):
     disk: str = ""
     disk_free_bytes: int = 0
     stored_bytes: int = 0
+    last_chunk: int = 0  # the highest id here, while nothing else shows which database is ours
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -66,6 +71,8 @@ class _Keys(msgspec.Struct, frozen=True):
     hosts: dict[int, str] | None = None  # of all chunkservers, by id; None: as before
     hosts_version: str = ""
     epochs: dict[int, int] = {}  # membership epochs of spaces that were raised lately
+    mark: Mark | None = None
+    now_s: float = 0.0
 
 
 class _Registered(_Keys, frozen=True, kw_only=True):
@@ -97,7 +104,9 @@ class Registration:
         report: Callable[[], Report],
         joined: Joined,
         renewal: Renewal,
+        clock: ClusterClock | None = None,
     ) -> None:
+        self._clock = clock or ClusterClock()
         self._client = client
         self._join_token = join_token
         self._home = home
@@ -166,10 +175,15 @@ class Registration:
             "receipt_key": base64.b64encode(self._home.receipt_key).decode(),
             "rack": address.rack,
             "csr": self._renewal.request(),
+            "folder": self._home.folder.name.encode(errors="replace").decode(),
+            "last_chunk": report.last_chunk,
+            **asdict(self._home.marks.seen),
         }
+        sent_s = time.time()
         response = await self._post(_REGISTER, msgspec.json.encode(body))
         answer = msgspec.json.decode(response.content, type=_Registered)
-        self._take(ServerId(answer.server_id), answer.cluster, answer)
+        self._take(ServerId(answer.server_id), answer.cluster, answer, sent_s)
+        await asyncio.to_thread(self._home.marks.save)
         self._renewal.store(answer.certificate)
         self.registered.set()
         return 0.0
@@ -180,15 +194,18 @@ class Registration:
             return 0.0
         member = self._home.membership
         assert member is not None
-        report = msgspec.structs.asdict(self._report())
-        body = msgspec.json.encode(report | {"hosts_version": self._hosts_version})
+        report = msgspec.structs.asdict(self._report()) | asdict(self._home.marks.seen)
+        body = msgspec.json.encode(
+            report | {"hosts_version": self._hosts_version, "clock_ahead_s": self._clock.ahead_s}
+        )
         proof = {HEARTBEAT_HEADER: heartbeat_proof(self._home.receipt_key, member.server, body)}
+        sent_s = time.time()
         response = await self._post(f"/v1/servers/{member.server}/heartbeat", body, **proof)
         answer = msgspec.json.decode(response.content, type=_Keys)
-        self._take(member.server, member.cluster, answer)
+        self._take(member.server, member.cluster, answer, sent_s)
         return max(0.1, answer.heartbeat_s)
 
-    def _take(self, server: ServerId, cluster: str, news: _Keys) -> None:
+    def _take(self, server: ServerId, cluster: str, news: _Keys, sent_s: float) -> None:
         known = self._home.membership
         history = news.history or (known.history if known is not None else "")
         try:
@@ -198,5 +215,9 @@ class Registration:
         except msgspec.ValidationError as error:
             raise ProtocolFault(Code.BAD_REQUEST, f"the metaserver sent malformed keys: {error}") from None
         self._home.join(member)
+        if news.mark is not None:
+            self._home.marks.note(news.mark)
+        if news.now_s:
+            self._clock.compare(sent_s, news.now_s, time.time())
         self._hosts_version = news.hosts_version
         self._joined(member, news.server_ticket, news.hosts, news.epochs)

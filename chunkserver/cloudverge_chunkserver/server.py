@@ -15,6 +15,7 @@ import structlog
 
 from cloudverge_auth.keys import KeyRing
 from cloudverge_chunkserver.capacity import Capacity
+from cloudverge_chunkserver.clock import ClusterClock
 from cloudverge_chunkserver.connections import Links
 from cloudverge_chunkserver.damage import DamageList
 from cloudverge_chunkserver.datafolder import Home, Membership
@@ -62,7 +63,8 @@ class ChunkServer:
         self._security = security = security or Security()
         self._server_ticket = ""
         self.workers = Workers()
-        self.rights = Rights(time.time)
+        self.clock = ClusterClock()
+        self.rights = Rights(self.clock.now_s)
         self.links = Links(self._hello, security.client)
         self.store = ChunkStore(
             PosixDisk(data_dir, descriptors),
@@ -162,6 +164,7 @@ class ChunkServer:
             disk=room.disk,
             disk_free_bytes=max(0, room.free_bytes - store.capacity.reserved_bytes(room)),
             stored_bytes=store.capacity.stored_bytes,
+            last_chunk=0 if self.home.membership and self.home.marks.seen.mark else store.last_loaded,
         )
 
     def figures(self) -> dict[str, float]:
@@ -175,6 +178,7 @@ class ChunkServer:
             "chunks": report.chunks,
             "open_chunks": len(self.store.open_chunks()),
             "damaged_chunks": len(report.damaged),
+            "clock_ahead_seconds": self.clock.ahead_s,
             "appended_bytes_total": self.service.appended_bytes,
             "read_bytes_total": self.service.read_bytes,
         }

@@ -23,7 +23,7 @@ from cloudverge_chunkserver.blockchecks import (
     unused_in,
     without_unused,
 )
-from cloudverge_chunkserver.chunks import OpenChunk, View
+from cloudverge_chunkserver.chunks import OpenChunk, SealedChunk, View
 from cloudverge_chunkserver.cleaning import Cleaner
 from cloudverge_chunkserver.connections import Links
 from cloudverge_chunkserver.disk import Part, fault_of
@@ -208,6 +208,10 @@ class Service:
         states = []
         for chunk in message.chunks:
             state = self._state(self.replicas.status(chunk))
+            found = self._store.find(chunk)
+            if isinstance(found, SealedChunk) and found.table.unused:
+                unused = unused_in(found.view(), Span(0, found.length)) if len(message.chunks) == 1 else ()
+                state = msgspec.structs.replace(state, is_cleaned=True, unused=unused)
             states.append(msgspec.structs.replace(state, verified_at_s=self.replicas.verified_at_s(chunk)))
             await asyncio.sleep(0)  # each may have to read a file, and other requests are waiting
         return ReplicaStates(tuple(states)), ()

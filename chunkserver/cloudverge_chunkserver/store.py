@@ -68,6 +68,7 @@ class ChunkStore:
         self.capacity = capacity
         self.damage = damage
         self.chunks = 0
+        self.last_loaded = 0  # the highest id of a chunk at the start
         self._open: dict[ChunkId, OpenChunk] = {}
         self._broken: dict[ChunkId, BrokenChunk] = {}
         self._sealed: LRUCache[ChunkId, SealedChunk] = LRUCache(
@@ -82,6 +83,7 @@ class ChunkStore:
         """List the files on disk and recover OPEN chunks."""
         self.disk.remove_leftovers()
         for chunk, files in groupby(self.disk.stored(), key=lambda stored: stored.chunk):
+            self.last_loaded = max(self.last_loaded, chunk)
             self._load_chunk(chunk, {stored.part: stored for stored in files})
 
     def _load_chunk(self, chunk: ChunkId, files: dict[Part, Stored]) -> None:

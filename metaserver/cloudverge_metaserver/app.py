@@ -6,9 +6,11 @@ which PostgreSQL ends.
 """
 
 import asyncio
+import os
+import signal
 import time
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -33,6 +35,7 @@ from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.activelock import ActiveLock
+from cloudverge_metaserver.database.continuity import MARK_EVERY_S, Continuity
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.restored import RAISE_COUNTERS
 from cloudverge_metaserver.leasing.requests import Leasing
@@ -71,6 +74,7 @@ from cloudverge_wire.httpserve import serve_http
 from cloudverge_wire.jointoken import read_join_token
 from cloudverge_wire.limits import Callers, Shares
 from cloudverge_wire.listen import bracketed, client_tls, server_tls
+from cloudverge_wire.marks import MarkFile
 from cloudverge_wire.metrics import RequestMeter
 from cloudverge_wire.migrate import migrate
 from cloudverge_wire.process import Endpoints, write_ready_file
@@ -78,6 +82,7 @@ from cloudverge_wire.process import Endpoints, write_ready_file
 _log = structlog.get_logger("cloudverge.metaserver")
 
 START_WITHIN_S: Final = 60.0
+LAST_MARK_WITHIN_S: Final = 2.0
 KEYS_TRIES: Final = 10
 CLEAN_EVERY_S: Final = 10.0
 
@@ -112,6 +117,42 @@ async def _prepared(stack: AsyncExitStack, settings: MetaSettings) -> tuple[Acti
     return lock, ids, database
 
 
+async def _continued(
+    stack: AsyncExitStack, settings: MetaSettings, database: Database, ids: ClusterIds
+) -> Continuity:
+    """Check that the database is no older copy, and write marks until the end."""
+    file = MarkFile(settings.mark_file) if settings.mark_file else None
+    continuity = Continuity(database, ids.history, file, _stop)
+    await continuity.begin()
+
+    async def write_last_mark() -> None:
+        with suppress(CloudVergeError, TimeoutError):
+            await asyncio.wait_for(continuity.run(), LAST_MARK_WITHIN_S)
+
+    stack.push_async_callback(write_last_mark)
+    _keep_running(stack, Job("mark", continuity.run, MARK_EVERY_S).loop)
+    return continuity
+
+
+def _stop() -> None:
+    """End this process. Its supervisor starts it again."""
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
+def _keep_running(stack: AsyncExitStack, *works: Callable[[], Coroutine[object, object, None]]) -> None:
+    """Start background work. The metaserver does not go on without one of them."""
+
+    def ended(task: "asyncio.Task[None]") -> None:
+        if not task.cancelled() and task.exception() is not None:
+            _log.critical("background work has failed: this metaserver stops", exc_info=task.exception())
+            _stop()
+
+    for work in works:
+        task = asyncio.create_task(work())
+        task.add_done_callback(ended)
+        stack.push_async_callback(_cancelled, task)
+
+
 def _report_standby(settings: MetaSettings) -> None:
     """A metaserver that stands by has started, for its supervisor. It has no address yet."""
     if settings.ready_file is not None:
@@ -124,6 +165,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
     join_token = read_join_token(settings.join_token_file)
     async with AsyncExitStack() as stack:
         lock, ids, database = await _prepared(stack, settings)
+        continuity = await _continued(stack, settings, database, ids)
         signing, ring = await ensure_signing_key(database)
         as_client = client_tls(settings.tls_ca) if settings.tls_ca else None
         keys = PublishedKeys(settings.auth_url, ids.cluster, database, as_client)
@@ -135,40 +177,48 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         desk = TicketDesk(signing, ids.cluster)
         servers = Servers(database, settings.lost_after_s, settings.replicas)
         audit = AuditLog(database, Auditor(database, settings.audit_days, authority.replaced))
-        links = Links(lambda: _hello(desk, ids), as_client)
+        links = Links(lambda: _hello(desk, ids), as_client, servers.is_admitted)
         stack.callback(links.close)
         barring = Barring(revocations, database, servers, links, desk)
         keys.check = barring.check
         await _first_revocations(revocations)
         sealer = Sealer(database, links, desk)
         suspicions = Suspicions(database, links, desk, sealer)
+        health = FileHealth(database, links, desk, Paths(database))
         cluster = Cluster(
             ids, database, keys, ring, desk, servers, join_token, settings.replicas, suspicions.suspect,
-            Consistency(database, Inventory(database, links, desk), audit.check), revocations.lately,
-            meter=RequestMeter(settings.tls_certificate), certify=authority.certify,
+            Consistency(database, Inventory(database, links, desk), audit.check, servers, health), revocations.lately,
+            meter=RequestMeter(settings.tls_certificate), certify=authority.certify, continuity=continuity,
         )  # fmt: skip
-        leasing = Leasing(database, settings.lease_s, barring.check)
-        revocations.on_raised.append(leasing.revoked)
-        cluster.lease_metrics = leasing.meter.text
-        sessions = Sessions(database, settings.lease_s, settings.replicas)
         chunks = Chunks(database, servers, desk)
-        routes = FrameRoutes(
-            database, sessions, chunks, Reading(database), leasing, barring.check, cluster.meter
-        )
+        leasing, routes = _frame_routes(settings, cluster, chunks, barring)
+        revocations.on_raised.append(leasing.revoked)
+        routes.committed = continuity.committed
         _add_handlers(routes, database, settings, sealer, suspicions)
         contents = Contents(database, links, desk, suspicions.suspect)
-        gateway, paths = _gateway(settings, authority, contents, signing, revocations, audit), Paths(database)
-        people = ForPeople(gateway, paths, audit, FileHealth(database, links, desk, paths))
+        gateway = _gateway(settings, authority, contents, signing, revocations, audit)
+        people = ForPeople(gateway, Paths(database), audit, health)
         purge = Job("purge", Purger(database, authority, lambda: revocations.deleted).run, 5.0)
         revocations.on_deleted = purge.kick
         jobs = _jobs(settings, cluster, links, sealer, audit)
         jobs.listen_to(routes, suspicions, chunks, cluster)
         works = (keys.run, revocations.run, suspicions.run, purge.loop, lock.run)
-        for work in (*works, *(job.loop for job in jobs.all)):
-            stack.push_async_callback(_cancelled, asyncio.create_task(work()))
+        _keep_running(stack, *works, *(job.loop for job in jobs.all))
         endpoints = await _listen(stack, settings, cluster, people, routes)
         stack.callback(leasing.close)  # first of all: the frame port waits for its requests
         yield endpoints
+
+
+def _frame_routes(
+    settings: MetaSettings, cluster: Cluster, chunks: Chunks, barring: Barring
+) -> tuple[Leasing, FrameRoutes]:
+    database = cluster.database
+    leasing = Leasing(database, settings.lease_s, barring.check)
+    cluster.lease_metrics = leasing.meter.text
+    sessions = Sessions(database, settings.lease_s, settings.replicas)
+    return leasing, FrameRoutes(
+        database, sessions, chunks, Reading(database), leasing, barring.check, cluster.meter
+    )
 
 
 def _add_handlers(

@@ -19,6 +19,10 @@ class MetaSettings(DatabaseSettings):
     auth_url: str = Field(description="URL of auth")
     join_token_file: Path = Field(description="file (0600) with the join token of the cluster's servers")
     cluster_id: str = Field("", description="32 hex digits; the database must belong to this cluster")
+    mark_file: Path | None = Field(
+        None,
+        description="file that records the state of the database, so that an older copy is refused at the start",
+    )
     replicas: int = Field(2, ge=1, le=8, description="number of copies of file contents in new spaces")
     lease_s: float = Field(
         10.0, gt=0.5, le=3600, description="seconds after which a lease expires unless renewed"

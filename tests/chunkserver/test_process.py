@@ -9,6 +9,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from cloudverge_auth.keys import SigningKey
 from tests.fixtures.chunkprocess import JOIN_TOKEN, ChunkProcess, Registrar
 
 
@@ -100,6 +101,15 @@ def test_a_chunkserver_ends_with_a_reason_if_the_metaserver_belongs_to_another_c
     stderr = process.stop()
     assert process.status == 1
     assert b"belongs to cluster cccc" in stderr
+
+
+def test_a_chunkserver_does_not_trust_a_new_database_with_the_id_of_its_cluster(process, registrar):
+    process.start()
+    trusted = (process.data_dir / "membership.json").read_bytes()
+    registrar.meta = SigningKey.generate()
+    process.process.wait(60)
+    assert b"stored with another database" in process.stop()
+    assert (process.data_dir / "membership.json").read_bytes() == trusted
 
 
 def test_a_removed_chunkserver_ends_with_a_message(process, registrar):

@@ -5,18 +5,24 @@ The cluster id never changes. The first server that starts creates the row.
 The history id is new after a restore from a backup, because ids that were given out since the backup are free again in
 the database. Clients then forget what they know of the cluster, and ``enter_history`` raises all counters, so that no
 id is used twice. A restored database is recognized by its *place*: PostgreSQL gives each database server and each
-created table a number, and a restore creates new tables. Where that does not happen (a copy of all files, or a standby
-that lacked the last changes), an operator sets the new history id with ``cv new-history``.
+created table a number, and a restore creates new tables. A standby that has taken over, and a recovery to a point in
+time, have another *timeline*. That begins a new history, too, unless a running metaserver has found nothing missing. A
+plain copy of all files has neither: the servers refuse it (``marks``) until an operator runs ``cv new-history``.
 """
 
+import asyncio
+import os
 import re
 import secrets
+import signal
 from dataclasses import dataclass, replace
 from typing import Final
 
+import asyncpg
 import structlog
 
 from cloudverge_protocol.errors import Code, ProtocolFault
+from cloudverge_wire.database import AWAY
 from cloudverge_wire.migrate import Database, locked
 
 _log = structlog.get_logger("cloudverge.wire")
@@ -24,6 +30,12 @@ _log = structlog.get_logger("cloudverge.wire")
 IDS_PER_S: Final = 1 << 24
 _JUMP: Final = 1 << 32
 _BEGAN_S: Final = 1_796_083_200  # 2026-12-01
+_WATCH_EVERY_S: Final = 2.0
+_TIMELINE: Final = "left(pg_walfile_name(pg_current_wal_lsn()), 8)"
+# Returns a row if the timeline has changed.
+ACCEPT_TIMELINE: Final = f"""
+    update public.timeline set timeline = {_TIMELINE} where timeline <> {_TIMELINE} returning true
+"""  # noqa: S608  # our own text
 ID_PATTERN = re.compile("[0-9a-f]{32}")
 
 
@@ -74,6 +86,10 @@ async def enter_history(database: Database, schema: str, ids: ClusterIds, raise_
     async with locked(database) as connection:
         await connection.execute(f"set local search_path to {schema}, public")
         await connection.execute(_HISTORIES)
+        if not await connection.fetchval("select to_regclass('public.timeline') is not null"):
+            await connection.execute(_TIMELINE_TABLE)
+        if await connection.fetchval(ACCEPT_TIMELINE):
+            await connection.execute("update public.cluster set history = $1", secrets.token_hex(16))
         place = await connection.fetchval(_PLACE, f"{schema}.histories")
         known = await connection.fetchrow("select history, place from histories order by number desc limit 1")
         history = await connection.fetchval("select history from public.cluster")
@@ -90,6 +106,22 @@ async def enter_history(database: Database, schema: str, ids: ClusterIds, raise_
     return replace(ids, history=history)
 
 
+async def end_with_history(pool: "asyncpg.Pool", ids: ClusterIds) -> None:
+    """End this process when another one has begun a new history. It enters that history at its next start."""
+    while True:
+        await asyncio.sleep(_WATCH_EVERY_S)
+        try:
+            history = await pool.fetchval("select history from public.cluster")
+        except (*AWAY, asyncpg.PostgresError):
+            continue
+        if history != ids.history:
+            _log.critical(
+                "the database has begun a new history: this server stops, and must be started again"
+            )
+            os.kill(os.getpid(), signal.SIGTERM)
+            return
+
+
 _INSERT = "insert into public.cluster (cluster, history) values ($1, $2) returning cluster, history"
 
 _TABLE = """
@@ -99,6 +131,11 @@ create table public.cluster (
     history text not null                                -- 32 hex digits, new when the past may have changed
 );
 grant select, insert on public.cluster to public;
+"""
+
+_TIMELINE_TABLE = f"""
+create table public.timeline as select {_TIMELINE} as timeline;  -- one row: the last one known to lack nothing
+grant select, update on public.timeline to public;
 """
 
 _HISTORIES = """

@@ -5,13 +5,38 @@ from typing import Annotated, Literal
 import pydantic
 
 from cloudverge_protocol.ids import ID_MAX
+from cloudverge_wire.marks import HISTORIES_MAX, Mark, Seen
 
 _NO_NUL = r"^[^\x00]*$"  # PostgreSQL cannot store it
 Text255 = Annotated[str, pydantic.Field(max_length=255, pattern=_NO_NUL)]
 Bytes64 = Annotated[int, pydantic.Field(ge=0, le=ID_MAX)]
+IsKnown = Annotated[bool, pydantic.Field(description="false: copies may be missing that are not counted yet")]
 
 
-class RegisterBody(pydantic.BaseModel):
+class MarkBody(pydantic.BaseModel):
+    """A state of the database."""
+
+    history: Text255
+    run: Text255
+    number: Bytes64
+
+
+class SeenBody(pydantic.BaseModel):
+    """What a chunkserver has seen of the database."""
+
+    mark: MarkBody | None = None
+    ended: list[Text255] = pydantic.Field(
+        [], max_length=HISTORIES_MAX, description="histories before the mark"
+    )
+    last_chunk: Bytes64 = pydantic.Field(0, description="the highest id on a server without a mark")
+
+    @property
+    def seen(self) -> Seen:
+        """The mark and the ended histories."""
+        return Seen(Mark(**self.mark.model_dump()) if self.mark else None, tuple(self.ended))
+
+
+class RegisterBody(SeenBody):
     """The registration of a chunkserver."""
 
     server_uuid: Annotated[str, pydantic.Field(min_length=8, max_length=64, pattern=_NO_NUL)]
@@ -22,11 +47,12 @@ class RegisterBody(pydantic.BaseModel):
     capacity_bytes: Bytes64
     free_bytes: Bytes64
     rack: Text255 = ""
+    folder: Text255 = ""
     cluster: str = ""
     csr: Annotated[str, pydantic.Field(max_length=16_384)] = ""  # a request for a new certificate
 
 
-class HeartbeatBody(pydantic.BaseModel):
+class HeartbeatBody(SeenBody):
     """The heartbeat of a chunkserver."""
 
     free_bytes: Bytes64
@@ -39,6 +65,7 @@ class HeartbeatBody(pydantic.BaseModel):
     disk_free_bytes: Bytes64 = 0
     stored_bytes: Bytes64 = 0
     hosts_version: Text255 = ""
+    clock_ahead_s: pydantic.FiniteFloat = 0.0
 
 
 class Greeting(pydantic.BaseModel):
@@ -54,6 +81,8 @@ class Greeting(pydantic.BaseModel):
     hosts: dict[int, str] | None
     hosts_version: str
     epochs: dict[int, int]
+    mark: MarkBody | None = None
+    now_s: float = 0.0
 
 
 class Registered(Greeting):
@@ -78,18 +107,22 @@ class ServerOut(pydantic.BaseModel):
     host: str
     frame_port: int
     rack: str
-    state: Literal["up", "full", "draining", "silent"]
+    state: Literal["up", "full", "draining", "silent", "unknown"]
     capacity_bytes: int
     free_bytes: int
     stored_bytes: int
     chunks: int
     last_seen_s: float
+    label: str = pydantic.Field("", description="its name in messages")
+    clock_ahead_s: float = pydantic.Field(0.0, description="against the metaserver; negative: behind")
 
 
 class ServersOut(pydantic.BaseModel):
     """All chunkservers."""
 
     servers: list[ServerOut]
+    has_unreadable_files: bool = pydantic.Field(False, description="in the caller's space")
+    is_known: IsKnown = True
 
 
 class MountOut(pydantic.BaseModel):
@@ -136,6 +169,7 @@ class StatusOut(pydantic.BaseModel):
     unavailable_chunks: int = pydantic.Field(description="chunks that no running chunkserver has")
     incomplete_chunks: int = pydantic.Field(description="chunks with fewer copies than they should have")
     missing_bytes: int = pydantic.Field(description="the size of the missing copies")
+    is_known: IsKnown = True
 
 
 class RepairsOut(pydantic.BaseModel):
@@ -145,6 +179,7 @@ class RepairsOut(pydantic.BaseModel):
     incomplete_chunks: int = pydantic.Field(description="chunks with fewer copies than they should have")
     missing_bytes: int = pydantic.Field(description="the size of the missing copies")
     bytes_per_s: float = pydantic.Field(description="copied in the last minute, on average")
+    is_known: IsKnown = True
 
 
 class CheckBody(pydantic.BaseModel):
@@ -171,6 +206,7 @@ class CheckOut(pydantic.BaseModel):
     checked_files: int
     trouble: str = pydantic.Field(description="why the check ended early")
     findings: list[FindingOut]
+    unreadable_files: int = 0
 
 
 class PlacesOut(pydantic.BaseModel):

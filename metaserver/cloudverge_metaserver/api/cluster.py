@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from functools import partial
 from hashlib import sha256
 from typing import Final, NamedTuple
@@ -14,6 +14,7 @@ from cloudverge_metaserver.access.keys import PublishedKeys
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.counts import count_chunks
 from cloudverge_metaserver.chunks.servers import HEARTBEAT_S, Servers
+from cloudverge_metaserver.database.continuity import Continuity
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.sharedquery import SharedQuery
 from cloudverge_metaserver.upkeep.backups import newest_backup_s
@@ -56,6 +57,7 @@ class Cluster:
     repaired_bytes_per_s: Callable[[], float] = float
     meter: RequestMeter = field(default_factory=RequestMeter)
     certify: Callable[[str, str], Awaitable[str]] = _no_certificate  # signs a request for a host
+    continuity: Continuity | None = None
 
     def __post_init__(self) -> None:
         self._hosts = SharedQuery(self._read_hosts)
@@ -75,6 +77,7 @@ class Cluster:
         tickets with lower ones are not valid.
         """
         hosts = await self._hosts.get()
+        mark = self.continuity.confirmed_mark if self.continuity else None
         return {
             "server_id": server,
             "cluster": self.ids.cluster,
@@ -86,6 +89,8 @@ class Cluster:
             "epochs": self.epochs(),
             "hosts": None if hosts.version == known_hosts else hosts.of_server,
             "hosts_version": hosts.version,
+            "mark": asdict(mark) if mark else None,
+            "now_s": time.time(),
         }
 
     async def metrics(self) -> bytes:

@@ -20,7 +20,7 @@ from cloudverge_metaserver.leasing.requests import Leasing
 from cloudverge_metaserver.namespace.feed import Feeding
 from cloudverge_metaserver.namespace.read import Reading
 from cloudverge_protocol.errors import Code, ProtocolFault
-from cloudverge_protocol.ids import UserId
+from cloudverge_protocol.ids import SpaceId, UserId
 from cloudverge_protocol.messages import (
     Batch,
     BatchReply,
@@ -85,6 +85,7 @@ class FrameRoutes:
         }
         locking = FileLocking(leasing)
         self.sessions_changed: Callable[[], None] = lambda: None  # some may have ended
+        self.committed: Callable[[SpaceId, int], None] = lambda space, seq: None
         self._handlers: dict[FrameType, Handler] = {
             FrameType.SESSION_OPEN: self._open,
             FrameType.SESSION_RENEW: sessions.renew,
@@ -129,6 +130,7 @@ class FrameRoutes:
     async def _batch(self, identity: Identity, message: Batch) -> BatchReply:
         opened = await self._leasing.open_elsewhere(identity.space, message)
         reply = await commit_batch(self._database, self._kept, identity, message, opened)
+        self.committed(identity.space, reply.seq)
         self._leasing.committed(identity, message, reply)
         return reply
 

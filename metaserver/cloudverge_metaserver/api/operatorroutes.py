@@ -50,6 +50,7 @@ def _shown(progress: Progress) -> CheckOut:
         checked_files=progress.checked_files,
         trouble=progress.trouble,
         findings=[FindingOut(**finding._asdict()) for finding in progress.findings],
+        unreadable_files=progress.unreadable_files,
     )
 
 
@@ -82,6 +83,7 @@ def make_operator_routes(cluster: Cluster) -> APIRouter:
             incomplete_chunks=counts.incomplete,
             missing_bytes=counts.missing_bytes,
             bytes_per_s=cluster.repaired_bytes_per_s(),
+            is_known=counts.is_known,
         )
 
     @router.post("/v1/servers/{server}/keep", responses=problems(404))

@@ -1,5 +1,7 @@
 """HTTP routes for users with an identity ticket: the cluster's state, paths, and the log of changes."""
 
+import asyncio
+from contextlib import suppress
 from typing import Annotated, Any, Final
 from urllib.parse import parse_qsl
 
@@ -17,6 +19,7 @@ from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_wire.openapi import problems
 
 INOS_PATTERN: Final = r"^[0-9]{1,18}(,[0-9]{1,18}){0,499}$"
+COUNTED_WITHIN_S: Final = 1.5  # the first count of a large cluster takes longer than mounts wait
 _REFUSALS: Final = problems(401, 500, 503, 504)
 
 
@@ -37,8 +40,17 @@ def make_people_routes(cluster: Cluster, paths: Paths, log: AuditLog, health: Fi
 def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
 
     @router.get("/v1/servers", response_model=ServersOut, responses=_REFUSALS)
-    async def servers() -> dict[str, object]:
-        return {"servers": [_shown(row) for row in await cluster.servers.all()]}
+    async def servers(request: Request) -> dict[str, object]:
+        rows, claims = await cluster.servers.all(), request.state.claims
+        shown: dict[str, object] = {"servers": [_shown(row) for row in rows], "is_known": False}
+        with suppress(TimeoutError):
+            counts = await asyncio.wait_for(cluster.counts.get(), COUNTED_WITHIN_S)
+            spaces = counts.unreadable_spaces
+            shown["has_unreadable_files"] = (
+                claims.space in spaces if isinstance(claims, Identity) else bool(spaces)
+            )
+            shown["is_known"] = counts.is_known
+        return shown
 
     @router.get("/v1/status", response_model=StatusOut, responses=_REFUSALS)
     async def status() -> dict[str, object]:
@@ -57,6 +69,7 @@ def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
             "unavailable_chunks": counts.unavailable,
             "incomplete_chunks": counts.incomplete,
             "missing_bytes": counts.missing_bytes,
+            "is_known": counts.is_known,
         }
 
 
@@ -114,10 +127,12 @@ def _shown(row: ServerRow) -> dict[str, Any]:
         "host": state.host,
         "frame_port": state.port,
         "rack": state.rack,
-        "state": word,
+        "state": word if row.is_known else "unknown",
         "capacity_bytes": row.capacity_bytes,
         "free_bytes": state.free_bytes,
         "stored_bytes": row.stored_bytes,
         "chunks": row.chunks,
         "last_seen_s": round(row.unheard_s, 1),
+        "label": row.label,
+        "clock_ahead_s": round(row.clock_ahead_s, 1),
     }

@@ -40,6 +40,8 @@ def make_server_routes(cluster: Cluster) -> APIRouter:
         node = _node_of(request)
         if body.cluster and body.cluster != cluster.ids.cluster:
             raise ProtocolFault(Code.WRONG_CLUSTER, f"this is cluster {cluster.ids.cluster}")
+        if cluster.continuity is not None:
+            await cluster.continuity.check_server(_key_of(body.receipt_key), body.seen, body.last_chunk)
         server = await cluster.servers.register(
             Registration(
                 body.server_uuid,
@@ -51,8 +53,10 @@ def make_server_routes(cluster: Cluster) -> APIRouter:
                 body.capacity_bytes,
                 body.free_bytes,
                 node,
+                body.folder if not node and body.folder.startswith("chunkserver-") else "",
             )
         )
+        cluster.servers.admit(server)
         cluster.registered()
         certificate = await _certified(cluster, node, body)
         return {**await cluster.greeting(server), "certificate": certificate}
@@ -64,22 +68,29 @@ def make_server_routes(cluster: Cluster) -> APIRouter:
         _node_of(request)
         proof = request.headers.get(HEARTBEAT_HEADER, "")
         await cluster.servers.check_heartbeat(ServerId(server), await request.body(), proof)
-        said = Heartbeat(
-            body.free_bytes,
-            body.capacity_bytes,
-            body.open_bytes,
-            body.chunks,
-            body.full,
-            body.disk,
-            body.disk_free_bytes,
-            body.stored_bytes,
-        )
-        await cluster.servers.beat(ServerId(server), said)
-        for chunk in body.damaged[:DAMAGED_MAX]:
-            cluster.suspect(ServerId(server), ChunkId(chunk))
+        await _take_heartbeat(cluster, ServerId(server), body)
         return await cluster.greeting(ServerId(server), body.hosts_version)
 
     return router
+
+
+async def _take_heartbeat(cluster: Cluster, server: ServerId, body: HeartbeatBody) -> None:
+    if cluster.continuity is not None and not cluster.servers.is_admitted(server):
+        await cluster.continuity.check_server(cluster.servers.receipt_key(server), body.seen, body.last_chunk)
+    said = Heartbeat(
+        body.free_bytes,
+        body.capacity_bytes,
+        body.open_bytes,
+        body.chunks,
+        body.full,
+        body.disk,
+        body.disk_free_bytes,
+        body.stored_bytes,
+    )
+    await cluster.servers.beat(server, said)
+    cluster.servers.admit(server, body.clock_ahead_s)
+    for chunk in body.damaged[:DAMAGED_MAX]:
+        cluster.suspect(server, ChunkId(chunk))
 
 
 async def _certified(cluster: Cluster, node: str, body: RegisterBody) -> str:

@@ -10,21 +10,33 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_protocol.ids import ServerId
 from cloudverge_protocol.messages import FrameType, Hello, Message, Place, Read, ReadReply
 from cloudverge_wire.frameclient import FrameClient
 
 CONNECT_S: Final = 3.0
 CALL_S: Final = 10.0
 LINKS_MAX: Final = 1024
+_DELETING: Final = (FrameType.REPLICA_DELETE, FrameType.REPLICA_CLEAN)
 
 Reply = TypeVar("Reply", bound=Message)
 Address = tuple[str, int]
 
 
 class Links:
-    """``call`` sends requests, ``read`` fetches bytes."""
+    """``call`` sends requests, ``read`` fetches bytes.
 
-    def __init__(self, hello: Callable[[], Hello], ssl: tls.SSLContext | None = None) -> None:
+    ``is_admitted``: whether this database is known to be the server's own. Until then, nothing is deleted there.
+    """
+
+    def __init__(
+        self,
+        hello: Callable[[], Hello],
+        ssl: tls.SSLContext | None = None,
+        is_admitted: Callable[[ServerId], bool] = lambda server: True,
+    ) -> None:
+        self._is_admitted = is_admitted
         self._hello, self._ssl = hello, ssl
         self._clients: OrderedDict[Address, FrameClient] = OrderedDict()
         self._connecting: dict[Address, asyncio.Lock] = {}
@@ -38,6 +50,10 @@ class Links:
         timeout_s: float = CALL_S,
     ) -> Reply:
         """The answer of the server at ``place``; raises Unavailable, or the error that the server sends."""
+        if kind in _DELETING and not self._is_admitted(place.server):
+            raise Unavailable(
+                Code.UNAVAILABLE, f"chunkserver {place.server} has not reported to this metaserver yet"
+            )
         client = await self._client((place.host, place.port))
         answer, _ = await client.call(kind, message, timeout_s=timeout_s)
         assert isinstance(answer, reply)

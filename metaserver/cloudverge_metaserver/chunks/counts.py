@@ -5,14 +5,19 @@ from collections import Counter
 from typing import Final, NamedTuple
 
 from cloudverge_metaserver.chunks.durability import ChunkState
+from cloudverge_metaserver.chunks.servers import SILENT_AFTER_S
 from cloudverge_metaserver.database.database import Database
 
 STEP: Final = 20_000  # chunks in one statement
-SILENT_S: Final = 60.0
+SILENT_S: Final = SILENT_AFTER_S
+SEALED_WITHIN_S: Final = (
+    20.0  # after a start, a chunk is DAMAGED until its servers answer and it is tried again
+)
 
 _STEP: Final = """
     select max(chunk) as last, state, count(*) as chunks, sum(live_bytes)::bigint as live_bytes,
         count(*) filter (where readable = 0) as unavailable,
+        array_agg(distinct space) filter (where readable = 0 and live_bytes > past_bytes) as spaces,
         count(*) filter (where copies < wanted_replicas) as incomplete,
         coalesce(
             sum(coalesce(sealed_length, durable_length) * (wanted_replicas - copies))
@@ -23,9 +28,14 @@ _STEP: Final = """
         select count(*) as readable, count(*) filter (where not s.draining) as copies
         from meta.replicas r join meta.servers s on s.server = r.server
         where r.chunk = c.chunk and r.state in (1, 2, 3) and s.removed_at is null
-            and ($3 or s.last_seen > clock_timestamp() - interval '1 min')
+            and ($3 or s.last_seen > clock_timestamp() - $4::float8 * interval '1 s') and (c.state <> 3 or $5)
     ) found on c.state <> 4 and c.live_bytes > 0
     group by state
+"""
+_UNHEARD: Final = """
+    select exists (
+        select from meta.servers where removed_at is null and last_seen < now() - $1::float8 * interval '1 s'
+    )
 """
 
 
@@ -34,7 +44,8 @@ class ChunkCounts(NamedTuple):
 
     Of the chunks with data, ``unavailable`` have no copy on a running chunkserver. ``incomplete`` have fewer
     copies than they should; copies on servers that are being emptied do not count. ``missing_bytes``: the size of the
-    missing copies.
+    missing copies. ``unreadable_spaces`` have files in unavailable chunks. ``is_known`` is false while servers count
+    as running that have not been heard yet.
     """
 
     chunks: dict[str, int]
@@ -42,6 +53,8 @@ class ChunkCounts(NamedTuple):
     unavailable: int
     incomplete: int
     missing_bytes: int
+    unreadable_spaces: frozenset[int] = frozenset()
+    is_known: bool = True
 
 
 async def count_chunks(database: Database) -> ChunkCounts:
@@ -49,16 +62,23 @@ async def count_chunks(database: Database) -> ChunkCounts:
     chunks, live_bytes = Counter[str](), Counter[str]()
     others = [0, 0, 0]
     last = 0
-    was_away = time.monotonic() < database.steady_since_s + SILENT_S  # and heard of no chunkserver meanwhile
+    spaces = set[int]()
+    async with database.connection() as connection:
+        steady_s = time.monotonic() - database.steady_since_s
+        was_away = steady_s < SILENT_S  # and heard of no chunkserver meanwhile
+        is_known = not (was_away and await connection.fetchval(_UNHEARD, steady_s))
     while True:
         async with database.connection() as connection:
-            rows = await connection.fetch(_STEP, last, STEP, was_away)
+            rows = await connection.fetch(_STEP, last, STEP, was_away, SILENT_S, steady_s < SEALED_WITHIN_S)
         for row in rows:
             state = ChunkState(row["state"]).name
             chunks[state] += row["chunks"]
             live_bytes[state] += row["live_bytes"]
             for index, name in enumerate(("unavailable", "incomplete", "missing_bytes")):
                 others[index] += row[name]
+            spaces.update(row["spaces"] or ())
             last = max(last, row["last"])
         if sum(row["chunks"] for row in rows) < STEP:
-            return ChunkCounts(chunks, live_bytes, *others)
+            return ChunkCounts(
+                chunks, live_bytes, others[0], others[1], others[2], frozenset(spaces), is_known
+            )

@@ -42,12 +42,12 @@ _log = structlog.get_logger("cloudverge.metaserver")
 _NOT_REGISTERED: Final = "this chunkserver is not registered: register it first"
 _REGISTER: Final = """
     insert into meta.servers as s (uuid, host, frame_port, http_url, rack, receipt_key, capacity_bytes, free_bytes,
-        node)
-    values ($1, $2, $3, $4, $5, $6, $7, $8, $9)
+        node, folder)
+    values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)
     on conflict (uuid) do update set host = excluded.host, frame_port = excluded.frame_port,
         http_url = excluded.http_url, rack = excluded.rack, capacity_bytes = excluded.capacity_bytes,
         free_bytes = excluded.free_bytes, last_seen = clock_timestamp(), node = excluded.node,
-        draining = s.draining and s.removed_at is null, removed_at = null
+        draining = s.draining and s.removed_at is null, removed_at = null, folder = excluded.folder
     where s.receipt_key = excluded.receipt_key
     returning server
 """
@@ -69,7 +69,7 @@ _BEAT: Final = """
 """
 _SNAPSHOT: Final = """
     select s.server, s.uuid, s.host, s.frame_port, s.http_url, s.rack, s.free_bytes, s.capacity_bytes, s.chunks,
-        s."full", s.draining, s.open_bytes, s.disk, s.disk_free_bytes, s.stored_bytes,
+        s."full", s.draining, s.open_bytes, s.disk, s.disk_free_bytes, s.stored_bytes, s.folder,
         extract(epoch from clock_timestamp() - s.last_seen)::float8 as unheard_s,
         o.chunks as open_chunks, o.promised
     from meta.servers s cross join lateral (
@@ -106,6 +106,7 @@ class Registration:
     capacity_bytes: int
     free_bytes: int
     node: str = ""  # the storage node whose token it used; empty: the cluster's own token
+    folder: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +135,15 @@ class ServerRow:
     unheard_s: float
     lost: bool
     stored_bytes: int  # the disk space that its chunks use
+    is_known: bool = True  # False: the metaserver has just started, and has not heard of it yet
+    folder: str = ""
+    clock_ahead_s: float = 0.0
+
+    @property
+    def label(self) -> str:
+        """Its name in messages, as ``cv nodes`` has it."""
+        address = f"{self.state.host}:{self.state.port}"
+        return f"storage node {self.state.server} ({self.folder or address})"
 
 
 class Servers:
@@ -144,6 +154,19 @@ class Servers:
         self._freed_at_s = -HEARD_AFTER_S
         self._full_since_s: float | None = None
         self._receipt_keys: dict[ServerId, bytes] = {}  # they never change
+        self._clocks: dict[ServerId, float] = {}  # of those that have reported to this process
+
+    def admit(self, server: ServerId, clock_ahead_s: float = 0.0) -> None:
+        """A server has reported, and this database is its own."""
+        self._clocks[server] = clock_ahead_s
+
+    def is_admitted(self, server: ServerId) -> bool:
+        """Whether a server has been admitted since this metaserver started."""
+        return server in self._clocks
+
+    def receipt_key(self, server: ServerId) -> bytes:
+        """The key of a server whose heartbeat has been checked."""
+        return self._receipt_keys[server]
 
     async def register(self, said: Registration) -> ServerId:
         """Register a server, or register it again; returns its id.
@@ -181,6 +204,7 @@ class Servers:
                 said.capacity_bytes,
                 said.free_bytes,
                 said.node,
+                said.folder,
             )
         if server is None:
             _log.warning("a server claims another's place", uuid=said.uuid, host=said.host)
@@ -288,6 +312,9 @@ class Servers:
             unheard_s,
             lost,
             record["stored_bytes"],
+            state.silent or unheard_s <= steady_s,
+            record["folder"],
+            self._clocks.get(state.server, 0.0),
         )
 
 

@@ -11,7 +11,7 @@ for these connections, and so is JIT.
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from typing import Final
 from weakref import WeakValueDictionary
@@ -101,6 +101,9 @@ class Database:
         self._dsn, self._size = dsn, size
         self._pool: asyncpg.Pool[asyncpg.Record] | None = None
         self.steady_since_s = self._answered_s = time.monotonic()
+        self.check_connection: Callable[[Connection], Awaitable[None]] | None = (
+            None  # raises to refuse a new one
+        )
         self._turns: WeakValueDictionary[tuple[SpaceId | None, UserId], asyncio.Lock] = WeakValueDictionary()
 
     async def open(self) -> None:
@@ -118,10 +121,15 @@ class Database:
                 server_settings=_SETTINGS,
                 reset=_leave_as_it_is,
                 connect=connect,
+                init=self._check,
             )
         except _ABSENT as error:
             raise self._absent(error) from error
         self.steady_since_s = time.monotonic()
+
+    async def _check(self, connection: Connection) -> None:
+        if self.check_connection is not None:
+            await self.check_connection(connection)
 
     async def close(self) -> None:
         """Close the connections; wait a few seconds for those in use."""

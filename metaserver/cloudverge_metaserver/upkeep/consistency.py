@@ -16,11 +16,13 @@ import asyncpg
 import structlog
 
 from cloudverge_metaserver.chunks.counts import count_chunks
+from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection, unpack_extents
 from cloudverge_metaserver.upkeep.allextents import all_extents
+from cloudverge_metaserver.upkeep.filehealth import FileHealth
 from cloudverge_metaserver.upkeep.inventory import Inventory
-from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import ChunkId, SpaceId
 
 _log = structlog.get_logger("cloudverge.metaserver")
@@ -117,12 +119,21 @@ class Progress:
     is_running: bool = True
     trouble: str = ""
     findings: list[Finding] = field(default_factory=list)
+    unreadable_files: int = 0
 
 
 class Consistency:
     """Runs one check at a time, in the background."""
 
-    def __init__(self, database: Database, inventory: Inventory, is_log_whole: CheckLog) -> None:
+    def __init__(
+        self,
+        database: Database,
+        inventory: Inventory,
+        is_log_whole: CheckLog,
+        servers: Servers | None = None,
+        health: FileHealth | None = None,
+    ) -> None:
+        self._servers, self._health = servers, health
         self._database, self._inventory, self._is_log_whole = database, inventory, is_log_whole
         self._task: asyncio.Task[None] | None = None
         self.progress: Progress | None = None
@@ -142,6 +153,7 @@ class Consistency:
             for row in rows:
                 await self.check(SpaceId(row["space"]), progress)
                 progress.spaces -= 1
+            await self._check_files([SpaceId(row["space"]) for row in rows], progress)
             await self._check_copies(progress)
         except CloudVergeError as error:
             progress.trouble = error.message
@@ -167,6 +179,29 @@ class Consistency:
             shown = tuple(examples[:EXAMPLES])
             if len(progress.findings) < FINDINGS_MAX:
                 progress.findings.append(Finding(space, fault, len(examples), shown, corrected))
+
+    async def _check_files(self, spaces: list[SpaceId], progress: Progress) -> None:
+        """Count the files that cannot be read now. After a start, wait until each server has reported or is silent."""
+        if self._servers is None or self._health is None:
+            return
+        for _ in range(SETTLED_WITHIN_S):
+            servers = await self._servers.all()
+            if all(row.is_known for row in servers):
+                break
+            await asyncio.sleep(1)
+        else:
+            raise Unavailable(Code.UNAVAILABLE, "it is not known yet which storage servers run: try again")
+        away = {row.state.server for row in servers if row.state.silent}
+        for space in spaces:
+            files = sorted(await self._health.unreadable_files(space, away))
+            progress.unreadable_files += len(files)
+            if files and len(progress.findings) < FINDINGS_MAX:
+                shown = tuple(map(str, files[:EXAMPLES]))
+                progress.findings.append(Finding(space, "files that cannot be read", len(files), shown))
+        # The copies on silent servers are counted as missing. Those on these servers are not, yet.
+        if failed := [row.label for row in servers if row.state.server in away and not row.state.silent]:
+            fault = "storage servers that do not answer"
+            progress.findings.append(Finding(SpaceId(0), fault, len(failed), tuple(failed[:EXAMPLES])))
 
     async def _check_copies(self, progress: Progress) -> None:
         """Ask the chunkservers for all copies that they should have. The job ``repair`` replaces missing ones."""

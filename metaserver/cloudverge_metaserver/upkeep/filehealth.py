@@ -4,11 +4,15 @@ The chunkservers are asked about their copies now, so an outdated database does 
 server has a good copy of a chunk, all its copies are verified block by block. Bytes are lost only where every copy is
 damaged.
 
-For a folder, only chunks with too few good copies are looked at. If there are any, all extents of the space are read.
+A restored database can also refer to bytes that were cleaned after its backup. They count as lost.
+
+For a folder, the chunks of its space are looked at, those with the fewest known copies first, up to ``ASKED_MAX``. If
+one lacks copies or bytes, all extents of the space are read. ``cv fsck`` looks at all chunks.
 """
 
 import asyncio
 import time
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from typing import Final, Literal, NamedTuple
@@ -40,16 +44,22 @@ ASKED_AT_ONCE: Final = 1000
 VERIFY_WITHIN_S: Final = 60.0
 FILES_MAX: Final = 500
 CHUNKS_MAX: Final = 500  # with too few copies
+ASKED_MAX: Final = 20_000  # chunks for which the extents are read once
 NAMED_AT_ONCE: Final = 500
 EXAMINED_WITHIN_S: Final = 240.0
+_ALL_BLOCKS: Final = frozenset(range(CHUNK_BYTES // BLOCK_BYTES))
 
 _DOUBTFUL: Final = """
     select c.chunk from meta.chunks c cross join lateral (
         select count(*) as copies from meta.replicas r join meta.servers s on s.server = r.server
-        where r.chunk = c.chunk and r.state in (2, 3) and s.removed_at is null
+        where r.chunk = c.chunk and r.state in (1, 2, 3) and s.removed_at is null
             and s.last_seen > clock_timestamp() - interval '1 min'
-    ) good where c.space + 0 = $1 and c.state in (2, 3) and c.live_bytes > 0 and c.wanted_replicas > good.copies
+    ) good where c.space + 0 = $1 and c.state <> 4 and c.live_bytes > c.past_bytes
     order by good.copies, c.chunk limit $2
+"""
+_IN_USE: Final = """
+    select chunk from meta.chunks where space + 0 = $1 and state <> 4 and live_bytes > past_bytes and chunk > $2
+    order by chunk limit $3
 """
 _COPIES: Final = """
     select c.chunk, c.wanted_replicas, coalesce(c.sealed_length, c.committed_end) as length,
@@ -136,25 +146,63 @@ class FileHealth:
             except TimeoutError:
                 raise Unavailable(Code.TIMEOUT, "this takes too long: ask about a smaller folder") from None
 
+    async def unreadable_files(self, space: SpaceId, away: set[ServerId]) -> set[InodeId]:
+        """The files with bytes that no server can give now. ``away``: servers not to ask; those that fail are added."""
+        found, last = set[InodeId](), 0
+        while True:
+            async with self._database.connection() as connection:
+                numbers = [row["chunk"] for row in await connection.fetch(_IN_USE, space, last, ASKED_MAX)]
+            affected = await self._affected(space, 0, await self._copies_of(numbers, away))
+            found.update(ino for ino, size_bytes in affected.items() if size_bytes)
+            if len(numbers) < ASKED_MAX:
+                return found
+            last = numbers[-1]
+
+    async def _affected(
+        self, space: SpaceId, file: int, chunks: Mapping[ChunkId, Chunk]
+    ) -> dict[InodeId, int]:
+        """The files that lack copies, and how many of their bytes are lost."""
+        lost = {
+            number: await self._lost(number, each) for number, each in chunks.items() if each.lacks_copies
+        }
+        cleaned = {
+            number: ranges for number, each in chunks.items() if (ranges := await self._cleaned(number, each))
+        }
+        affected: dict[InodeId, int] = defaultdict(int)
+        if lost or cleaned:  # the extents are read last, so that those which cleaning has seen end are gone
+            async for ino, extent in self._extents(space, file):
+                if extent.chunk in lost:
+                    affected[ino] += lost_bytes(extent, lost[extent.chunk])
+                if size_bytes := bytes_within(extent, cleaned.get(extent.chunk, ())):
+                    affected[ino] += size_bytes
+        return affected
+
+    async def _cleaned(self, number: ChunkId, chunk: Chunk) -> Sequence[tuple[int, int]]:
+        """The ranges that were cleaned, unless a good copy still has everything."""
+        good = [copy for copy in chunk.copies if copy.is_good]
+        if not good or not all(copy.state and copy.state.is_cleaned for copy in good):
+            return ()
+        (state,) = await self._states(good[0].place, [number], set())
+        return state.unused if state else ()
+
     async def _examine(self, identity: Identity, found: PathOut) -> HealthOut:
         space, above = SpaceId(identity.space), "/".join(step.name for step in found.chain[1:])
         file = 0 if found.kind == "folder" else real_ino(identity, found.ino)
         is_complete = True
         if file:
-            chunks = await self._copies_of({extent.chunk async for _, extent in self._extents(space, file)})
+            chunks = await self._copies_of(
+                {extent.chunk async for _, extent in self._extents(space, file)}, set()
+            )
         else:
             async with self._database.connection() as connection:
-                doubtful = [row["chunk"] for row in await connection.fetch(_DOUBTFUL, space, CHUNKS_MAX)]
-            chunks = await self._copies_of(doubtful)
-            is_complete = len(doubtful) < CHUNKS_MAX
-        lost = {
-            number: await self._lost(number, each) for number, each in chunks.items() if each.lacks_copies
-        }
-        affected: dict[InodeId, int] = defaultdict(int)
-        if lost:
-            async for ino, extent in self._extents(space, file):
-                if extent.chunk in lost:
-                    affected[ino] += lost_bytes(extent, lost[extent.chunk])
+                doubtful = [row["chunk"] for row in await connection.fetch(_DOUBTFUL, space, ASKED_MAX)]
+            chunks = await self._copies_of(doubtful, set())
+            lacking = [number for number, each in chunks.items() if each.lacks_copies]
+            lacking.sort(key=lambda number: sum(copy.is_good for copy in chunks[number].copies))
+            for number in lacking[CHUNKS_MAX:]:
+                del chunks[number]
+            is_complete = len(lacking) < CHUNKS_MAX
+        affected = await self._affected(space, file, chunks)
         if file:
             files = [FileOut(path=above, lost_bytes=size_bytes) for size_bytes in affected.values()]
         else:
@@ -175,7 +223,7 @@ class FileHealth:
                     for extent in extents:
                         yield ino, extent
 
-    async def _copies_of(self, chunks: Collection[int]) -> dict[ChunkId, Chunk]:
+    async def _copies_of(self, chunks: Collection[int], away: set[ServerId]) -> dict[ChunkId, Chunk]:
         """Ask all servers about their copies of these chunks."""
         async with self._database.connection() as connection:
             rows = await connection.fetch(_COPIES, list(chunks))
@@ -184,36 +232,45 @@ class FileHealth:
         for row in rows:
             if row["server"] is not None:
                 by_place[Place(ServerId(row["server"]), row["host"], row["frame_port"])].append(row)
-        for copies in await asyncio.gather(*(self._ask(place, asked) for place, asked in by_place.items())):
+        for copies in await asyncio.gather(
+            *(self._ask(place, asked, away) for place, asked in by_place.items())
+        ):
             for chunk, copy in copies:
                 found[chunk].copies.append(copy)
         return found
 
-    async def _ask(self, place: Place, asked: list[asyncpg.Record]) -> list[tuple[ChunkId, Copy]]:
+    async def _ask(
+        self, place: Place, asked: list[asyncpg.Record], away: set[ServerId]
+    ) -> list[tuple[ChunkId, Copy]]:
         copies = []
         for at in range(0, len(asked), ASKED_AT_ONCE):
             part = asked[at : at + ASKED_AT_ONCE]
-            states = await self._states(place, [row["chunk"] for row in part])
+            states = await self._states(place, [row["chunk"] for row in part], away)
             copies += [
                 (row["chunk"], Copy(place, state, row["length"]))
                 for row, state in zip(part, states, strict=True)
             ]
         return copies
 
-    async def _states(self, place: Place, chunks: Sequence[ChunkId]) -> Sequence[ReplicaState | None]:
+    async def _states(
+        self, place: Place, chunks: Sequence[ChunkId], away: set[ServerId]
+    ) -> Sequence[ReplicaState | None]:
+        if place.server in away:
+            return [None] * len(chunks)
         request = ReplicaStat(self._desk.control(place.server, time.time()), tuple(chunks))
         try:
             return (await self._links.call(place, FrameType.REPLICA_STAT, request, ReplicaStates)).states
         except CloudVergeError:
+            away.add(place.server)
             return [None] * len(chunks)
 
     async def _lost(self, number: ChunkId, chunk: Chunk) -> frozenset[int]:
         """The blocks of which no server has a good copy."""
         if any(copy.is_good for copy in chunk.copies):
             return frozenset()
-        lost = set(range(CHUNK_BYTES // BLOCK_BYTES))
+        lost = _ALL_BLOCKS  # shared, because a lost disk has very many such chunks
         for copy in chunk.copies:
-            if copy.state is not None:
+            if copy.state is not None and copy.state.state != "ABSENT":
                 request = ReplicaVerify(self._desk.control(copy.place.server, time.time()), number)
                 try:
                     verified = await self._links.call(
@@ -222,7 +279,7 @@ class FileHealth:
                 except CloudVergeError:
                     continue
                 lost -= set(range(-(-verified.length // BLOCK_BYTES))).difference(verified.bad)
-        return frozenset(lost)
+        return lost
 
     async def _named(self, identity: Identity, affected: Mapping[InodeId, int], above: str) -> list[FileOut]:
         """The affected files below the path ``above``, the worst first."""
@@ -245,6 +302,14 @@ def lost_bytes(extent: Extent, lost: frozenset[int]) -> int:
     start, end = extent.chunk_offset, extent.chunk_offset + extent.length
     blocks = range(start // BLOCK_BYTES, -(-end // BLOCK_BYTES))
     return sum(min(end, (at + 1) * BLOCK_BYTES) - max(start, at * BLOCK_BYTES) for at in blocks if at in lost)
+
+
+def bytes_within(extent: Extent, ranges: Sequence[tuple[int, int]]) -> int:
+    """The number of bytes of an extent in these sorted ranges (start, end) of its chunk. Pure."""
+    start, end = extent.chunk_offset, extent.chunk_offset + extent.length
+    first = bisect_right(ranges, start, key=lambda each: each[1])
+    last = bisect_right(ranges, end, key=lambda each: each[0])
+    return sum(min(end, high) - max(start, low) for low, high in ranges[first:last])
 
 
 def _unpacked(rows: Iterable[asyncpg.Record]) -> list[tuple[InodeId, Extents]]:

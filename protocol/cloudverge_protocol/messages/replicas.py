@@ -78,10 +78,11 @@ class ReplicaSeal(Message, frozen=True):
     length: int = -1
 
 
-class ReplicaState(Message, frozen=True):
+class ReplicaState(Message, frozen=True, omit_defaults=True):
     """What a chunkserver knows of one of its replicas; ``length`` is verified and fsynced.
 
-    ``verified_at_s``: only in the reply to REPLICA_STAT, and 0 if it is unknown.
+    ``verified_at_s``: only in the reply to REPLICA_STAT, and 0 if it is unknown. Only that reply has ``is_cleaned``,
+    and, if it is about a single chunk, the ranges (start, end) that were cleaned.
     """
 
     chunk: ChunkId
@@ -90,6 +91,8 @@ class ReplicaState(Message, frozen=True):
     length: int
     receipt: Receipt | None = None
     verified_at_s: float = 0.0
+    is_cleaned: bool = False
+    unused: tuple[tuple[int, int], ...] = ()
 
 
 class ReplicaStat(Message, frozen=True):

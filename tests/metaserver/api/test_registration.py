@@ -6,6 +6,7 @@ Over the metaserver's HTTP, as it would try: what it knows is everything but the
 import asyncio
 import base64
 import secrets
+import time
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
@@ -16,6 +17,7 @@ import msgspec
 import pytest
 
 from cloudverge_auth.keys import SigningKey
+from cloudverge_embedded.nodes import Repairs, in_words
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.api.routes import make_app
@@ -210,3 +212,15 @@ async def test_a_storage_node_has_one_server_at_the_host_with_which_it_joined(ht
     assert (await node.register()).status_code == 200
     assert (await node.register()).status_code == 200
     assert (await second.register()).status_code == 403
+
+
+async def test_after_a_start_the_state_is_not_known_until_each_server_has_reported(victim, http, world):
+    world.database.steady_since_s = time.monotonic() + 3600  # so the test can take any time
+    told = (await http.get("/v1/servers")).json()
+    assert (told["is_known"], {each["state"] for each in told["servers"]}) == (False, {"unknown"})
+    repairs = msgspec.json.decode((await http.get("/v1/repairs")).content, type=Repairs)
+    assert in_words(repairs).startswith("not known yet")
+    world.database.steady_since_s -= 7200
+    await victim.beat(victim.number, clock_ahead_s=-20)
+    shown = (await http.get("/v1/servers")).json()["servers"][-1]
+    assert (shown["state"], shown["clock_ahead_s"]) == ("up", -20)

@@ -1,0 +1,143 @@
+"""Notices that the database lacks changes that it once had: an older copy was put back, or a failover lost some.
+
+Such a database would give out ids again, and would have contents deleted that newer files use. So the metaserver
+writes marks (``cloudverge_wire.marks``), and compares the database with three records: its mark file when it starts,
+its memory for each new connection, and the mark of each chunkserver.
+"""
+
+import asyncio
+import secrets
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import datetime
+from typing import Final
+
+import structlog
+
+from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_protocol.errors import Code, Denied, Unavailable
+from cloudverge_protocol.ids import SpaceId
+from cloudverge_wire.clusterid import ACCEPT_TIMELINE
+from cloudverge_wire.marks import Mark, MarkFile, Seen
+
+_log = structlog.get_logger("cloudverge.metaserver")
+
+MARK_EVERY_S: Final = 1.0
+CONFIRMED_AFTER_S: Final = 60.0  # by some chunkservers, if the others are away
+OLDER: Final = (
+    "the database is an older copy: it lacks changes that this cluster has stored. Put the newest database back. "
+    "To go on with this one and lose the later changes, run cv new-history"
+)
+
+_WRITE: Final = """
+    insert into meta.marks as m values ($1, $2) on conflict (run) do update set number = greatest(m.number, $2)
+"""
+_UNMARK: Final = "delete from meta.marks where run = $1"
+_SERVERS: Final = "select receipt_key from meta.servers where removed_at is null"
+_HAS: Final = "select exists (select from meta.marks where run = $1 and number >= $2)"
+_LACKS_COMMITS: Final = """
+    select exists (
+        select from unnest($1::bigint[], $2::bigint[]) k(space, seq)
+        join meta.spaces s on s.space = k.space and s.seq < k.seq
+    )
+"""
+_LAST_CHUNK: Final = "select last_value - (not is_called)::int, now() from meta.chunk_ids"
+_HEARD_SINCE: Final = "select exists (select from meta.servers where receipt_key = $1 and last_seen > $2)"
+_IS_AHEAD: Final = "select exists (select from meta.servers where receipt_key = $1 and ahead_of = $2)"
+_NOTE_AHEAD: Final = "update meta.servers set ahead_of = $2 where receipt_key = $1"
+
+
+class Continuity:
+    """Call ``begin`` first. ``stop`` ends this metaserver."""
+
+    def __init__(
+        self, database: Database, history: str, file: MarkFile | None, stop: Callable[[], None]
+    ) -> None:
+        self._database, self._file, self._stop = database, file, stop
+        self.mark = Mark(history, secrets.token_hex(16), 0)
+        self._unmarked: dict[SpaceId, int] = {}  # the seq of commits that were confirmed after the mark
+        self._last_chunk = 0  # at the start
+        self._began_at: datetime | None = None
+        self._has_lost = False
+        self._awaited: set[bytes] = set()  # the keys of the chunkservers that have not passed yet
+        self._confirmed_at_s = float("inf")
+
+    @property
+    def confirmed_mark(self) -> Mark | None:
+        """The mark to remember; None while the database is in doubt. That of a wrong one would bar the right one."""
+        return self.mark if time.monotonic() >= self._confirmed_at_s else None
+
+    async def begin(self) -> None:
+        """Write the first mark. Raises Unavailable if the database is older than the mark file."""
+        async with self._database.connection() as connection:
+            if self._file is not None and await self._lacks(connection, self._file.seen):
+                raise Unavailable(Code.UNAVAILABLE, OLDER)
+            ((self._last_chunk, self._began_at),) = await connection.fetch(_LAST_CHUNK)
+            self._awaited = {row["receipt_key"] for row in await connection.fetch(_SERVERS)}
+        if self._file is not None and self._file.seen.mark is not None:
+            self._confirmed_at_s = time.monotonic()
+        await self._write_mark()
+        self._database.check_connection = self._check_connection
+
+    def committed(self, space: SpaceId, seq: int) -> None:
+        """A mount is told that its changes are committed."""
+        self._unmarked[space] = max(seq, self._unmarked.get(space, 0))
+
+    async def run(self) -> bool:
+        """Write a mark if files have changed since the last one."""
+        if self._unmarked:
+            await self._write_mark()
+        return False
+
+    async def check_server(self, receipt_key: bytes, seen: Seen, last_chunk: int) -> None:
+        """Raise Denied(FORBIDDEN) if a chunkserver has seen a newer state of the database.
+
+        ``last_chunk``: the highest id on a server that has no mark.
+        """
+        server = receipt_key, self.mark.history
+        async with self._database.connection() as connection:
+            has_passed = await connection.fetchval(_HEARD_SINCE, receipt_key, self._began_at)
+            if last_chunk > self._last_chunk and not has_passed:
+                await connection.execute(_NOTE_AHEAD, *server)  # unlike marks, the ids of chunks can catch up
+                raise Denied(Code.FORBIDDEN, OLDER)
+            if await self._lacks(connection, seen) or await connection.fetchval(_IS_AHEAD, *server):
+                raise Denied(Code.FORBIDDEN, OLDER)
+        self._awaited.discard(receipt_key)
+        due_s = time.monotonic() + (CONFIRMED_AFTER_S if self._awaited else 0)
+        self._confirmed_at_s = min(self._confirmed_at_s, due_s)
+        await self._save()
+
+    async def _lacks(self, connection: Connection, seen: Seen) -> bool:
+        if seen.mark is None or seen.mark.history != self.mark.history:
+            return self.mark.history in seen.ended
+        return not await connection.fetchval(_HAS, seen.mark.run, seen.mark.number)
+
+    async def _write_mark(self) -> None:
+        covered, mark = dict(self._unmarked), replace(self.mark, number=self.mark.number + 1)
+        async with self._database.connection() as connection:
+            await connection.execute(_WRITE, mark.run, mark.number)
+        self.mark = mark
+        self._unmarked = {space: seq for space, seq in self._unmarked.items() if covered.get(space) != seq}
+        await self._save()
+
+    async def _save(self) -> None:
+        if self._file is not None and self.confirmed_mark:
+            self._file.note(self.mark)
+            await asyncio.to_thread(self._file.save)
+
+    async def _check_connection(self, connection: Connection) -> None:
+        """Another database can only come with a new connection, so no request ever sees one that lacks commits."""
+        seen, commits = Seen(self.mark), dict(self._unmarked)
+        is_empty = await connection.fetchval("select to_regclass('meta.marks') is null")
+        if not is_empty and await connection.fetchval(_LACKS_COMMITS, list(commits), list(commits.values())):
+            await connection.execute(_UNMARK, self.mark.run)  # so that the next start notices it, too
+        has_lost = is_empty or await self._lacks(connection, seen)
+        if has_lost and not self._has_lost:
+            self._has_lost = True
+            _log.critical("the database has lost changes that were confirmed: this metaserver stops")
+            self._stop()
+        if self._has_lost:
+            raise Unavailable(Code.UNAVAILABLE, "the metadata database has lost changes; try again")
+        await connection.execute(ACCEPT_TIMELINE)

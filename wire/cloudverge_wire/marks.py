@@ -1,0 +1,77 @@
+"""What a server remembers of its database, so that an older copy of the database is recognized.
+
+A copy of PostgreSQL's files has the ids and keys of the original. Only a record outside the database can show that it
+lacks changes. The metaserver writes *marks* into the database, and servers keep the newest one on their own disks
+(docs/decisions, "Servers recognize their database").
+"""
+
+import os
+import threading
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+
+_log = structlog.get_logger("cloudverge.wire")
+
+HISTORIES_MAX: Final = 100
+
+
+@dataclass(frozen=True)
+class Mark:
+    """A state of the database. ``run`` is new with each start of a metaserver, so an older copy never catches up."""
+
+    history: str
+    run: str
+    number: int
+
+
+@dataclass(frozen=True)
+class Seen:
+    """The newest mark that a server has seen, and the histories that had ended before it."""
+
+    mark: Mark | None = None
+    ended: tuple[str, ...] = ()
+
+    def after(self, mark: Mark) -> "Seen":
+        """The same with a newer mark."""
+        if self.mark is None or self.mark.history == mark.history:
+            return Seen(mark, self.ended)
+        return Seen(mark, (*self.ended, self.mark.history)[-HISTORIES_MAX:])
+
+
+class MarkFile:
+    """Keeps ``seen`` in a file. A file that is missing or out of date causes no false alarm."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._saving = threading.Lock()
+        try:
+            self.seen = msgspec.json.decode(path.read_bytes(), type=Seen)
+        except (FileNotFoundError, msgspec.DecodeError):
+            self.seen = Seen()
+        self._saved = self.seen
+
+    def note(self, mark: Mark) -> None:
+        """Remember a newer mark, for the next ``save``."""
+        self.seen = self.seen.after(mark)
+
+    def save(self) -> None:
+        """Write the file if there is news. Waits for the disk; any thread may call it."""
+        with self._saving:
+            seen, beside = self.seen, self._path.with_suffix(".tmp")
+            if seen == self._saved:
+                return
+            try:
+                with beside.open("wb") as file:
+                    file.write(msgspec.json.encode(seen))
+                    file.flush()
+                    os.fsync(file.fileno())
+                beside.replace(self._path)
+                self._saved = seen
+            except OSError as error:  # a server with a full disk must go on, so that files can be deleted
+                _log.warning(
+                    "the mark of the database is not saved", path=str(self._path), why=error.strerror
+                )
