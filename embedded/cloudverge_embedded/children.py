@@ -65,6 +65,7 @@ class Fleet:
 
     def stop(self, grace_s: float) -> None:
         """Stop all children: first those on which no others depend."""
+        _stop_group([child for child in self.children.values() if child.spec.stops_first], grace_s)
         depths = {name: self._depth(name) for name in self.children}
         for depth in sorted(set(depths.values()), reverse=True):
             _stop_group([self.children[name] for name in depths if depths[name] == depth], grace_s)

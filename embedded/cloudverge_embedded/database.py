@@ -11,8 +11,10 @@ from pathlib import Path
 import asyncpg
 
 from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.owndatabase import check_database
 from cloudverge_embedded.secretfiles import DATABASE, ROLES, load_passwords, read_dsn
 from cloudverge_embedded.settings import Settings
+from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 
 _CONNECT_LIMIT_S = 10
 _COMMAND_LIMIT_S = 30
@@ -52,6 +54,20 @@ async def prepare_external(owner_dsn: str) -> None:
         await connection.close()
 
 
+async def check_dsn(folder: Folder, settings: Settings, dsn: str) -> None:
+    """Raise Refused if this database is not the cluster's own, and Unavailable if that cannot be found out."""
+    try:
+        connection = await _connect(dsn)
+        try:
+            await check_database(folder, settings, connection)
+        finally:
+            await connection.close()
+    except (OSError, ValueError, asyncpg.PostgresError, asyncpg.InternalClientError) as error:
+        raise Unavailable(
+            Code.UNAVAILABLE, f"the database cannot be used: {str(error) or 'no answer'}"
+        ) from error
+
+
 async def _connect(dsn: str, database: str | None = None) -> asyncpg.Connection:
     return await asyncpg.connect(
         dsn, database=database, timeout=_CONNECT_LIMIT_S, command_timeout=_COMMAND_LIMIT_S
@@ -84,11 +100,14 @@ def main(arguments: list[str]) -> None:
     folder = Folder(Path(arguments[0]))
     settings = Settings.load(folder)
     owner_dsn = read_dsn(folder, "owner")
-    if settings is not None and settings.external_database:
-        asyncio.run(prepare_external(owner_dsn))
-    else:
+    assert settings is not None
+    if not settings.external_database:
         asyncio.run(prepare_server(owner_dsn, load_passwords(folder)))
-        asyncio.run(create_schemas(owner_dsn))
+    try:
+        asyncio.run(check_dsn(folder, settings, owner_dsn))
+    except CloudVergeError as error:
+        sys.exit(error.message)
+    asyncio.run(prepare_external(owner_dsn) if settings.external_database else create_schemas(owner_dsn))
 
 
 if __name__ == "__main__":

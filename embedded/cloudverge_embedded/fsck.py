@@ -36,12 +36,27 @@ class Check(msgspec.Struct):
     checked_files: int
     trouble: str
     findings: list[Finding]
+    unreadable_files: int = 0
 
 
 class LogCheck(msgspec.Struct):
     """The state of auth's log."""
 
     broken: int
+
+
+def run_check(cluster: RunningCluster, *, repair: bool) -> Check:
+    """Have the metaserver check everything, and show its progress on a terminal."""
+    check = cluster.metaserver("POST", "check", Check, {"repair": repair})
+    while check.is_running:
+        if sys.stderr.isatty():
+            text = f"{check.checked_files} files checked, {check.spaces} spaces left"
+            typer.echo(f"{CLEAR_LINE}{text}", nl=False, err=True)
+        time.sleep(AGAIN_S)
+        check = cluster.metaserver("GET", "check", Check)
+    if sys.stderr.isatty():
+        typer.echo(CLEAR_LINE, nl=False, err=True)
+    return check
 
 
 def fsck(
@@ -53,17 +68,11 @@ def fsck(
     The exit status is 0 only if everything is right.
     """
     cluster = RunningCluster(folder)
-    check = cluster.metaserver("POST", "check", Check, {"repair": repair})
-    while check.is_running:
-        if sys.stderr.isatty():
-            text = f"{check.checked_files} files checked, {check.spaces} spaces left"
-            typer.echo(f"{CLEAR_LINE}{text}", nl=False, err=True)
-        time.sleep(AGAIN_S)
-        check = cluster.metaserver("GET", "check", Check)
-    if sys.stderr.isatty():
-        typer.echo(CLEAR_LINE, nl=False, err=True)
+    check = run_check(cluster, repair=repair)
     for finding in check.findings:
         typer.echo(str(finding))
+    if check.unreadable_files:
+        typer.echo("cv nodes shows which storage servers are away; in a mount, cv doctor lists the files")
     log = cluster.auth("GET", "log/check", LogCheck)
     if log.broken:
         typer.echo(f"{log.broken} changed or missing lines in the log of rights")

@@ -4,6 +4,7 @@ Both hold the up lock. So several of them may run at the same time, in any state
 finds the work done. All waiting has a deadline.
 """
 
+import asyncio
 import os
 import random
 import secrets
@@ -18,12 +19,16 @@ from pathlib import Path
 import msgspec
 
 from cloudverge_embedded.atomicfile import read_optional, write_json
+from cloudverge_embedded.binaries import find_binaries, remember
 from cloudverge_embedded.clusterfile import Report, load_report
+from cloudverge_embedded.database import check_dsn
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.locks import holder_of, wait_for_lock
 from cloudverge_embedded.logs import tail
+from cloudverge_embedded.owndatabase import check_data_folder
 from cloudverge_embedded.plan import POSTGRES
 from cloudverge_embedded.ports import check_host, check_reachable, settle_ports, worth_keeping
+from cloudverge_embedded.postgresuser import postgres_account
 from cloudverge_embedded.secretfiles import (
     external_dsn,
     make_secrets,
@@ -34,6 +39,7 @@ from cloudverge_embedded.secretfiles import (
 from cloudverge_embedded.settings import Settings, Wish, settle
 from cloudverge_embedded.storagenode import load_node
 from cloudverge_embedded.supervisor import Answer, Request, stop_survivors
+from cloudverge_embedded.systemd import tell_systemd, unit_of
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 
 _LOCK_LIMIT_S = 240.0
@@ -47,12 +53,12 @@ def bring_up(root: Path, wish: Wish) -> Report:
     folder = Folder(root)
     check_free(folder)
     folder.make()
+    if holder_of(folder.supervisor_lock) is None and (unit := unit_of(folder)):
+        with wait_for_lock(folder.up_lock, _LOCK_LIMIT_S):
+            _prepare(folder, wish)
+        tell_systemd(folder, "restart", unit)  # "start" does nothing while systemd takes the unit for active
     with wait_for_lock(folder.up_lock, _LOCK_LIMIT_S):
-        supervisor = holder_of(folder.supervisor_lock)
-        if supervisor is None:
-            stop_survivors(folder)  # those of a killed supervisor still use our ports
-            _check_restored(folder)
-        settle_folder(folder, wish, is_running=supervisor is not None)
+        supervisor = _prepare(folder, wish)
         request = Request(secrets.token_hex(8))
         write_json(folder.request_file, request)
         if supervisor is None or not _ask_running(folder, supervisor, request):
@@ -63,17 +69,37 @@ def bring_up(root: Path, wish: Wish) -> Report:
     return report
 
 
+def _prepare(folder: Folder, wish: Wish) -> int | None:
+    """Check the cluster's data and store the wish; returns the pid of a running supervisor."""
+    supervisor = holder_of(folder.supervisor_lock)
+    if supervisor is None:
+        stop_survivors(folder)  # those of a killed supervisor still use our ports
+        _check_restored(folder)
+    check_data_folder(folder)
+    old, given = Settings.load(folder), external_dsn()
+    if old and old.external_database and given and given.encode() != read_optional(folder.dsn_file("owner")):
+        asyncio.run(check_dsn(folder, old, given))  # before it replaces the DSN that works
+    settle_folder(folder, wish, is_running=supervisor is not None)
+    if supervisor is None and not (old.external_database if old else given):
+        remember(folder.postgres_data, find_binaries(folder.postgres_data, postgres_account(folder.postgres)))
+    return supervisor
+
+
 def bring_down(root: Path) -> bool:
     """Stop the cluster in ``root``; returns False if it was not running."""
     folder = Folder(root)
     if not folder.settings_file.exists():
         return False
+    was_running = holder_of(folder.supervisor_lock) is not None
+    if unit := unit_of(folder):
+        folder.make()
+        tell_systemd(folder, "stop", unit)  # also a unit that fails, and would try again during a restore
     with wait_for_lock(folder.up_lock, _LOCK_LIMIT_S):
         supervisor = holder_of(folder.supervisor_lock)
         if supervisor is not None:
             _end_supervisor(folder, supervisor)
         stop_survivors(folder)
-    return supervisor is not None
+    return was_running or supervisor is not None
 
 
 @contextmanager
@@ -142,7 +168,7 @@ def _check_restored(folder: Folder) -> None:
         raise Refused(
             Code.BUSY,
             "the restore of this cluster has not finished: "
-            f"run cv restore-backup {backup.decode()} --dir {folder.root}",
+            f"run cv restore-backup {os.fsdecode(backup)} --dir {folder.root}",
         )
 
 

@@ -9,6 +9,7 @@ import msgspec
 import typer
 
 from cloudverge_embedded.operatorclient import ClusterFolder, RunningCluster
+from cloudverge_protocol.clocks import difference_in_words
 from cloudverge_protocol.errors import Code, Refused
 
 AGAIN_S: Final = 2.0
@@ -28,6 +29,7 @@ class _Server(msgspec.Struct, frozen=True):
     capacity_bytes: int = 0
     last_seen_s: float = 0.0
     name: str = ""  # of its folder, if it belongs to the cluster's own machine
+    clock_ahead_s: float = 0.0
 
     def __str__(self) -> str:
         return f"storage node {self.id} ({self.name or self.address})"
@@ -65,6 +67,7 @@ class Repairs(msgspec.Struct):
     incomplete_chunks: int
     missing_bytes: int
     bytes_per_s: float
+    is_known: bool = True
 
 
 NodeName = Annotated[str, typer.Argument(metavar="NODE", help="Number, name or address of the node.")]
@@ -183,14 +186,24 @@ def _table(servers: list[_Server]) -> str:
         for each in servers
     ]  # fmt: skip
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    return "\n".join(
+    told = [
         "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
         for line in lines
-    )
+    ]
+    for each in servers:
+        if each.state == "unknown":
+            told.append(f"it is not known yet whether {each} runs: ask again in ten seconds")
+        if words := difference_in_words(each.clock_ahead_s):
+            told.append(f"the clock of {each} {words}")
+    return "\n".join(told)
 
 
 def in_words(found: Repairs) -> str:
     """The missing copies as a message. Pure."""
+    if not found.is_known:
+        return (
+            "not known yet: some storage servers have not reported since the start. Ask again in ten seconds"
+        )
     if not found.incomplete_chunks:
         return "all chunks have all their copies"
     told = [

@@ -12,6 +12,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 
 ASK_WITHIN_S: Final = 5.0
 SHOWN_MAX: Final = 20
+WEB_SERVER: Final = "the web page"  # what its sessions have in place of a mountpoint
 
 
 class OpenMount(msgspec.Struct, frozen=True):
@@ -39,8 +40,8 @@ def open_mounts(folder: Folder) -> list[OpenMount]:
 
 
 def check_unused(folder: Folder) -> None:
-    """Raise Refused(BUSY) if a mount uses the cluster."""
-    mounts = open_mounts(folder)
+    """Raise Refused(BUSY) if a mount uses the cluster. The web server is a part of the cluster."""
+    mounts = [mount for mount in open_mounts(folder) if mount.mountpoint != WEB_SERVER]
     if not mounts:
         return
     more = [f"and {len(mounts) - SHOWN_MAX} more"] if len(mounts) > SHOWN_MAX else []

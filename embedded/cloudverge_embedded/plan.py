@@ -64,6 +64,7 @@ class ChildSpec:
     shared_folder: Path | None = None  # opened for a child that cannot reach it by its path
     stop_signal: signal.Signals = signal.SIGTERM
     start_limit_s: float = START_LIMIT_S
+    stops_first: bool = False  # it sends its last changes to all the others
 
 
 def server_plan(folder: Folder, settings: Settings, python: str) -> list[ChildSpec]:
@@ -106,6 +107,7 @@ def _metaserver(folder: Folder, settings: Settings, python: str) -> ChildSpec:
         "--dsn-file", str(folder.dsn_file("meta")),
         "--auth-url", settings.url(AUTH),
         "--join-token-file", str(folder.join_token),
+        "--mark-file", str(folder.home_of(METASERVER) / "mark.json"),
         "--replicas", str(settings.replicas),
         *(("--retention", settings.retention) if settings.retention else ()),
         *(("--links-port", str(settings.ports[LINKS])) if settings.links_url else ()),
@@ -155,6 +157,7 @@ def _server(
         url=settings.url(name),
         frames=settings.frames(name),
         working_folder=folder.home_of(name),
+        stops_first=name == WEB,
     )
 
 

@@ -13,7 +13,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from cloudverge_embedded.atomicfile import read_optional
+from cloudverge_embedded.atomicfile import read_optional, sync_path
 from cloudverge_embedded.binaries import Binaries
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.plan import (
@@ -38,6 +38,7 @@ _CONFIGURATION = {
     "max_connections": "100",
     "password_encryption": "scram-sha-256",
     "shared_buffers": "96MB",
+    "dynamic_shared_memory_type": "mmap",  # systemd-logind empties a user's part of /dev/shm at the last logout
     "max_wal_size": "512MB",
     "wal_level": "replica",  # so that pg_basebackup and standbys work
     "max_wal_senders": "4",
@@ -88,11 +89,13 @@ def create_data_folder(folder: Folder, binaries: Binaries, account: Account | No
         return
     if folder.postgres_restored.exists():
         folder.postgres_restored.rename(folder.postgres_data)
+        sync_path(folder.postgres)
         return
     new = folder.postgres / f"{folder.data_name}.new"
     shutil.rmtree(new, ignore_errors=True)
     _initdb(folder, new, binaries, account)
     new.rename(folder.postgres_data)
+    sync_path(folder.postgres)
 
 
 def _initdb(folder: Folder, new: Path, binaries: Binaries, account: Account | None) -> None:
@@ -106,6 +109,7 @@ def _initdb(folder: Folder, new: Path, binaries: Binaries, account: Account | No
     command = [
         binaries.program("initdb"), "-D", f"{seen}/{new.name}", "-U", ROLES["owner"],
         "-A", "scram-sha-256", f"--pwfile={seen}/{password.name}", "--encoding=UTF8", "--locale=C",
+        "--data-checksums",
     ]  # fmt: skip
     try:
         _run(command, descriptor, account)

@@ -1,7 +1,9 @@
-"""``cv backup``, ``cv backups``, ``cv restore-backup`` and ``cv new-history``."""
+"""``cv backup``, ``cv backups``, ``cv restore-backup``, ``cv new-history`` and ``cv upgrade-database``."""
 
 import asyncio
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -9,15 +11,25 @@ import typer
 
 from cloudverge_embedded.backup.folders import backups_in, load_info, place_of
 from cloudverge_embedded.backup.make import connected, make_backup
-from cloudverge_embedded.backup.restore import check_backup, restore_database
+from cloudverge_embedded.backup.restore import check_backup, execute, only_postgres, restore_database
+from cloudverge_embedded.backup.upgrade import move_database
+from cloudverge_embedded.binaries import find_binaries, installed
+from cloudverge_embedded.database import check_dsn
 from cloudverge_embedded.folder import Folder, default_root
-from cloudverge_embedded.launcher import bring_down, bring_up, stopped
-from cloudverge_embedded.operatorclient import ClusterFolder
-from cloudverge_embedded.secretfiles import read_dsn
+from cloudverge_embedded.fsck import run_check
+from cloudverge_embedded.launcher import bring_down, bring_up, settle_folder, stopped
+from cloudverge_embedded.operatorclient import ClusterFolder, RunningCluster
+from cloudverge_embedded.owndatabase import check_data_folder
+from cloudverge_embedded.postgresuser import postgres_account
+from cloudverge_embedded.secretfiles import external_dsn, read_dsn
 from cloudverge_embedded.settings import Settings, Wish
-from cloudverge_protocol.errors import Code, Refused, Unavailable
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 
 KEEP_DAYS: Final = 30.0
+_SYNC_CLIENTS: Final = (
+    "Programs that synchronize a folder (Nextcloud's apps, WebDAV) may delete or replace their newer files after a "
+    "restore. Have their users pause them and copy these folders first."
+)
 _RELEASE: Final = """
     update meta.backups set keeps_until = clock_timestamp()
     where name = $1 and keeps_until > clock_timestamp() returning true
@@ -39,7 +51,7 @@ def backup(
     ] = KEEP_DAYS,
     folder: ClusterFolder = None,
 ) -> None:
-    """Back up the cluster's metadata: names, rights, and where the contents are.
+    """Back up the cluster's metadata: names, rights, and where the contents are. Not the contents of files.
 
     The cluster goes on meanwhile. Copy the backup to another machine: whoever can read it can read all files.
     """
@@ -47,6 +59,12 @@ def backup(
     place = to.expanduser().absolute() if to else place_of(cluster, settings)
     made = make_backup(cluster, settings, place, keep, automatic=False)
     typer.echo(f"the backup is in {made}")
+    typer.echo(
+        "it has names, rights and keys, but no file contents. Those are only on the storage servers (cv nodes): if "
+        "their disks are lost, this backup brings back no file. Add another machine with cv add-node, or copy your "
+        "files from a mount",
+        err=True,
+    )
 
 
 def backups(
@@ -86,35 +104,102 @@ def restore_backup(
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
 ) -> None:
-    """Return the cluster to the state of a backup, and start it. All later changes are lost."""
+    """Return the cluster to the state of a backup, and start it. All later changes are lost.
+
+    The exit status is 0 only if all files can be read afterwards.
+    """
     root = folder.expanduser().absolute() if folder else default_root()
     saved, cluster = saved.expanduser().absolute(), Folder(root)
     info = load_info(saved)
     check_backup(cluster, saved)
     taken = time.strftime("%Y-%m-%d %H:%M", time.localtime(info.taken_at_s))
+    typer.echo(_SYNC_CLIENTS, err=True)
     if not yes:
         typer.confirm(
             f"All changes since {taken} will be lost for all users. Restore this backup?", abort=True
         )
-    bring_down(root)
-    with stopped(cluster):
+    with _paused(cluster):
         old = restore_database(cluster, saved, Wish(listen=listen))
-    bring_up(root, Wish())
-    typer.echo(f"the cluster in {root} is up, as it was at {taken}")
-    if old is not None:
-        typer.echo(f"the replaced database is in {old}: delete this folder when you do not need it")
+    try:
+        _check_readable(root, taken)
+        typer.echo(f"the cluster in {root} is up, as it was at {taken}")
+    finally:
+        if old is not None:
+            typer.echo(f"the replaced database is in {old}: delete this folder when you do not need it")
+
+
+def _check_readable(root: Path, taken: str) -> None:
+    check = run_check(RunningCluster(root), repair=False)
+    done = f"the cluster in {root} runs with the names and rights of {taken}"
+    if check.trouble:
+        raise Unavailable(
+            Code.UNAVAILABLE,
+            f"{done}, but it is not known whether the files can be read ({check.trouble}): run cv fsck",
+        )
+    if count := check.unreadable_files:
+        raise Refused(
+            Code.INVALID,
+            f"{done}, but {count} {'file' if count == 1 else 'files'} cannot be read: a backup has no file contents, "
+            "and no running storage server has them. Start the servers that are away (cv nodes), or put their folders "
+            "back, then run cv fsck. In a mount, cv doctor lists the files",
+        )
+
+
+@contextmanager
+def _paused(cluster: Folder) -> Iterator[None]:
+    """Stop the cluster for some work, then start it. If the work fails, a cluster that was running runs again."""
+    was_running = bring_down(cluster.root)
+    try:
+        with stopped(cluster):
+            yield
+    except (CloudVergeError, OSError):
+        if was_running:
+            with suppress(CloudVergeError):  # the first error is the one to report
+                bring_up(cluster.root, Wish())
+        raise
+    bring_up(cluster.root, Wish())
+
+
+def upgrade_database(folder: ClusterFolder = None) -> None:
+    """Move the cluster to the newest PostgreSQL of the system or in PATH, and start it. Nothing is lost.
+
+    The version that the cluster uses now must still be installed. Mounts wait meanwhile.
+    """
+    cluster, settings = _existing(folder)
+    if settings.external_database or external_dsn():
+        raise Refused(Code.INVALID, "an external database (CLOUDVERGE_DSN) is upgraded with its own tools")
+    check_data_folder(cluster)
+    account = postgres_account(cluster.postgres)
+    old = find_binaries(cluster.postgres_data, account)
+    new = max(installed(cluster.postgres_data, account), key=lambda each: each.version)
+    if new.version[0] == old.version[0]:
+        raise Refused(
+            Code.NOT_FOUND,
+            f"the cluster uses PostgreSQL {old.version[0]}, and no newer one is installed: install one, or add the "
+            "folder of its programs to PATH",
+        )
+    with _paused(cluster):
+        kept = move_database(cluster, old, new)
+    typer.echo(f"the cluster in {cluster.root} is up, with PostgreSQL {new.version[0]}")
+    typer.echo(f"the replaced database is in {kept}: delete this folder when you do not need it")
 
 
 def new_history(folder: ClusterFolder = None) -> None:
     """Have all clients read everything again, after a database was restored with other tools.
 
-    This is necessary after a restore of PostgreSQL's files, or after a failover that lost changes. Without it, ids
-    would be used twice, and users could see wrong contents. cv restore-backup does it by itself.
+    The servers refuse an older copy of PostgreSQL's files until this command accepts it. All later changes are lost.
+    cv restore-backup does it by itself.
     """
-    cluster, _ = _existing(folder)
-    asyncio.run(_begin_history(cluster))
-    bring_down(cluster.root)
-    bring_up(cluster.root, Wish())
+    cluster, settings = _existing(folder)
+    check_data_folder(cluster)
+    with _paused(cluster):
+        if settings.external_database:
+            asyncio.run(_begin_history(cluster, settings, external_dsn() or read_dsn(cluster, "owner")))
+        else:
+            settle_folder(cluster, Wish(), is_running=False)
+            binaries = find_binaries(cluster.postgres_data, postgres_account(cluster.postgres))
+            with only_postgres(*_existing(folder), binaries) as dsn:
+                asyncio.run(_begin_history(cluster, settings, dsn))
     typer.echo(
         "a new history has begun. Restart the metaservers and auth servers on other machines, if there are any"
     )
@@ -125,9 +210,9 @@ async def _release(cluster: Folder, name: str) -> bool:
         return bool(await connection.fetchval(_RELEASE, name))
 
 
-async def _begin_history(cluster: Folder) -> None:
-    async with connected(read_dsn(cluster, "owner")) as connection:
-        await connection.execute(_NEW_HISTORY)
+async def _begin_history(cluster: Folder, settings: Settings, dsn: str) -> None:
+    await check_dsn(cluster, settings, dsn)
+    await execute(dsn, _NEW_HISTORY)
 
 
 def _existing(folder: Path | None) -> tuple[Folder, Settings]:

@@ -8,8 +8,8 @@ from typing import Final
 
 import msgspec
 
-from cloudverge_embedded.atomicfile import read_optional
-from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.atomicfile import read_optional, write_atomically
+from cloudverge_embedded.folder import CA_NAME, Folder
 from cloudverge_embedded.settings import Settings
 from cloudverge_protocol.errors import Code, ProtocolFault
 
@@ -70,4 +70,4 @@ def restore_files(folder: Folder, backup: Path) -> None:
     for path in backup.rglob("*"):
         target = folder.root / path.relative_to(backup)
         if path.is_file() and path.name not in (INFO, DUMP) and not target.exists():
-            shutil.copy2(path, target)
+            write_atomically(target, path.read_bytes(), 0o644 if path.name == CA_NAME else 0o600)

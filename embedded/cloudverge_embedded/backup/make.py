@@ -24,9 +24,9 @@ from urllib.parse import unquote, urlsplit, urlunsplit
 
 import asyncpg
 
-from cloudverge_embedded.atomicfile import write_json
+from cloudverge_embedded.atomicfile import sync_path, write_json
 from cloudverge_embedded.backup.folders import DUMP, INFO, MAKING_LIMIT_S, Info, drop_old_backups, place_of
-from cloudverge_embedded.binaries import Binaries, find_binaries
+from cloudverge_embedded.binaries import Binaries, find_binaries, how_to_install, installed, remember
 from cloudverge_embedded.folder import CA_NAME, Folder
 from cloudverge_embedded.processes import leash
 from cloudverge_embedded.secretfiles import read_dsn
@@ -37,6 +37,7 @@ NAME_FORMAT: Final = "%Y-%m-%d_%H%M%S"
 KEEP_DAYS: Final = 7.0  # the contents that a daily backup needs
 _DAY_S: Final = 24 * 3600.0
 _CONNECT_LIMIT_S: Final = 10
+_NAME_TRIES: Final = 10
 _WORK_S: Final = 0.1
 _REST_S: Final = 0.2
 # The oplog is left out: after a restore, mounts read all metadata again.
@@ -46,7 +47,7 @@ _DUMP_OPTIONS: Final = (
 
 _BEGIN: Final = """
     insert into meta.backups (name, automatic, keeps_until)
-    values ($1, $2, clock_timestamp() + $3::float8 * interval '1 s')
+    values ($1, $2, clock_timestamp() + $3::float8 * interval '1 s') on conflict do nothing returning true
 """
 _FINISH: Final = """
     update meta.backups set finished_at = clock_timestamp(), size_bytes = $2,
@@ -58,23 +59,29 @@ def make_backup(
     folder: Folder, settings: Settings, place: Path, keep_days: float, *, automatic: bool
 ) -> Path:
     """Back up a running cluster into a new folder in ``place``; returns it."""
-    now_s = time.time()
-    name = time.strftime(NAME_FORMAT, time.localtime(now_s))
+    try:
+        created = [path for path in (place, *place.parents) if not path.exists()]
+        place.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except OSError as error:
+        raise file_error(error, f"no backup can be written to {place}") from error
+    now_s, name = asyncio.run(_begin(folder, automatic=automatic))
     unfinished, finished = place / f".{name}", place / name
     try:
-        place.mkdir(mode=0o700, parents=True, exist_ok=True)
         unfinished.mkdir(mode=0o700)
     except OSError as error:
         raise file_error(error, f"no backup can be written to {place}") from error
     try:
-        asyncio.run(_tell(folder, _BEGIN, name, automatic, MAKING_LIMIT_S))
         dsn = read_dsn(folder, "owner")
         run_client(client_binaries(folder, settings), "pg_dump", _DUMP_OPTIONS, dsn, unfinished / DUMP)
         _copy_files(folder, unfinished)
         write_json(unfinished / INFO, Info(settings.cluster, now_s, version("cloudverge"), automatic))
         size_bytes = sum(path.stat().st_size for path in unfinished.rglob("*") if path.is_file())
+        for path in (*unfinished.rglob("*"), unfinished):
+            sync_path(path)
         asyncio.run(_tell(folder, _FINISH, name, size_bytes, keep_days * _DAY_S))
         unfinished.rename(finished)
+        for path in (finished, *created):
+            sync_path(path.parent)
     except OSError as error:
         raise file_error(error, f"the backup {finished} cannot be written") from error
     finally:
@@ -94,8 +101,24 @@ def _copy_files(folder: Folder, backup: Path) -> None:
 
 
 def client_binaries(folder: Folder, settings: Settings) -> Binaries:
-    """Those of the cluster's own PostgreSQL, or the newest ones for an external database."""
-    return find_binaries(None if settings.external_database else folder.postgres_data, None)
+    """Those of the cluster's own PostgreSQL, or some that are new enough for an external database."""
+    if not settings.external_database:
+        return find_binaries(folder.postgres_data, None)
+    major = asyncio.run(server_major(read_dsn(folder, "owner")))
+    for binaries in installed(folder.postgres_data, None):
+        if binaries.version[0] >= major:
+            remember(folder.postgres_data, binaries)
+            return binaries
+    raise Unavailable(
+        Code.UNAVAILABLE,
+        f"a backup of this database needs the programs of PostgreSQL {major}. {how_to_install(major)}",
+    )
+
+
+async def server_major(dsn: str) -> int:
+    """The major version of a running PostgreSQL."""
+    async with connected(dsn) as connection:
+        return connection.get_server_version().major
 
 
 def client_access(dsn: str) -> tuple[str, dict[str, str]]:
@@ -109,8 +132,10 @@ def client_access(dsn: str) -> tuple[str, dict[str, str]]:
     return shown, own | ({"PGPASSWORD": unquote(password)} if password else {})
 
 
-def run_client(binaries: Binaries, program: str, options: tuple[str, ...], dsn: str, file: Path) -> None:
-    """Run pg_dump or pg_restore; raises Unavailable with its last words."""
+def run_client(
+    binaries: Binaries, program: str, options: tuple[str, ...], dsn: str, file: Path, *, yields: bool = True
+) -> None:
+    """Run pg_dump or pg_restore; raises Unavailable with its last words. ``yields``: pg_dump leaves time to others."""
     shown, environment = client_access(dsn)
     target = ("--file", str(file)) if program == "pg_dump" else (str(file),)
     command = [binaries.program(program), *options, "--dbname", shown, *target]
@@ -127,7 +152,7 @@ def run_client(binaries: Binaries, program: str, options: tuple[str, ...], dsn: 
             )
         except OSError as error:
             raise Unavailable(Code.UNAVAILABLE, f"{program} could not be started: {error}") from error
-        if program == "pg_dump":
+        if program == "pg_dump" and yields:
             _slow_down(process)
         if process.wait():
             errors.seek(0)
@@ -160,6 +185,18 @@ async def connected(dsn: str) -> AsyncIterator[asyncpg.Connection]:
         yield connection
     finally:
         await connection.close()
+
+
+async def _begin(folder: Folder, *, automatic: bool) -> tuple[float, str]:
+    """Note a backup in the database; returns its time and its name, which no other backup has."""
+    async with connected(read_dsn(folder, "owner")) as connection:
+        for _ in range(_NAME_TRIES):
+            now_s = time.time()
+            name = time.strftime(NAME_FORMAT, time.localtime(now_s))
+            if await connection.fetchval(_BEGIN, name, automatic, MAKING_LIMIT_S):
+                return now_s, name
+            await asyncio.sleep(1)
+    raise Unavailable(Code.BUSY, "other backups of this cluster are beginning: try again")
 
 
 async def _tell(folder: Folder, statement: str, *arguments: object) -> None:

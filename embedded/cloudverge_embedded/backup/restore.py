@@ -10,15 +10,18 @@ The servers notice the restore when they start, and begin a new history (``cloud
 import asyncio
 import shutil
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
 from cloudverge_embedded.atomicfile import write_atomically
+from cloudverge_embedded.backup.dumps import check_dump, reader_of
 from cloudverge_embedded.backup.folders import DUMP, load_info, restore_files
 from cloudverge_embedded.backup.make import connected, run_client
-from cloudverge_embedded.binaries import find_binaries
+from cloudverge_embedded.binaries import Binaries, installed, major_of, remember
 from cloudverge_embedded.children import Fleet
 from cloudverge_embedded.database import create_schemas, prepare_server
 from cloudverge_embedded.folder import Folder
@@ -36,7 +39,10 @@ _OPTIONS: Final = ("--exit-on-error", "--jobs=2")
 
 
 def check_backup(folder: Folder, backup: Path) -> None:
-    """Raise Refused if the folder contains another cluster than the backup, or if an external database is in use."""
+    """Raise Refused if the folder contains another cluster than the backup, or if an external database is in use.
+
+    Also raise if the backup is damaged, or if no PostgreSQL here can read it.
+    """
     info, settings = load_info(backup), Settings.load(folder)
     if settings is not None and settings.cluster != info.cluster:
         raise Refused(
@@ -46,6 +52,18 @@ def check_backup(folder: Folder, backup: Path) -> None:
     is_external = settings is not None and settings.external_database
     if dsn := external_dsn() or (read_dsn(folder, "owner") if is_external else ""):
         _check_empty(dsn)
+    for path in backup.rglob("*"):
+        is_needed = path.suffix != ".lock" and not path.name.startswith(".") and path.is_file()
+        if is_needed and not path.stat().st_size and not (folder.root / path.relative_to(backup)).exists():
+            raise Refused(Code.INVALID, f"{path} is damaged, it is empty: restore another backup")
+    if settings is None and Settings.load(Folder(backup)) is None:
+        raise Refused(Code.INVALID, f"{backup} lacks the settings of the cluster: restore another backup")
+    check_dump(backup / DUMP, _reader(folder, backup, is_external=bool(dsn)))
+
+
+def _reader(folder: Folder, backup: Path, *, is_external: bool) -> Binaries:
+    account = None if is_external else postgres_account(folder.postgres)
+    return reader_of(backup / DUMP, installed(folder.postgres_data, account), major_of(folder.postgres_data))
 
 
 def restore_database(folder: Folder, backup: Path, wish: Wish) -> Path | None:
@@ -53,19 +71,19 @@ def restore_database(folder: Folder, backup: Path, wish: Wish) -> Path | None:
     if not folder.settings_file.exists():
         write_atomically(folder.unfinished_restore, bytes(backup))
     if given := external_dsn():
-        _restore_external(given, backup)
+        _restore_external(folder, given, backup)
     restore_files(folder, backup)
-    settings = _settled(folder, wish)
+    settings = settled(folder, wish)
     old = None
     if not settings.external_database:
-        old = _restore_own(folder, settings, backup)
+        old = replace_data(folder, settings, backup / DUMP, _reader(folder, backup, is_external=False))
     elif not given:
-        _restore_external(read_dsn(folder, "owner"), backup)
+        _restore_external(folder, read_dsn(folder, "owner"), backup)
     folder.unfinished_restore.unlink(missing_ok=True)
     return old
 
 
-def _settled(folder: Folder, wish: Wish) -> Settings:
+def settled(folder: Folder, wish: Wish) -> Settings:
     """The settings, with ports that are free on this machine."""
     settings = Settings.load(folder)
     assert settings is not None
@@ -77,29 +95,47 @@ def _settled(folder: Folder, wish: Wish) -> Settings:
     return settings
 
 
-def _restore_own(folder: Folder, settings: Settings, backup: Path) -> Path | None:
+@contextmanager
+def only_postgres(folder: Folder, settings: Settings, binaries: Binaries) -> Iterator[str]:
+    """Run the PostgreSQL of a stopped cluster; yields its DSN."""
+    account = postgres_account(folder.postgres)
+    fleet = Fleet()
+    fleet.follow([postgres_spec(folder, settings.ports[POSTGRES], binaries, account)], Restart.NEVER)
+    fleet.request()
+    try:
+        _wait_until_ready(fleet)
+        yield read_dsn(folder, "owner")
+    finally:
+        fleet.stop(_STOP_GRACE_S)
+
+
+async def execute(dsn: str, statements: str) -> None:
+    """Run SQL; raises Unavailable if the database does not answer."""
+    async with connected(dsn) as connection:
+        await connection.execute(statements)
+
+
+def replace_data(
+    folder: Folder, settings: Settings, dump: Path, binaries: Binaries, then: str = ""
+) -> Path | None:
+    """Make a data folder from a dump, run the SQL ``then``, and use it; returns where the old one is."""
     new = Folder(folder.root, data_name="restoring")
     for left_over in (new.postgres_data, folder.postgres_restored):
         shutil.rmtree(left_over, ignore_errors=True)
     account = postgres_account(folder.postgres)
-    binaries = find_binaries(new.postgres_data, account)
     create_data_folder(new, binaries, account)
-    fleet = Fleet()
-    fleet.follow([postgres_spec(new, settings.ports[POSTGRES], binaries, account)], Restart.NEVER)
-    fleet.request()
-    try:
-        _wait_until_ready(fleet)
-        dsn = read_dsn(folder, "owner")
+    with only_postgres(new, settings, binaries) as dsn:
         asyncio.run(prepare_server(dsn, load_passwords(folder)))
-        run_client(binaries, "pg_restore", _OPTIONS, dsn, backup / DUMP)
+        run_client(binaries, "pg_restore", _OPTIONS, dsn, dump)
         asyncio.run(create_schemas(dsn))
-    finally:
-        fleet.stop(_STOP_GRACE_S)
+        if then:
+            asyncio.run(execute(dsn, then))
     new.postgres_data.rename(folder.postgres_restored)
     old = None
     if folder.postgres_data.exists():
         old = folder.postgres / time.strftime("before-%Y-%m-%d_%H%M%S")
         folder.postgres_data.rename(old)
+    remember(folder.postgres_data, binaries)
     create_data_folder(folder, binaries, account)
     return old
 
@@ -121,10 +157,10 @@ def _check_empty(dsn: str) -> None:
         )
 
 
-def _restore_external(dsn: str, backup: Path) -> None:
+def _restore_external(folder: Folder, dsn: str, backup: Path) -> None:
     _check_empty(dsn)
     options = ("--exit-on-error", "--single-transaction", "--no-owner", "--no-privileges")
-    run_client(find_binaries(None, None), "pg_restore", options, dsn, backup / DUMP)
+    run_client(_reader(folder, backup, is_external=True), "pg_restore", options, dsn, backup / DUMP)
 
 
 async def _is_used(dsn: str) -> bool:
