@@ -8,6 +8,6 @@ Reading order:
 4. ``store``: the chunks of one server; ``groupcommit``; ``damage``: known damaged blocks
 5. ``rights``, ``service``: tickets and requests; ``connections``, ``forwarding``: the next server of a chain
 6. ``replicas``, ``fetching``: requests of the metaserver: seal, verify, delete, copy; ``cleaning``
-7. ``settings``, ``datafolder``, ``registration``, ``scrub``, ``app``, ``server``, ``__main__``: the process
+7. ``settings``, ``datafolder``, ``registration``, ``clock``, ``scrub``, ``app``, ``server``, ``__main__``: the process
 8. ``join`` (``cv join``), ``enrolment``, ``nodefolder``: a storage node on another machine
 """

@@ -8,9 +8,9 @@ Reading order:
 1. The cluster's folder: ``folder``, ``settings``, ``clusterfile``, ``secretfiles``, ``atomicfile``, ``locks``, ``logs``
 2. ``plan`` (which processes shall run, as values), ``restarts`` (when to start one, pure)
 3. ``processes``, ``child``, ``children``, ``supervisor`` (the loop that keeps them running)
-4. ``postgres``, with ``binaries``, ``postgresuser`` and ``database``
+4. ``postgres``, with ``binaries``, ``postgresuser``, ``database`` and ``owndatabase``
 5. ``updown`` (``cv up``, ``cv down``), ``launcher``, ``openmounts``, ``ports``, ``certificates``,
-   ``browsercertificate``
+   ``browsercertificate``, ``systemd``
 6. Storage nodes: ``addnode``, ``nodes``, ``storagenode``, ``operatorclient``
 7. ``fsck`` and the room ``backup``
 """

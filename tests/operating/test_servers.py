@@ -27,13 +27,7 @@ def test_a_storage_node_with_a_wrong_clock_stores_files_and_the_difference_is_na
     cluster = make_cluster(2, 2, listen="127.0.0.1")
     cluster.up()
     node, words = cluster.folder / "node", cv(cluster, "add-node").stdout.split()[1:]
-    behind = [
-        "env",
-        f"LD_PRELOAD={FAKETIME}",
-        "FAKETIME=-150s",
-        "FAKETIME_DONT_FAKE_MONOTONIC=1",
-        "FAKETIME_FORCE_MONOTONIC_FIX=0",
-    ]
+    behind = ["env", f"LD_PRELOAD={FAKETIME}", "FAKETIME=-150s"]
     try:
         joined = try_program("cv", *words, "--dir", node, enter=behind)
         assert re.search(r"clock of this machine is 1\d\d s behind", joined.stderr), joined.stderr

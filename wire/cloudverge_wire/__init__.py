@@ -11,6 +11,6 @@ Reading order:
 3. ``tokencheck``, ``bodylimit``, ``httperrors``, ``openapi``, ``httpserve``, ``boundedhttp``: around a FastAPI
    application
 4. ``metrics``: for Prometheus
-5. ``database``, ``migrate``, ``clusterid``: PostgreSQL
+5. ``database``, ``migrate``, ``clusterid``, ``marks``: PostgreSQL
 6. ``process``, ``arguments``, ``logging``, ``listen``, ``accept``, ``jointoken``, ``certificatenames``
 """

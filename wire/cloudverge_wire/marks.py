@@ -2,7 +2,7 @@
 
 A copy of PostgreSQL's files has the ids and keys of the original. Only a record outside the database can show that it
 lacks changes. The metaserver writes *marks* into the database, and servers keep the newest one on their own disks
-(docs/decisions, "Servers recognize their database").
+(docs/decisions/0019-own-database.md).
 """
 
 import os
