@@ -14,6 +14,7 @@ from cloudverge_embedded.folder import Folder, default_root
 from cloudverge_embedded.launcher import bring_down, bring_up
 from cloudverge_embedded.openmounts import check_unused
 from cloudverge_embedded.operatorclient import ask
+from cloudverge_embedded.retentionchange import confirm_retention
 from cloudverge_embedded.settings import LINKS, LOOPBACK, Restart, Settings, Wish
 from cloudverge_embedded.storagenode import load_node, stop_node
 from cloudverge_protocol.errors import CloudVergeError
@@ -61,7 +62,7 @@ _Retention = Annotated[
     str | None,
     typer.Option(
         metavar="RULES",
-        help="Which earlier states of files to keep. A space can have its own rules: see cv retention.",
+        help="Which earlier states of files to keep. Rules that are not named stay. For one space, see cv retention.",
         show_default=POLICY,
     ),
 ]
@@ -112,7 +113,9 @@ def up(
     wish = Wish(
         chunkservers, replicas, restart, tls, listen, port, backups=saved, retention=retention, web=web
     )
-    report = bring_up(root, with_links(wish, certificate, key, links_url))
+    wish = with_links(wish, certificate, key, links_url)
+    confirm_retention(root, wish)
+    report = bring_up(root, wish)
     if as_json:
         typer.echo(msgspec.json.encode(report).decode())
     else:

@@ -57,7 +57,10 @@ _HELD: Final = """
     cross join lateral (
         select space, session,
             greatest(0, case when state = 1 then limit_bytes else sealed_length end - live_bytes) as unreferenced
-        from meta.chunks where pinned_by is not null and space = k.space offset 0
+        from meta.chunks where pinned_by is not null and space = k.space and not exists (
+            -- a device that may be lost must not use up the quota
+            select from meta.incarnations i where i.incarnation = pinned_by and i.released_at is not null
+        ) offset 0
     ) c
 """
 _ALLOCATE: Final = """
