@@ -186,6 +186,38 @@ def test_each_listed_time_and_name_gives_its_version_in_any_time_zone(mount):
         ask(mount, "restore", path=ODD, name="draft")
 
 
+def test_a_listed_version_comes_back_although_it_was_overwritten_at_once(cluster, mount):
+    stop_recording(cluster, mount)
+    (mount / ODD).write_text("listed")
+    (row,) = json.loads(program("cv", "history", mount / ODD, "--json"))
+    (mount / ODD).write_text("later")
+    ask(mount, "restore", path=ODD, at=row["at"])
+    assert (mount / ODD).read_text() == "listed"
+    entries = json.loads(program("cv", "log", mount / ODD, "--json"))["entries"]
+    assert ODD in {each["path"].lstrip("/") for each in entries}
+
+
+def test_the_version_before_a_save_is_not_the_empty_file_in_its_middle(mount):
+    for text in ("good", "", "bad"):
+        (mount / "file").write_text(text)
+        mount.sync()
+    ask(mount, "restore", path="file")
+    assert (mount / "file").read_text() == "good"
+
+
+def test_a_retention_that_deletes_states_says_how_many_and_asks_on_a_terminal(mount):
+    for text in ("one", "two"):
+        (mount / "file").write_text(text)
+        mount.sync()
+    keyboard, terminal = os.openpty()
+    with open(keyboard, "wb", buffering=0) as keys, open(terminal, "rb") as stdin:
+        keys.write(b"n\n")
+        done = try_program("cv", "retention", "none", "--path", mount.path, stdin=stdin)
+    assert done.returncode != 0
+    assert re.search(r"deletes [1-9]\d* earlier states", done.stderr)
+    assert ask(mount, "retention", path="")["is_default"]
+
+
 def test_the_snapshot_of_a_renamed_or_deleted_folder_comes_back_by_its_name(mount):
     for name in ("a", "b"):
         (mount / name).mkdir()
@@ -208,8 +240,9 @@ def test_the_longest_names_are_in_the_trash_and_come_back_by_their_times(mount):
     rows, trash = json.loads(program("cv", "trash", mount.path, "--json")), mount / f".Trash-{os.getuid()}"
     assert sorted(each.read_text() for each in (trash / "files").glob("*.txt")) == ["a", "b"]
     assert [len(os.fsencode(name)) for name in os.listdir(trash / "info")] == [255, 255]
-    for row in rows:
-        ask(mount, "restore", path=row["path"], at=row["at"])
+    times = [" ".join(line.split()[:2]) for line in program("cv", "trash", mount.path).splitlines()[1:]]
+    program("cv", "undo", mount.path, "--since", times[0], "--yes")
+    program("cv", "restore", f"{mount.path}{rows[1]['path']}", "--at", times[1])
     assert contents(mount.path) == {f"a/{ODD}": b"a", f"b/{ODD}": b"b"}
 
 
@@ -290,7 +323,9 @@ def test_undo_tells_devices_of_one_name_apart_and_leaves_the_last_name_of_an_old
         undo(mine, since, device="labtop")
     assert undo(mine, since, device="mounts")["theirs"] == 1
     assert contents(mine.path) == {"notes.old": b"years", "notes": b"bob"}
-    undo(mine, since, device=f"{bob.name}/mounts")
+    listed = ask(mine, "history", path="notes")["versions"][0]["device"]
+    assert listed == f"{bob.name}/mounts"
+    undo(mine, since, device=listed)
     assert contents(mine.path) == {"notes.old": b"years"}
 
 

@@ -23,7 +23,7 @@ from cloudverge_mount.commands.tables import say, show
 from cloudverge_mount.commands.terminal import clean
 from cloudverge_mount.commands.units import parse_past, show_state, show_when
 from cloudverge_mount.kernel.mounttable import resolve
-from cloudverge_mount.metadata.momentnames import exact_time
+from cloudverge_mount.metadata.momentnames import exact_time, just_before
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.pendingwork import size_in_words
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
@@ -63,10 +63,14 @@ def _state(text: str, key: str) -> dict[str, object]:
 
 
 def _times(path: Path, versions: list[dict[str, Any]]) -> dict[float, str]:
-    """For the beginning and the deletion of each version, a time that ``--at`` takes for it."""
+    """For the beginning of each version, a time that ``--at`` takes for it."""
     taken = {each["name"] for each in _ask(path, "snapshot")["snapshots"]}
     times = sorted({row[key] for row in versions for key in ("at", "deleted_at") if row[key]})
     return {at_s: show_state(at_s, end_s, taken) for at_s, end_s in pairwise([*times, time.time()])}
+
+
+def _deletion(at_s: float) -> str:
+    return show_state(just_before(at_s), at_s)
 
 
 def _warn(answer: dict[str, Any]) -> None:
@@ -79,7 +83,7 @@ def history(path: AnyPath, as_json: AsJson = False) -> None:
 
     Each folder also has a hidden folder .snapshots with its earlier states: cd .snapshots shows them.
     """
-    versions = _ask(path, "history")["versions"]
+    versions = _ask(path, "history", keep=True)["versions"]
     times = {} if as_json else _times(path, versions)
     columns = {
         "WHEN": lambda row: times[row["at"]],
@@ -89,7 +93,7 @@ def history(path: AnyPath, as_json: AsJson = False) -> None:
         "": lambda row: (
             "current"
             if row["is_current"]
-            else f"deleted {times[row['deleted_at']]}"
+            else f"deleted {_deletion(row['deleted_at'])}"
             if row["deleted_at"]
             else ""
         ),
@@ -164,7 +168,7 @@ def trash(
     """List deleted files and folders, and until when cv restore can bring them back."""
     answer = _ask(path or _only_mount(), "trash")
     columns = {
-        "DELETED": lambda row: show_state(row["at"], time.time()),
+        "DELETED": lambda row: _deletion(row["at"]),
         "KEPT UNTIL": lambda row: show_when(int(row["until"])),
         "BY": lambda row: " on ".join(part for part in (row["user"], row["device"]) if part),
         "PATH": lambda row: row["path"] + ("/" if row["kind"] == "folder" else ""),

@@ -28,6 +28,11 @@ def is_listed(asked_s: float, at_s: float) -> bool:
     return micros(asked_s) in roundings(at_s)
 
 
+def just_before(ended_s: float) -> float:
+    """The last whole millisecond of a state. Lists show it as the time of a deletion."""
+    return (micros(ended_s) - 1) // 1_000 / 1e3
+
+
 def distinct(times: Sequence[float]) -> list[float]:
     """The times of states, the newest first, each later than the one before. A clock can be set back."""
     found: list[float] = []

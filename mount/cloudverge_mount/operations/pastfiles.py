@@ -6,7 +6,7 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from cloudverge_mount.metadata.momentnames import distinct, is_listed, micros, moment_called
+from cloudverge_mount.metadata.momentnames import distinct, is_listed, just_before, micros, moment_called
 from cloudverge_mount.metadata.virtualfolders import PastSource
 from cloudverge_mount.operations.context import Core
 from cloudverge_mount.operations.names import Names
@@ -72,7 +72,7 @@ class PastFiles:
         version = next((each for each in known if micros(each.at_s) <= micros(at_s)), None)
         if version is not None:
             source, is_named = Source(tuple(path), version.inode, version.at_s), is_listed(at_s, version.at_s)
-            if version.ended_s and is_listed(at_s, version.ended_s):
+            if micros(just_before(version.ended_s)) <= micros(at_s) <= micros(version.ended_s):
                 return source
             is_newer = moment is None or version.at_s > moment.at_s
             if not version.inode.is_dir:
@@ -113,6 +113,10 @@ class PastFiles:
         raise Refused(
             Code.NOT_FOUND, f"this is the current version of {shown(current.path)}: copy it with cp"
         )
+
+    async def is_recorded(self, current: Inode) -> bool:
+        """Whether a moment has this version."""
+        return any(each.seq >= current.version for each in (await self._moments(current.ino))[-1:])
 
     async def called(self, path: Sequence[bytes], name: bytes) -> Moment | None:
         """The moment with this name in ``.snapshots``; of several snapshots, the nearest one above ``path``."""

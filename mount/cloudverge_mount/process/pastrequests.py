@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from msgspec.structs import asdict
 
-from cloudverge_mount.metadata.momentnames import exact_time
+from cloudverge_mount.metadata.momentnames import exact_time, just_before
 from cloudverge_mount.metadata.virtualfolders import path_of, snapshots_in
 from cloudverge_mount.operations.filesystem import Caller
 from cloudverge_mount.operations.keeping import keep_state
@@ -55,9 +55,20 @@ class PastRequests:
     def _restoring(self, manner: Manner = PLAIN) -> Restoring:
         return Restoring(self._core, self._vfs.names, self._vfs.listing, manner)
 
-    async def _history(self, request: Answer) -> Answer:
+    async def _keep_present(self, folder: int) -> None:
+        """Make all that is committed a moment. This takes the lease of ``folder``."""
+        await self._core.change(keep_state, self._core, folder)
         await self._vfs.sync()
-        versions = await self._files.versions(_names(request["path"]))
+
+    async def _history(self, request: Answer) -> Answer:
+        """With ``keep``, the current version can be restored later, too, even if it lasts only for seconds."""
+        await self._vfs.sync()
+        path = _names(request["path"])
+        if request.get("keep") and not self._core.rights.read_only:
+            now, folder = await self._files.now(path), await self._files.now(path[:-1])
+            if now and folder and not moment_of(now.ino) and not await self._files.is_recorded(now):
+                await self._keep_present(folder.ino)
+        versions = await self._files.versions(path)
         return {
             "versions": [
                 {
@@ -93,7 +104,7 @@ class PastRequests:
                         "kind": "folder" if each.inode.is_dir else "file",
                         "size": each.inode.size,
                         "at": each.at_s,
-                        "version": exact_time(each.at_s),
+                        "version": exact_time(just_before(each.at_s)),
                         "until": each.until_s,
                         "user": each.user,
                         "device": each.device,
@@ -106,8 +117,7 @@ class PastRequests:
     async def _restore(self, request: Answer) -> Answer:
         """The state is ``item``, or ``name`` if ``.snapshots`` has it, or the time ``at``, or what was lost last."""
         await self._vfs.sync()
-        await self._core.change(keep_state, self._core, ROOT_INODE)
-        await self._vfs.sync()
+        await self._keep_present(ROOT_INODE)
         path, to = _names(request["path"]), None if request.get("to") is None else _names(request["to"])
         moment = await self._called(request, "at")
         sources = await self._sources(request, path, moment)
