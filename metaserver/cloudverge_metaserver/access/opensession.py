@@ -2,7 +2,7 @@
 
 A session is one cache folder of one user on one space. Each start of its mount is an incarnation, with a lease epoch of
 its own, so requests of an earlier one are refused from then on. Incarnations that lose the lease are fenced: their
-chunks stay pinned until their journal has been sent (by the next mount with the same cache folder), or for 7 days.
+chunks stay pinned until their journal has been sent (by the next mount with the same cache folder), or for a year.
 
 A session that only reads has no lease, either because of the user's role or because the mount asked for read access
 only. Its lease epoch is 0, which no lease has.

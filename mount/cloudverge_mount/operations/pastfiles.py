@@ -215,7 +215,7 @@ class PastFiles:
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no earlier version of {shown(path)}")
         # A program that saves in place empties the file first, and a moment can lie in between.
-        if now is not None and len(found) > 1 and _is_half_saved(found[0].inode, now):
+        while now is not None and len(found) > 1 and _is_half_saved(found[0].inode, now):
             del found[0]
         return [Source(tuple(path), found[0].inode, found[0].at_s)]
 

@@ -189,7 +189,7 @@ class Restoring:
     async def put_file(self, row: Inode, parent: int, name: bytes) -> None:
         """Put anything of the past but a folder at a name, whatever is there."""
         there = await self._core.retry(self._there, parent, name)
-        twin = self._copies.get(row.ino) or await self._survivor(row)
+        twin = self._copies.get(row.ino) or await self._survivor(row, there)
         if there is not None and (there.ino == twin if twin else await self._reuse(row, there)):
             self._copies[row.ino] = there.ino
             self._reused.add(there.ino)
@@ -208,11 +208,13 @@ class Restoring:
             await self._names.rename(parent, own, parent, name, 0, trashed=True)
             await self._let_go(there.ino)
 
-    async def _survivor(self, row: Inode) -> InodeId | None:
+    async def _survivor(self, row: Inode, there: Inode | None) -> InodeId | None:
         """The file itself, if it has only lost names."""
         core = self._core
         if not self._manner.relinks or row.nlink < 2:
             return None
+        if there is not None and there.nlink == row.nlink and await core.retry(same_state, core, row, there):
+            return None  # an earlier restore has made a copy with all names
         try:
             now = await core.retry(core.row, present(row.ino))
         except Refused:
