@@ -132,6 +132,7 @@ class LogEntry(msgspec.Struct, frozen=True):
     path: str = ""
     detail: object = ""
     hash: str = ""
+    path_hex: str = ""  # the bytes of a path that is not UTF-8
 
 
 class Log(msgspec.Struct, frozen=True):
