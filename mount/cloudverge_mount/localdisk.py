@@ -3,8 +3,8 @@
 The journal and the spill consist of append-only segment files. Data written to them survives the end of this process,
 and after ``sync`` also a power cut. Only the newest segment changes, so the older ones are synced once.
 
-If a sync fails, the disk has lost pages, and the kernel reports this only once. From then on, no data counts as safe
-here until the next mount.
+If a sync fails, also for lack of space, the disk has lost pages, and the kernel reports this only once. From then on,
+no data counts as safe here until the next mount.
 """
 
 import contextlib
@@ -42,8 +42,9 @@ class DiskTrouble:
     @property
     def reason(self) -> str:
         """The reason, for ``cv status``; empty if there is none."""
-        if self._reason and shutil.disk_usage(self._folder).free > self._room_bytes:
-            self._reason = ""
+        with contextlib.suppress(OSError):  # the folder was deleted
+            if self._reason and shutil.disk_usage(self._folder).free > self._room_bytes:
+                self._reason = ""
         return self._reason
 
 
@@ -56,6 +57,13 @@ class LocalDisk:
         self._syncing = trio.Lock()
         self._begun = self._done = 0  # number of the last sync that began, and of the last that succeeded
         self._fault: CloudVergeError | None = None
+
+    @property
+    def trouble(self) -> str:
+        """For ``cv status``; empty if no sync has failed."""
+        if self._fault is None:
+            return ""
+        return f"{self._fault.message}; fsync needs the servers until you unmount and mount again"
 
     async def sync(self) -> None:
         """Wait until all data written before the call is on the disk. Simultaneous callers share one sync."""
@@ -72,11 +80,12 @@ class LocalDisk:
             if not self._done:  # the folders may be new
                 folders.update(above for path in todo for above in path.parents)
             try:
-                await trio.to_thread.run_sync(_sync_all, todo, sorted(folders, reverse=True))
+                gone = await trio.to_thread.run_sync(_sync_all, todo, sorted(folders, reverse=True))
+                for path in gone.intersection(path for segments in self._segments for path in segments()):
+                    raise FileNotFoundError(errno.ENOENT, "another program has deleted this file", str(path))
             except OSError as error:
-                fault = disk_fault(error, "the cache folder cannot be synced")
-                self._fault = None if isinstance(fault, NoRoom) else fault
-                raise fault from error
+                self._fault = disk_fault(error, "the cache folder cannot be synced")
+                raise self._fault from error
             self._synced = {path for folder in files for path in folder[:-1]}
             self._done = self._begun
 
@@ -88,16 +97,31 @@ def disk_fault(error: OSError, what: str) -> CloudVergeError:
     return Unavailable(Code.INTERNAL, f"{what}: {error}")
 
 
-def _sync_all(files: Iterable[Path], folders: Iterable[Path]) -> None:
+def _sync_all(files: Iterable[Path], folders: Iterable[Path]) -> set[Path]:
+    """Returns the files that are gone. The mount deletes a file when all its changes are committed."""
+    gone = set()
     for path in files:
-        with contextlib.suppress(FileNotFoundError):  # deleted, because all its changes are committed
-            _sync(path)
+        try:
+            sync_path(path)
+        except FileNotFoundError:
+            gone.add(path)
     for path in folders:
         with contextlib.suppress(FileNotFoundError, PermissionError):
-            _sync(path)
+            sync_path(path)
+    return gone
 
 
-def _sync(path: Path) -> None:
+def sync_tree(top: Path) -> None:
+    """Make a folder durable, with all in it."""
+    for folder, _, names in os.walk(top, topdown=False):
+        for path in (*(Path(folder, name) for name in names), Path(folder)):
+            if not path.is_symlink():
+                sync_path(path)
+    sync_path(top.parent)
+
+
+def sync_path(path: Path) -> None:
+    """Make one file or folder durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

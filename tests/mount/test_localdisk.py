@@ -86,9 +86,7 @@ async def test_callers_that_come_together_share_a_sync(disk, journal, synced):
 
 
 @pytest.mark.parametrize(("number", "code"), [(errno.ENOSPC, Code.NO_SPACE), (errno.EIO, Code.INTERNAL)])
-async def test_a_full_disk_may_get_room_and_a_broken_one_is_never_believed_again(
-    disk, journal, monkeypatch, number, code
-):
+async def test_after_a_failed_sync_the_disk_is_never_believed_again(disk, journal, monkeypatch, number, code):
     def fail(_: int) -> None:
         raise OSError(number, os.strerror(number))
 
@@ -98,7 +96,11 @@ async def test_a_full_disk_may_get_room_and_a_broken_one_is_never_believed_again
         with pytest.raises(CloudVergeError) as caught:
             await disk.sync()
     assert caught.value.code == code
-    if code == Code.NO_SPACE:
-        return await disk.sync()
     with pytest.raises(CloudVergeError):
         await disk.sync()
+    assert "mount again" in disk.trouble
+
+
+async def test_a_sync_fails_if_another_program_has_deleted_a_segment(tmp_path):
+    with pytest.raises(CloudVergeError, match="has deleted"):
+        await LocalDisk([lambda: [tmp_path / "1"]]).sync()

@@ -125,7 +125,10 @@ class Spill:
     def _check_disk(self, length: int) -> None:
         now_s = time.monotonic()
         if now_s > self._free_at_s + FREE_KNOWN_S:
-            self._free_bytes, self._free_at_s = shutil.disk_usage(self._folder).free, now_s
+            try:
+                self._free_bytes, self._free_at_s = shutil.disk_usage(self._folder).free, now_s
+            except OSError as error:
+                raise disk_fault(error, f"cannot write to {self._folder}") from error
         if self._free_bytes < length + SPARE_BYTES:
             raise NoRoom(Code.NO_SPACE, f"cannot write to {self._folder}: the disk is full")
         self._free_bytes -= length
