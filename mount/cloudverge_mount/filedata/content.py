@@ -46,7 +46,7 @@ from cloudverge_mount.servers.chunktickets import TicketBook
 from cloudverge_mount.servers.metaserver import MetaClient
 from cloudverge_mount.servers.sessioninfo import Rights
 from cloudverge_protocol.checksum import Buffer
-from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, NoRoom
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, NoRoom
 from cloudverge_protocol.ids import FILE_BYTES_MAX, PROTOCOL_VERSION, InodeId, ServerId
 from cloudverge_protocol.messages import Hello
 
@@ -68,15 +68,17 @@ class Content:
         budgets: Budgets | None = None,
         *,
         tls: ssl.SSLContext | None = None,
+        blocks: Path | None = None,
     ) -> None:
         self._rights = rights
         self._cluster = cluster
         self._budgets = budgets or Budgets()
         self.is_recovering = True  # until ``run``: nothing is added to the journal
+        self.stopped = ""  # the reason why no more bytes are accepted
         self._files: dict[InodeId, DirtyFile] = {}
         self._budget = Budget(self._budgets.dirty_bytes)
         self._spill = Spill(cache_dir / "spill", self._budgets.spill_bytes, time.time_ns() // 1000)
-        self._disk = DiskCache(cache_dir / "blocks", self._budgets.disk_cache_bytes)
+        self._disk = DiskCache(blocks or cache_dir / "blocks", self._budgets.disk_cache_bytes, is_tagged=True)
         self._tickets = TicketBook(meta, rights)
         self._seqs = itertools.count(1)
         self._seq = 0
@@ -88,6 +90,7 @@ class Content:
         self.free, self.spill_files = self._spill.free, self._spill.files
         self.restore, self.rewritten, self.is_whole = keeper.restore, keeper.rewritten, keeper.is_whole
         self.finish_restore, self.unstored_pieces = keeper.finish_restore, keeper.unstored_pieces
+        self.cached_pieces = self._disk.pieces
         self._uploader = Uploader(
             self._files, meta, rights, self._tickets, self._clients, self._keeper, self._budget, sink,
             keep=self._disk.appended,
@@ -174,6 +177,16 @@ class Content:
         return sum(file.size for file in self._files.values())
 
     @property
+    def progress(self) -> int:
+        """Grows whenever bytes have become durable."""
+        return self._uploader.progress
+
+    @property
+    def unreadable(self) -> dict[InodeId, str]:
+        """The files whose last read from the servers has failed, with the reasons."""
+        return self._troubles.unreadable()
+
+    @property
     def cache_bytes(self) -> int:
         """The number of cached clean bytes, in memory and on disk."""
         return self._cache.held_bytes + self._disk.held_bytes
@@ -206,6 +219,8 @@ class Content:
         length = len(data)
         if not length:
             return
+        if self.stopped:
+            raise Denied(Code.READ_ONLY, self.stopped)
         if isinstance(self._uploader.stall, NoRoom):
             await self._room.on_servers()
             if check is not None:
@@ -318,11 +333,18 @@ class Content:
             return []
         file = self._files.get(ino)
         dirty = [] if file is None else self._keeper.dirty_bytes(file, offset, offset + length)
-        if not dirty:
-            return await self._reader.views(ino, offset, length)
-        if sum(len(data) for _, data in dirty) == length:
+        if dirty and sum(len(data) for _, data in dirty) == length:
             return [data for _, data in dirty]
-        result = bytearray().join(await self._reader.views(ino, offset, length))
+        try:
+            clean = await self._reader.views(ino, offset, length)
+        except CloudVergeError as error:
+            self._troubles.read_failed(ino, offset, error)
+            raise
+        if self._troubles.failed_reads:
+            self._troubles.read_succeeded(ino, offset, length)
+        if not dirty:
+            return clean
+        result = bytearray().join(clean)
         for start, data in dirty:
             result[start - offset : start - offset + len(data)] = data
         return [result]

@@ -12,8 +12,8 @@ import trio
 
 from cloudverge_mount.servers.metaserver import MetaClient
 from cloudverge_mount.servers.sessioninfo import Rights
-from cloudverge_protocol.errors import CloudVergeError
-from cloudverge_protocol.ids import ChunkId, ServerId
+from cloudverge_protocol.errors import CloudVergeError, Refused
+from cloudverge_protocol.ids import ChunkId, InodeId, ServerId
 from cloudverge_protocol.messages import Damage
 
 log = structlog.get_logger(__name__)
@@ -41,6 +41,7 @@ class Troubles:
         self._rights = rights
         self._damage: deque[DamageSeen] = deque(maxlen=DAMAGE_NOTES)
         self._notes: dict[str, float] = {}  # text -> when last seen
+        self.failed_reads: dict[InodeId, tuple[int, float, str]] = {}  # offset, time and reason
         self.nursery: trio.Nursery  # for reports; set when the background work starts
 
     @property
@@ -63,6 +64,24 @@ class Troubles:
         self._notes[text] = time.time()
         if len(self._notes) > DAMAGE_NOTES:
             del self._notes[next(iter(self._notes))]
+
+    def read_failed(self, ino: InodeId, offset: int, error: CloudVergeError) -> None:
+        """A program could not read this file. That is no problem of the servers if it is deleted, or we are offline."""
+        if not self._rights.contact.is_away and not isinstance(error, Refused):
+            self.failed_reads[ino] = offset, time.time(), error.message
+            if len(self.failed_reads) > DAMAGE_NOTES:
+                del self.failed_reads[next(iter(self.failed_reads))]
+
+    def read_succeeded(self, ino: InodeId, offset: int, length: int) -> None:
+        """Forget a failure in this range."""
+        if ino in self.failed_reads and offset <= self.failed_reads[ino][0] < offset + length:
+            del self.failed_reads[ino]
+
+    def unreadable(self) -> dict[InodeId, str]:
+        """The failed reads of the last minutes."""
+        since = time.time() - NOTE_S
+        self.failed_reads = {ino: each for ino, each in self.failed_reads.items() if each[1] > since}
+        return {ino: reason for ino, (_, _, reason) in self.failed_reads.items()}
 
     def saw_damage(self, chunk: ChunkId, server: ServerId, reason: str) -> None:
         """A replica returned bad bytes: list it, and report it to the metaserver in the background."""

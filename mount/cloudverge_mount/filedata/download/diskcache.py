@@ -18,7 +18,7 @@ import errno
 import math
 import os
 from array import array
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import structlog
@@ -54,18 +54,24 @@ class DiskCache:
     """Records in ``folder``, up to ``limit_bytes``. Only ``_write_all`` runs in another thread."""
 
     def __init__(
-        self, folder: Path, limit_bytes: int, clock: Callable[[], float] = trio.current_time
+        self,
+        folder: Path,
+        limit_bytes: int,
+        clock: Callable[[], float] = trio.current_time,
+        *,
+        is_tagged: bool = False,
     ) -> None:
         self._folder = folder
         self.queue = WriteQueue(limit_bytes // 4, clock)
         self._index: dict[int, Block] = {}
         self._pages: dict[int, array[int]] = {}  # CRCs of the pages of blocks that were read in parts
-        self._segments = Segments(folder, limit_bytes, self._evicted)
+        self._segments = Segments(folder, limit_bytes, self._evicted, is_tagged=is_tagged)
         self._growing = GrowingBlocks()
         self._save_at = math.inf  # when the growing blocks are written as they are
         self._is_scanned = trio.Event()
         self._wake = trio.Event()
         self._can_tell = True  # whether the file system supports RWF_NOWAIT
+        self._has_nowait = hasattr(os, "RWF_NOWAIT")  # not in a Python that was built for an old C library
         self._off = self._segments.is_too_small
 
     @property
@@ -135,6 +141,26 @@ class DiskCache:
         self._forget(chunk, offset, [block])
         return None
 
+    def pieces(self, chunk: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
+        """All verified bytes of a range that are here or in the queue, with their offsets. Waits for the disk."""
+        for first in range(start - start % BLOCK_BYTES, end, BLOCK_BYTES):
+            at = max(first, start)
+            if data := max(self._copies(chunk, first), key=len, default=b"")[at - first : end - first]:
+                yield at, data
+
+    def _copies(self, chunk: int, first: int) -> Iterator[bytes]:
+        """The block at ``first``, in each length that it had when it was offered."""
+        if (grown := self._growing.get(chunk, first)) is not None:
+            yield bytes(grown.data)
+        for each in self.queue:
+            if each.chunk == chunk and each.start <= first < each.start + each.length and not each.unused:
+                yield b"".join(before(list(after(each.buffers, first - each.start)), BLOCK_BYTES))
+        if (block := self._index.get(key_of(chunk, first))) is not None and not block.unused:
+            with contextlib.suppress(OSError):
+                data = os.pread(self._segments.reading(block.segment), block.length, block.position)
+                if _matches(memoryview(data), [block]):
+                    yield data
+
     async def _read(self, segment: int, position: int, length: int) -> memoryview:
         """Read a part of a segment file. Returns fewer bytes after an error."""
         data: bytes | bytearray | None
@@ -153,6 +179,8 @@ class DiskCache:
 
         Some file systems, such as tmpfs, do not support this question. There, the bytes are always read.
         """
+        if not self._has_nowait:
+            return None
         if self._can_tell:
             data = bytearray(length)
             try:
@@ -211,7 +239,11 @@ class DiskCache:
                     await trio.sleep(GATHER_S)
                 if trio.current_time() >= self._save_at:
                     self._save_growing()
-                await self._write_queued()
+                try:
+                    await self._write_queued()
+                except FileNotFoundError:
+                    self._segments.repair()
+                    self._wake.set()
         except OSError as error:
             log.warning("the disk cache is off", folder=str(self._folder), error=str(error))
             self._off = True
@@ -237,7 +269,7 @@ class DiskCache:
     def _write_all(self, segment: int, position: int, batch: Iterable[Stretch]) -> list[Record]:
         """In a thread: append the stretches to the segment."""
         records = []
-        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
+        flags = os.O_WRONLY | os.O_CLOEXEC | (0 if position else os.O_CREAT)
         fd = os.open(self._segments[segment].path, flags, 0o600)
         try:
             for chunk, first, length, buffers, unused in batch:
@@ -282,7 +314,11 @@ class DiskCache:
 
     def _scan(self) -> list[Record]:
         """The records of all existing files, oldest file first. Runs in a thread at the start."""
-        return [record for number, path in self._segments.paths() for record in records_in(path, number)]
+        records: list[Record] = []
+        for number, path in self._segments.paths():
+            with contextlib.suppress(FileNotFoundError):
+                records += records_in(path, number)
+        return records
 
     def close(self) -> None:
         """Write the waiting bytes, and close the files, which stay for the next mount."""

@@ -9,11 +9,13 @@ import os
 import shutil
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 SEGMENT_BYTES: Final = 32 * 1024 * 1024
 SUFFIXES: Final = {False: ".blocks", True: ".large"}
+CACHEDIR_TAG: Final = "Signature: 8a477f597d28d172789f06886806bc55\n"  # backup programs skip such a folder
 
 
 class Segment:
@@ -38,8 +40,15 @@ class Segment:
 class Segments:
     """The files in ``folder``, by number. ``evicted`` is called with number and keys of each that is removed."""
 
-    def __init__(self, folder: Path, limit_bytes: int, evicted: Callable[[int, list[int]], None]) -> None:
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+    def __init__(
+        self,
+        folder: Path,
+        limit_bytes: int,
+        evicted: Callable[[int, list[int]], None],
+        *,
+        is_tagged: bool = False,
+    ) -> None:
+        self._is_tagged = is_tagged
         self._folder = folder
         self._limit = limit_bytes
         self.is_too_small = limit_bytes < 2 * SEGMENT_BYTES
@@ -49,10 +58,23 @@ class Segments:
         for is_large, suffix in SUFFIXES.items():
             for path in folder.glob(f"*{suffix}"):
                 if path.stem.isdigit():
-                    self._all[int(path.stem)] = Segment(path, path.stat().st_size, is_large=is_large)
+                    with suppress(FileNotFoundError):
+                        self._all[int(path.stem)] = Segment(path, path.stat().st_size, is_large=is_large)
         self._all = OrderedDict(sorted(self._all.items()))
         self._last = max(self._all, default=0)
-        self._make_room()  # on a full disk, the mount could not start otherwise
+        with suppress(OSError):  # then the first write switches the cache off
+            self.repair()
+            self._make_room()  # on a full disk, the mount could not start otherwise
+
+    def repair(self) -> None:
+        """Make the folder if it is missing, and forget the files that a cleaner has deleted."""
+        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        if self._is_tagged:
+            with suppress(OSError):
+                (self._folder / "CACHEDIR.TAG").write_text(CACHEDIR_TAG)
+        self._current.clear()
+        for number in [number for number, segment in self._all.items() if not segment.path.exists()]:
+            self._remove(number)
 
     def __getitem__(self, number: int) -> Segment:
         return self._all[number]
@@ -98,10 +120,13 @@ class Segments:
             if not idle:
                 return
             number = next((each for each in idle if self._all[each].is_large == is_large), idle[0])
-            segment = self._all.pop(number)
-            self._evicted(number, segment.keys)
-            segment.close()
-            segment.path.unlink(missing_ok=True)
+            self._remove(number)
+
+    def _remove(self, number: int) -> None:
+        segment = self._all.pop(number)
+        self._evicted(number, segment.keys)
+        segment.close()
+        segment.path.unlink(missing_ok=True)
 
     def _reserved(self, *kinds: bool) -> int:
         """The room of the segments of these kinds, with what the current ones will still take."""

@@ -8,7 +8,7 @@ neither wears the disk nor evicts its own beginning for nothing.
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import takewhile
 from typing import NamedTuple
 
@@ -47,6 +47,9 @@ class WriteQueue:
 
     def __len__(self) -> int:
         return len(self._queue)
+
+    def __iter__(self) -> Iterator[Stretch]:
+        return (stretch for _, stretch in self._queue)
 
     def offer(self, stretch: Stretch, depth: int | None = None) -> bool:
         """Add these bytes if that is worth it; whether they were added. ``depth``: see ``DiskCache``."""
