@@ -6,5 +6,5 @@ package may import this one; it imports no other.
 
 Reading order: ``ids``, ``errors``; ``inodes``, ``moments``, ``operations``; ``workset``, ``rules``, ``memoryset``;
 ``packedextents``, ``extents``; ``keys``, ``touched``, ``tracking``; ``lockrules``; ``frames``, ``messages``, ``codec``;
-``checksum``, ``receipts``, ``refusals``, ``retention``.
+``checksum``, ``receipts``, ``refusals``, ``jsontext``, ``clocks``, ``retention``.
 """

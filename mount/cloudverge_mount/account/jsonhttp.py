@@ -7,6 +7,7 @@ user's input. So the error is Refused, not ProtocolFault.
 import ssl
 from types import TracebackType
 from typing import Final, Self, TypeVar
+from urllib.parse import urlencode
 
 import httpx
 import msgspec
@@ -77,8 +78,9 @@ class JsonHttp:
         """The answer to one request; raises CloudVergeError."""
         headers = (headers or {}) | ({"Authorization": f"Bearer {token}"} if token else {})
         try:
+            query = f"?{urlencode(params, errors='surrogateescape')}" if params else ""
             answer = await self._http.request(
-                method, path, json=body, params=params, headers=headers, timeout=timeout_s
+                method, path + query, json=body, headers=headers, timeout=timeout_s
             )
         except UnicodeEncodeError:
             raise Refused(

@@ -15,8 +15,10 @@ from cloudverge_mount.commands.flags import AsJson, Cluster, PasswordStdin, Serv
 from cloudverge_mount.commands.grantedpaths import placed
 from cloudverge_mount.commands.paths import Found, find, locate_here, refuse_in_grant, wish_for
 from cloudverge_mount.commands.tables import say, show, show_json
+from cloudverge_mount.commands.terminal import clean
 from cloudverge_mount.commands.units import parse_when, show_when
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.jsontext import readable
 
 PathText = Annotated[str, typer.Argument(metavar="PATH", help="A path in a mount, or SPACE:PATH.")]
 
@@ -67,7 +69,13 @@ def grant(
         found = await find(people, located)
         if found.thing.kind != "folder":
             raise Refused(Code.NOT_DIR, f"{found.path} is not a folder: to share a single file, use cv link")
-        body: Body = {"space": found.space, "root": found.thing.ino, "path": found.path, "rw": rw, **end}
+        body: Body = {
+            "space": found.space,
+            "root": found.thing.ino,
+            "path": readable(found.path),
+            "rw": rw,
+            **end,
+        }
         with _SecretFile(token_file) as file:
             made = await people.grant(body | ({"to": to} if to else {"label": token}))
             file.write(made.token or "")
@@ -78,7 +86,7 @@ def grant(
             say(f"{what}; the token is shown only now")
             typer.echo(made.token)
         else:
-            typer.echo(what)
+            typer.echo(clean(what))
 
     run(wish_for(located, wish_of(server, cluster, user)), give)
 
@@ -122,7 +130,7 @@ def link(
 
 
 def _link_body(found: Found, end: dict[str, int], secret: str, max_downloads: int | None) -> Body:
-    body: Body = {"space": found.space, "ino": found.thing.ino, "path": found.path, **end}
+    body: Body = {"space": found.space, "ino": found.thing.ino, "path": readable(found.path), **end}
     if secret:
         body["password"] = secret
     if max_downloads is not None:
