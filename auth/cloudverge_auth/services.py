@@ -20,6 +20,7 @@ from cloudverge_auth.passwords import Passwords
 from cloudverge_auth.policy import SignUpDefaults
 from cloudverge_auth.settings import AuthSettings
 from cloudverge_auth.signingkeys import SigningKeys
+from cloudverge_auth.signins import sweep_tokens
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_wire.certificatenames import general_name, names_in
 from cloudverge_wire.clusterid import ClusterIds, ensure_cluster, enter_history, raised
@@ -173,7 +174,7 @@ async def _sweep(pool: asyncpg.Pool) -> None:
 async def sweep(pool: asyncpg.Pool) -> None:
     """Delete expired refresh tokens, sign-ins without tokens, old codes, and rate limits without debt."""
     async with connection(pool) as connected:
-        await connected.execute("delete from refresh_tokens where expires_at < now() - interval '1 day'")
+        await sweep_tokens(connected)
         await connected.execute(
             "delete from families f where created_at < now() - interval '1 day'"
             " and not exists (select from refresh_tokens t where t.family_id = f.id and not t.spare)"

@@ -103,19 +103,26 @@ async def _new_spare(connected: "PoolConnectionProxy", family: int) -> str:
     return token
 
 
-async def refresh(pool: asyncpg.Pool, token: str, chosen: str = "") -> SignIn:
+async def refresh(pool: asyncpg.Pool, token: str, chosen: str = "", *, explain: bool = False) -> SignIn:
     """Use a refresh token; raises Denied(UNAUTHORIZED), and ends the family if the token was used before.
 
     ``chosen``: the next token, REFRESH_CHARS random characters; "": auth chooses it. With the same ``chosen``, the
     request can be repeated. If the device was revoked, the error says so (FORBIDDEN), because the client must not
-    sign in again by itself.
+    sign in again by itself. With ``explain``, the same holds for a disabled user, and a sign-in that was ended gets
+    FENCED. Then UNAUTHORIZED is left for tokens that have expired or are unknown.
     """
     async with transaction(pool) as connected:
         renewed = await _refresh(connected, hash_of(token), chosen)
-        end = None if renewed else await connected.fetchval(_END_OF_REVOKED, hash_of(token))
-    if end:
+        end = None if renewed else await connected.fetchrow(_END, [hash_of(token), hash_of(chosen)])
+    if end and end["is_revoked"]:
         by_itself = "you signed out on this device"
-        raise Denied(Code.FORBIDDEN, by_itself if end == "logout" else "this device has been revoked")
+        raise Denied(
+            Code.FORBIDDEN, by_itself if end["end_reason"] == "logout" else "this device has been revoked"
+        )
+    if end and explain and end["is_disabled"]:
+        raise Denied(Code.FORBIDDEN, "an administrator has disabled this account")
+    if end and explain and end["end_reason"]:
+        raise Denied(Code.FENCED, "this sign-in was ended")
     if renewed is None:  # raised after the transaction, which must commit the end of the family
         raise _unauthorized()
     return renewed
@@ -164,6 +171,13 @@ async def end(connected: "PoolConnectionProxy", family: int, reason: str) -> boo
 async def end_others(connected: "PoolConnectionProxy", user: UserId, spared: int, reason: str) -> None:
     """End all families of a user except one (0: all)."""
     await connected.execute(_END_OTHERS, user, spared, reason)
+    await connected.execute(_END_EXPIRED, user, reason)
+
+
+async def sweep_tokens(connected: "PoolConnectionProxy") -> None:
+    """Delete expired tokens, but remember the last one of each sign-in."""
+    await connected.execute(_SWEEP)
+    await connected.execute("delete from expired_tokens where expired_at < now() - $1::interval", SPARE_LIFE)
 
 
 async def caller_of(pool: asyncpg.Pool, access: Access) -> Caller:
@@ -220,10 +234,26 @@ join families f on f.id = t.family_id join devices d on d.id = f.device_id join 
 where t.hash = $1 and t.used_at is not null
 """
 
-_END_OF_REVOKED = """
-select f.end_reason from refresh_tokens t
-join families f on f.id = t.family_id join devices d on d.id = f.device_id
-where t.hash = $1 and d.revoked_at is not null
+_END = """
+select k.end_reason, d.revoked_at is not null as is_revoked, u.disabled_at is not null as is_disabled
+from (
+    select f.device_id, f.end_reason from refresh_tokens t join families f on f.id = t.family_id
+    where t.hash = any($1)
+    union all select device_id, end_reason from expired_tokens where hash = any($1)
+) k join devices d on d.id = k.device_id join users u on u.id = d.user_id
+"""
+
+_SWEEP = """
+with gone as (delete from refresh_tokens where expires_at < now() - interval '1 day' returning *)
+insert into expired_tokens (hash, device_id, expired_at, end_reason)
+select t.hash, f.device_id, t.expires_at, f.end_reason from gone t join families f on f.id = t.family_id
+where t.used_at is null and not t.spare
+on conflict do nothing
+"""
+
+_END_EXPIRED = """
+update expired_tokens set end_reason = $2
+where end_reason is null and device_id in (select id from devices where user_id = $1)
 """
 
 _END_OTHERS = """

@@ -71,10 +71,14 @@ def make_entry_routes(services: Services) -> APIRouter:
         """Sign in."""
         return signed_in(services, await services.accounts.log_in(_credentials(services, request, body)))
 
-    @router.post("/v1/refresh", responses=refusals(401, 403))
-    async def refresh(body: bodies.Refresh) -> bodies.SignedIn:
-        """Exchange a refresh token for the next one and an access token."""
-        return signed_in(services, await signins.refresh(services.pool, body.refresh_token, body.next_token))
+    @router.post("/v1/refresh", responses=refusals(401, 403, 409))
+    async def refresh(body: bodies.Refresh, explain: bool = False) -> bodies.SignedIn:
+        """Exchange a refresh token for the next one and an access token.
+
+        With ``explain``, a disabled user gets FORBIDDEN, and a sign-in that was ended gets FENCED.
+        """
+        renewed = await signins.refresh(services.pool, body.refresh_token, body.next_token, explain=explain)
+        return signed_in(services, renewed)
 
     @router.post("/v1/machine", responses=refusals(401))
     async def machine(body: Machine) -> Ticket:

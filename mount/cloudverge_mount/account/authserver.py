@@ -4,6 +4,8 @@ Each route has one method. ``serverapi`` has the routes that only commands use. 
 secret.
 """
 
+import base64
+import json
 import ssl
 
 import httpx
@@ -51,6 +53,14 @@ class Ticket(msgspec.Struct, frozen=True):
     metaserver: str = ""  # HOST:PORT of its frames; empty: auth does not know it
     metaserver_url: str = ""
 
+    @property
+    def device_name(self) -> str:
+        """As ``cv devices`` shows it; empty if the ticket has none. Not verified: it is only a label here."""
+        try:
+            return str(json.loads(base64.urlsafe_b64decode(self.ticket.split(".")[1] + "=="))["dname"])
+        except (ValueError, LookupError, TypeError):
+            return ""
+
     def __repr__(self) -> str:
         return f"<ticket for space {self.space} as {self.role}>"
 
@@ -94,7 +104,7 @@ class AuthClient(JsonHttp):
     async def refresh(self, refresh_token: str, next_token: str) -> Tokens:
         """New tokens for a signed-in device. Afterwards, ``refresh_token`` only serves to repeat this request."""
         body: dict[str, object] = {"refresh_token": refresh_token, "next_token": next_token}
-        return await self.ask("POST", "/v1/refresh", Tokens, body=body)
+        return await self.ask("POST", "/v1/refresh", Tokens, body=body, params={"explain": "true"})
 
     async def ticket(self, access_token: str, space: int | str, grant: int | None = None) -> Ticket:
         """An identity ticket for a space (id, name, or "" for the user's first), or for a grant."""

@@ -26,6 +26,14 @@ USER_NAME = re.compile(r"[a-z0-9._-]{1,64}")
 CLUSTER_ID = re.compile(r"[0-9a-f]{8,64}")
 
 
+class SignedOut(Denied):
+    """The sign-in has ended, but the user's rights have not: ``cv login`` helps."""
+
+
+class Expired(SignedOut):
+    """Nobody has ended the sign-in. It was not used for too long."""
+
+
 class Credentials(msgspec.Struct, frozen=True):
     """The stored data of one user in one cluster. Empty fields are unknown. Its repr shows no secret."""
 
@@ -134,7 +142,7 @@ def no_such_user(user: str, folder: Path) -> Refused:
 
 def signed_out_here(user: str) -> Denied:
     """The error for a user who has signed out on this device."""
-    return Denied(Code.UNAUTHORIZED, f"you signed out on this device: cv login signs {user} in again")
+    return SignedOut(Code.UNAUTHORIZED, f"you signed out on this device: cv login signs {user} in again")
 
 
 def _file_of_owner(folder: Path, cluster: str) -> CredentialFile:

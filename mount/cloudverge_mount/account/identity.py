@@ -101,6 +101,7 @@ class Identity(TicketKeeper):
         may_sign_up: bool = False,
         invitation: str = "",
         clock: Callable[[], float] = time.monotonic,
+        successor: CredentialFile | None = None,
     ) -> None:
         super().__init__(cluster, clock)
         self._auth = auth
@@ -112,6 +113,7 @@ class Identity(TicketKeeper):
             may_sign_up=may_sign_up,
             invitation=invitation,
             clock=clock,
+            successor=successor,
         )
         self._wanted: int | str = int(space) if space.isdecimal() else space
         self._grant = grant

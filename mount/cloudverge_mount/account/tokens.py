@@ -15,7 +15,13 @@ import trio
 from msgspec.structs import replace
 
 from cloudverge_mount.account.authserver import AuthClient, Tokens
-from cloudverge_mount.account.credentials import CredentialFile, Credentials, signed_out_here
+from cloudverge_mount.account.credentials import (
+    CredentialFile,
+    Credentials,
+    Expired,
+    SignedOut,
+    signed_out_here,
+)
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault, Unavailable
 
 ACCESS_LIFE_MIN_S: Final = 30.0
@@ -31,6 +37,7 @@ class SignIn:
     """The sign-in of one user. ``new``: the credentials without secrets, for a user who has not signed in yet.
 
     ``may_sign_up``: the cluster is on this machine, and a missing account is created, with ``invitation`` if necessary.
+    ``successor``: the file that ``cv login`` writes. It is used when the sign-in in ``file`` has expired.
     """
 
     def __init__(
@@ -43,9 +50,11 @@ class SignIn:
         may_sign_up: bool = False,
         invitation: str = "",
         clock: Callable[[], float] = time.monotonic,
+        successor: CredentialFile | None = None,
     ) -> None:
         self._auth = auth
         self._file = file
+        self._successor = successor or file
         self._new = new
         self._device = device
         self._may_sign_up = may_sign_up
@@ -98,7 +107,12 @@ class SignIn:
         """A valid access token. Raises Denied(UNAUTHORIZED) when the sign-in has ended."""
         if not self._access or self._clock() > self._access_until:
             async with self._file_lock():
-                await self._renew()
+                try:
+                    await self._renew()
+                except Expired:
+                    if self._successor.path.exists():
+                        self._file = self._successor
+                    raise
         return self._access
 
     async def kept(self) -> Credentials | None:
@@ -122,7 +136,7 @@ class SignIn:
         if known is None:
             if not self._may_sign_up:
                 where = self._new.server or f"cluster {self.cluster}"
-                raise Denied(
+                raise SignedOut(
                     Code.UNAUTHORIZED,
                     f"{self.user} is not signed in to {where}: run cv login, or cv signup for a new account",
                 )
@@ -144,7 +158,9 @@ class SignIn:
                     with suppress(Denied):
                         return await self._auth.refresh(known.spare_token, known.next_token)
                 if not known.password:
-                    raise self._signed_out(known) from None
+                    raise self._signed_out(
+                        known, SignedOut if error.code == Code.FENCED else Expired
+                    ) from None
                 return await self._by_password(known)
         if not known.password:
             raise signed_out_here(known.user)
@@ -172,9 +188,9 @@ class SignIn:
         return known
 
     @staticmethod
-    def _signed_out(known: Credentials) -> Denied:
+    def _signed_out(known: Credentials, kind: type[SignedOut] = SignedOut) -> Denied:
         where = known.server or f"cluster {known.cluster}"
-        return Denied(Code.UNAUTHORIZED, f"{known.user} was signed out of {where}: run cv login")
+        return kind(Code.UNAUTHORIZED, f"{known.user} was signed out of {where}: run cv login")
 
     async def _keep(self, known: Credentials, tokens: Tokens) -> None:
         if tokens.cluster and self.cluster and tokens.cluster != self.cluster:
