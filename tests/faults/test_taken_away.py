@@ -1,7 +1,6 @@
 """A right that is taken away ends on a real mount within seconds, wherever bytes and names may be cached."""
 
 import itertools
-import json
 import math
 import os
 import time
@@ -125,7 +124,6 @@ def test_unshipped_work_is_kept_for_its_author_and_all_else_goes(kind, ann, bob)
     theirs, path = ends_of(kind, ann, bob)
     witness = Witness(theirs.path, "work")
     time.sleep(WARM_S)
-    open_file = (theirs / "work").stat().st_ino
     deleted_at = take_away(kind, ann, bob, path)
     lasted = let_go(theirs, witness, deleted_at)
     print(kind, {name: round(seconds, 2) for name, seconds in lasted.items()})
@@ -141,11 +139,10 @@ def test_unshipped_work_is_kept_for_its_author_and_all_else_goes(kind, ann, bob)
     for number in range(written["note"]["count"]):
         text = NOTE.format(number=number).encode()
         assert text in (stored.get(f"work-{number}"), kept.get(f"work-{number}")), number
-    uploaded = uncommitted_writes(theirs.cache, open_file)
     for number in range(written["write"]["count"]):  # the file that stayed open
         line, at = b"%015d\n" % number, number * 16
         is_saved = line in (stored.get("work", b"")[at : at + 16], kept.get("work", b"")[at : at + 16])
-        assert is_saved or any(start <= at < end for start, end in uploaded), number
+        assert is_saved, number
 
 
 def stored_by(kind: str, ann: Sharer, bob: Sharer) -> dict[str, bytes]:
@@ -160,15 +157,6 @@ def stored_by(kind: str, ann: Sharer, bob: Sharer) -> dict[str, bytes]:
     found = {path.name: path.read_bytes() for path in folder.glob("work*")}
     mount.umount()
     return found
-
-
-def uncommitted_writes(cache: Path, ino: int) -> list[tuple[int, int]]:
-    """Ranges of a file that were uploaded but not committed. The mount does not keep their bytes if it is open."""
-    (changes,) = (path for path in recovered(cache) if path.name == "changes.jsonl")
-    lines = [json.loads(line) for line in changes.read_text().splitlines()]
-    writes = [line for line in lines if line.get("operation") == "Write" and line["ino"] == ino]
-    extents = [extent for write in writes for extent in write["extents"]]
-    return [(extent["offset"], extent["offset"] + extent["length"]) for extent in extents]
 
 
 def test_who_keeps_his_right_notices_nothing(ann, bob, cluster):

@@ -115,6 +115,7 @@ def test_cvmount_starts_the_cluster_of_the_data_folder_by_default(tmp_path):
     settings = os.environ | {
         "CLOUDVERGE_DATA_DIR": str(folder / "cluster"),
         "XDG_CACHE_HOME": str(tmp_path / "cache"),
+        "XDG_STATE_HOME": str(tmp_path / "state"),
         "XDG_CONFIG_HOME": str(tmp_path / "config"),  # without a signed-in account
     }
     path = tmp_path / "cloud"
@@ -126,7 +127,7 @@ def test_cvmount_starts_the_cluster_of_the_data_folder_by_default(tmp_path):
         (path / "file").write_bytes(b"content")
         program("cvumount", path, env=settings)
         assert path.stat().st_mode & 0o777 == 0o555  # files saved there now would not reach the cloud
-        assert list((tmp_path / "cache" / "cloudverge").glob("*/replica.sqlite3"))
+        assert list((tmp_path / "state" / "cloudverge").glob("*/replica.sqlite3"))
         secrets = list((folder / "cluster" / "secrets").glob("user-*.json"))
         assert len(secrets) == 1
         assert secrets[0].stat().st_mode & 0o077 == 0

@@ -8,9 +8,9 @@ session had a full lease time to renew it: during this time, the database and th
 a break.
 
 An incarnation is fenced with its session, and *closed* when its journal has been sent: no entry can come any more. It
-is *released* when it is closed, or 7 days after it was fenced without contact. Then its chunks lose their pins and its
-orphans may be deleted. Its inode numbers stay reserved for the session, because a mount may still use those that it
-noted earlier.
+is *released* when it is closed, or 7 days after it was fenced without contact. Then its orphans may be deleted, and
+its chunks lose their pins; if it is not closed, those with bytes keep them for a year (``upkeep/orphans``).
+Its inode numbers stay reserved for the session, because a mount may still use those that it noted earlier.
 """
 
 import math

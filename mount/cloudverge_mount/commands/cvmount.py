@@ -34,6 +34,8 @@ from cloudverge_mount.process.identify import check_user, locate, make_identity
 from cloudverge_mount.process.mountprocess import MountProcess
 from cloudverge_mount.process.openspace import sole_error
 from cloudverge_mount.process.pendingwork import size_in_words
+from cloudverge_mount.process.runningmounts import mount_at
+from cloudverge_mount.process.statefolders import unsafe_place
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 
 CLUSTER_START_S: Final = 180.0
@@ -186,7 +188,12 @@ def run(request: MountRequest) -> MountConfig:
     """Mount as the command line says; returns the configuration."""
     logs.set_up()
     config = make_config(request)
+    for each in config.options.warnings:
+        print(f"cvmount: {each}", file=sys.stderr)
     mount(config)
+    record = None if config.cache_folder else mount_at(config.mountpoint)
+    if record is not None and (warning := unsafe_place(Path(record.cache_dir))):
+        print(f"cvmount: {warning}", file=sys.stderr)
     return config
 
 

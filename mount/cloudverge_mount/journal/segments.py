@@ -40,6 +40,17 @@ def segment_of(position: int) -> int:
     return position >> 32
 
 
+def records_in(folder: Path) -> Iterator[Found]:
+    """All readable records of a journal that this process does not own. Nothing is changed."""
+    for path in sorted(folder.glob("*.log")):
+        if path.stem.isdigit():
+            segment, data, offset = int(path.stem), memoryview(path.read_bytes()), 0
+            while (found := unframe(segment, data, offset)) is not None:
+                kind, payload, end = found
+                yield Found(kind, payload, segment << 32 | offset, segment << 32 | end)
+                offset = end
+
+
 class Journal:
     """The segments in ``folder``. Call ``replay`` before the first ``append``."""
 
@@ -80,6 +91,12 @@ class Journal:
     def is_long(self) -> bool:
         """Whether the journal has reached its limit for times without servers."""
         return len(self._bytes) > SEGMENTS_MAX
+
+    @property
+    def is_deleted(self) -> bool:
+        """Whether somebody has deleted the segment in use, or the folder."""
+        path = self._path(self.segment) if self._fd >= 0 else self._folder
+        return not self._is_closed and not os.path.exists(path)
 
     def files(self) -> list[Path]:
         """The segment files, oldest first."""

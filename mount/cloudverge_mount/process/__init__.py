@@ -3,7 +3,8 @@
 Reading order:
 
 - start and end: config, identify, cachefolder, takefolder, openspace, mountprocess, daemon, logs, memory;
-- status: runningmounts, controlsocket, controlclient, statusreport (collects all problems), pendingwork;
+- the folders: statefolders, migration, unsent, copiedfolder;
+- status: runningmounts, controlsocket, controlclient, statusreport (collects all problems), stalls, pendingwork;
 - requests about earlier states: pastrequests;
 - events for programs that watch files: inotifyreplay, eventscenes, eventcalls;
 - after the user has lost access to the space: revoked, salvage.

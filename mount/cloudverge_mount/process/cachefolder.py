@@ -1,5 +1,8 @@
 """The cache folder: all files that a mount stores on this machine. Only one process uses it at a time.
 
+It has the only copy of unsent changes. So without --cache-dir it is in the user's state folder, and only its
+``blocks`` are in the user's cache (``statefolders``).
+
 ``cache-id`` names the session to the metaserver, so that a new mount with the same folder takes over its own lease.
 The lock is a flock, which ends with the process in any case. ``home`` ties the folder to one user and one space or
 grant of one cluster: a journal must never be sent to another space, or under another user's name.
@@ -29,14 +32,22 @@ class Home(NamedTuple):
     def __str__(self) -> str:
         return f"{self.cluster} {self.space} {self.user} {self.grant or 'whole'}"
 
+    def may_own(self, kept: str) -> bool:
+        """Whether a folder with this text in ``home`` is new, ours, or from a version that did not store the user."""
+        return kept in ("", f"{self}\n", f"{self.cluster} {self.space}\n")
+
+
+def folder_names(home: Home, *, owned: bool) -> list[str]:
+    """The name of the folder without --cache-dir, and for the owner of a space also its old name."""
+    before = f"{home.cluster[:16]}-{home.space}"
+    given = f"-grant{home.grant}" if home.grant else ""
+    return [f"{before}-{home.user}{given}", *([before] if owned and not given else [])]
+
 
 def default_cache_folder(home: Home, *, owned: bool) -> Path:
-    """The cache folder without --cache-dir. A folder with the old name is still used if the user owns the space."""
-    caches = platformdirs.user_cache_path("cloudverge")
-    given = f"-grant{home.grant}" if home.grant else ""
-    folder = caches / f"{home.cluster[:16]}-{home.space}-{home.user}{given}"
-    before = caches / f"{home.cluster[:16]}-{home.space}"
-    return before if owned and not given and before.exists() and not folder.exists() else folder
+    """The folder in the user's cache. One with the old name is still used if the user owns the space."""
+    paths = [platformdirs.user_cache_path("cloudverge") / name for name in folder_names(home, owned=owned)]
+    return next((path for path in paths if path.exists()), paths[0])
 
 
 class CacheFolder:
@@ -44,6 +55,7 @@ class CacheFolder:
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        self.blocks = path / "blocks"
         self._lock_fd = -1
 
     def lock(self) -> bool:
@@ -80,17 +92,14 @@ class CacheFolder:
     def belong_to(self, home: Home) -> None:
         """Store the owner of this cache. Raises Refused if the folder has another owner."""
         path = self.path / "home"
-        kept = path.read_text() if path.exists() else ""
-        if kept in (
-            "",
-            f"{home.cluster} {home.space}\n",
-        ):  # new, or from a version that did not store the user
-            _write_durably(path, f"{home}\n".encode())
-        elif kept != f"{home}\n":
+        kept = path.read_text(errors="replace") if path.exists() else ""
+        if not home.may_own(kept):
             raise Refused(
                 Code.INVALID,
                 f"{self.path} belongs to another space or user: choose another folder with --cache-dir",
             )
+        if kept != f"{home}\n":
+            _write_durably(path, f"{home}\n".encode())
 
 
 def _write_durably(path: Path, data: bytes) -> None:
@@ -103,3 +112,6 @@ def _write_durably(path: Path, data: bytes) -> None:
     folder = os.open(path.parent, os.O_RDONLY)
     os.fsync(folder)
     os.close(folder)
+
+
+write_durably = _write_durably

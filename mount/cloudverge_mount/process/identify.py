@@ -19,6 +19,7 @@ from cloudverge_mount.account.identity import Identity, MachineIdentity, TicketK
 from cloudverge_mount.account.profiles import Profiles
 from cloudverge_mount.process.config import MountConfig
 from cloudverge_mount.process.runningmounts import MountRecord, start_time
+from cloudverge_mount.process.statefolders import cache_root
 from cloudverge_protocol.errors import Unavailable
 
 
@@ -62,6 +63,7 @@ def make_identity(
         new=_as_kept(config, cluster, user),
         may_sign_up=folder is not None,
         invitation=_first_invitation(folder),
+        successor=(profiles or Profiles()).file(cluster, user),
     )
 
 
@@ -103,4 +105,5 @@ def record_of(
         grant=ticket.grant or None,
         machine=bool(config.machine_token),
         arguments=config.arguments(),
+        cache_root=str(cache_root()),
     )

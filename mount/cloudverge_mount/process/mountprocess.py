@@ -21,7 +21,7 @@ from cloudverge_mount.kernel.kernelcache import KernelCache
 from cloudverge_mount.kernel.mount import KernelMount, fuse_options
 from cloudverge_mount.operations.startup import OwnerPolicy
 from cloudverge_mount.process import memory
-from cloudverge_mount.process.cachefolder import Home, default_cache_folder
+from cloudverge_mount.process.cachefolder import Home
 from cloudverge_mount.process.config import MountConfig
 from cloudverge_mount.process.controlsocket import ControlServer
 from cloudverge_mount.process.identify import locate, make_identity, record_of
@@ -29,8 +29,10 @@ from cloudverge_mount.process.inotifyreplay import InotifyReplay
 from cloudverge_mount.process.openspace import OpenSpace, SpaceUse, patiently
 from cloudverge_mount.process.pastrequests import PastRequests
 from cloudverge_mount.process.runningmounts import MountRecord, is_listed, registered, runtime_folder
+from cloudverge_mount.process.salvage import saved_instead
+from cloudverge_mount.process.statefolders import remember, unsafe_place
 from cloudverge_mount.process.statusreport import ServerList, describe
-from cloudverge_mount.process.takefolder import take_folder
+from cloudverge_mount.process.takefolder import take_folder_of
 from cloudverge_protocol.errors import CloudVergeError
 
 DRAIN_ON_SIGNAL_S: Final = 20.0
@@ -72,13 +74,11 @@ class MountProcess:
             ticket = await patiently(identity.ticket)
             self._space_name = await identity.space_name()
             home = Home(cluster, ticket.space, identity.user, ticket.grant or None)
-            folder = await take_folder(
-                config.cache_folder or default_cache_folder(home, owned=ticket.role == "owner")
-            )
-            folder.belong_to(home)
+            folder = await take_folder_of(home, config.cache_folder, owned=ticket.role == "owner")
             self._log_to(folder.path)
             where = (folder.path, runtime_folder() / f"{os.getpid()}.sock")
             self._record = record_of(config, identity.user, ticket, self._space_name, *where)
+            remember(self._record)
             options = config.options
             use = SpaceUse(
                 OwnerPolicy(options.preserve_owner, config.uid, config.gid),
@@ -86,6 +86,7 @@ class MountProcess:
                 read_only=options.read_only,
                 shows_past=not options.nosnapshots,
                 is_strict="offline" in options.values,
+                outlasts_sign_in=True,
             )
             space = OpenSpace(identity, ticket, lambda last: locate(config, last), folder, use)
             self._space = space
@@ -165,10 +166,10 @@ class MountProcess:
             return self._progress() | {"servers": []}
         try:
             ticket = (await space.identity.ticket()).ticket
-        except CloudVergeError:
-            ticket = ""
+        except CloudVergeError as error:
+            return self._progress() | {"servers": [], "unknown": error.message}
         servers = await self._servers.get(space.endpoints.metaserver_url, ticket)
-        return self._progress() | {"servers": servers}
+        return self._progress() | {"servers": servers} | self._servers.health
 
     def _progress(self) -> dict[str, Any]:
         space = self._space
@@ -178,8 +179,19 @@ class MountProcess:
         others = [
             each for each in status["degraded"] if each not in reason
         ]  # which may quote the same refusal
-        status["degraded"] = [*others, *space.failures, *([reason] if reason else [])]
+        saved = [] if reason else saved_instead(space.folder.path)
+        place = "" if self._config.cache_folder else unsafe_place(space.folder.path)
+        silent = [space.vfs.core.disk.trouble, space.stalls.reason, *self._unreadable()] if not reason else []
+        status["degraded"] = list(filter(None, [*space.failures, *others, *silent, *saved, place, reason]))
+        status["not_sent"] = [*space.vfs.core.aside.open_reasons(), *saved]
         return status
+
+    def _unreadable(self) -> list[str]:
+        failed = self._space.content.unreadable
+        if not failed:
+            return []
+        paths = self._space.vfs.known_paths(failed)
+        return [f"{paths.of(ino)} could not be read ({why}): see cv doctor" for ino, why in failed.items()]
 
     # --- ending ------------------------------------------------------------------------------------------
 

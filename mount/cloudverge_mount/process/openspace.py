@@ -8,6 +8,7 @@ cache folder is used again.
 
 import socket
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from importlib.metadata import PackageNotFoundError, version
@@ -18,28 +19,34 @@ import trio
 
 from cloudverge_mount.account.authserver import Ticket
 from cloudverge_mount.account.clusteraddress import Endpoints
+from cloudverge_mount.account.credentials import Expired, SignedOut
 from cloudverge_mount.account.identity import TicketKeeper
 from cloudverge_mount.filedata.content import Content
 from cloudverge_mount.filedata.interface import Sink
 from cloudverge_mount.filedata.limits import Budgets
 from cloudverge_mount.operations.startup import OwnerPolicy, Vfs, open_vfs
 from cloudverge_mount.process.cachefolder import CacheFolder
+from cloudverge_mount.process.copiedfolder import Lineage, begin_anew
 from cloudverge_mount.process.revoked import Eviction
-from cloudverge_mount.process.salvage import save_files
+from cloudverge_mount.process.salvage import save_files, try_salvage
+from cloudverge_mount.process.stalls import Stalls
+from cloudverge_mount.process.unsent import has_unsent, note_all_sent
 from cloudverge_mount.servers.contact import Contact
 from cloudverge_mount.servers.leases import Leases
 from cloudverge_mount.servers.metaserver import MetaClient
 from cloudverge_mount.servers.reconnect import Link
 from cloudverge_mount.servers.session import START_WAIT_S, Session
 from cloudverge_mount.servers.tlserrors import Untrusted
-from cloudverge_protocol.errors import CloudVergeError, Unavailable
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Unavailable
 from cloudverge_protocol.ids import PROTOCOL_VERSION, SpaceId
 from cloudverge_protocol.jsontext import readable
-from cloudverge_protocol.messages import Hello, Purge, SessionOpen
+from cloudverge_protocol.messages import Hello, Purge, SessionOpen, SessionReply
 
 RETRY_S: Final = 0.25
 DRAIN_S: Final = 5.0
 CLOSE_WAIT_S: Final = 5.0
+WATCH_EVERY_S: Final = 1.0
+COPIED: Final = "a copy of its folder is used by another mount: unmount and mount again"
 
 T = TypeVar("T")
 _log = structlog.get_logger()
@@ -85,6 +92,7 @@ class SpaceUse:
     shows_past: bool = True
     is_strict: bool = False  # an fsync always needs the servers
     budgets: Budgets | None = None
+    outlasts_sign_in: bool = False  # unsent changes wait for cv login
 
 
 class OpenSpace:
@@ -108,12 +116,17 @@ class OpenSpace:
     ) -> None:
         self.identity = identity
         self.folder = folder
-        self.eviction = Eviction()
+        self.eviction = Eviction(folder.blocks)
+        self.stalls = Stalls()
         self.failures: list[str] = []
         self.endpoints = locate(ticket)
         self._ticket = ticket  # the last one: it also tells where the metaserver is
         self._locate = locate
         self._use = use
+        self._lineage = Lineage(folder.path)
+        self._is_taken = False  # a copy of the folder has continued its session
+        self._is_serving = False
+        self._dead_work = ""
 
     async def run(self, work: Callable[[trio.Nursery], Awaitable[None]]) -> None:
         """Open the space, do ``work``, send what is pending, and close the space. ``work`` may start background tasks.
@@ -121,22 +134,59 @@ class OpenSpace:
         Raises CloudVergeError if the space cannot be opened.
         """
         try:
-            async with trio.open_nursery() as nursery:
-                await self._open(nursery)
-                async with trio.open_nursery() as life:
-                    await life.start(self._live)
-                    await work(life)
-                    shipped = await self.ship(DRAIN_S)
-                    life.cancel_scope.cancel()
-                await self._close(shipped and await self._ship_rest())
-                nursery.cancel_scope.cancel()
+            while not self._is_serving:  # twice at most: nobody else knows a new id
+                async with trio.open_nursery() as nursery:
+                    await self._open(nursery)
+                    await (self._give_way() if self._is_taken else self._serve(work))
+                    nursery.cancel_scope.cancel()
         finally:
             self.folder.unlock()
 
+    async def _serve(self, work: Callable[[trio.Nursery], Awaitable[None]]) -> None:
+        self._is_serving = True
+        async with trio.open_nursery() as life:
+            await life.start(self._live)
+            await work(life)
+            shipped = await self.ship(DRAIN_S)
+            life.cancel_scope.cancel()
+        await self._close(shipped and await self._ship_rest())
+
+    async def _give_way(self) -> None:
+        """Leave the session to the copy. That may have sent our changes, so they are saved instead."""
+        recovery = self.folder.path / "recovery"
+        error = Denied(Code.FENCED, "a copy of this folder was used by another mount")
+        is_saved = not has_unsent(self.folder.path) or try_salvage(self.vfs, self.content, recovery, error)[1]
+        await self.content.aclose()
+        self.vfs.abandon()
+        with trio.move_on_after(CLOSE_WAIT_S), suppress(CloudVergeError):
+            await self.session.close()
+        if not is_saved:
+            raise NoRoom(
+                Code.NO_SPACE, f"unsent changes cannot be saved in {recovery}: make room, and try again"
+            )
+        begin_anew(self.folder.path)
+        self._is_taken = False
+
     # --- the session and its identity --------------------------------------------------------------------
 
+    async def _vet(self, reply: SessionReply) -> None:
+        self._is_taken = not self._lineage.follow(reply, self.session.history)
+        if self._is_taken and self._is_serving:
+            self.eviction.headline = "this mount has stopped"
+            self.eviction.lost(Denied(Code.FENCED, COPIED))
+            await trio.sleep_forever()
+
+    async def _ask_ticket(self) -> Ticket:
+        """With an expired sign-in, the servers count as away until ``cv login``."""
+        try:
+            return await self.identity.ticket()
+        except SignedOut as error:
+            if self._use.outlasts_sign_in and isinstance(error, Expired):
+                raise Unavailable(Code.UNREACHABLE, error.message) from None
+            raise
+
     async def _hello(self) -> Hello:
-        self._ticket = ticket = await self.identity.ticket()
+        self._ticket = ticket = await self._ask_ticket()
         return Hello(PROTOCOL_VERSION, ticket.ticket, self.identity.cluster, "", software(self._use.program))
 
     def _distrusted(self) -> None:
@@ -146,7 +196,13 @@ class OpenSpace:
     async def _is_entitled(self) -> None:
         """Ask auth whether the user still has the right. Raises the refusal of auth."""
         self.identity.renew()
-        await self.identity.ticket()
+        try:
+            await self._ask_ticket()
+        except SignedOut:
+            if self._use.outlasts_sign_in:
+                self.eviction.is_signed_out = True
+                self.eviction.headline = "this mount has stopped until you sign in and mount again"
+            raise
 
     def _address(self) -> tuple[str, int]:
         try:
@@ -168,16 +224,27 @@ class OpenSpace:
         )
         session = self.session = Session(meta, request, entitled=self._is_entitled, contact=contact)
         session.on_revoked(self.eviction.lost)
+        session.vet = self._vet
         await session.open()
         nursery.start_soon(self.keep, "session", session.run)
 
         def make_content(sink: Sink) -> Content:
-            self.content = Content(meta, session, self.identity.cluster, cache, sink, use.budgets, tls=tls)
+            self.content = Content(
+                meta,
+                session,
+                self.identity.cluster,
+                cache,
+                sink,
+                use.budgets,
+                tls=tls,
+                blocks=self.folder.blocks,
+            )
             return self.content
 
         vfs = self.vfs = await open_vfs(cache, session, meta, make_content, use.owners)
         if use.shows_past and not session.confined:
             vfs.show_past(lambda inos: meta.purge(Purge(space, session.session, inos)))
+        vfs.core.device_name = self._ticket.device_name or host
         vfs.core.is_strict = use.is_strict
         vfs.core.aside.save_files = partial(save_files, vfs, self.content)
         if not session.alone:
@@ -196,8 +263,28 @@ class OpenSpace:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self.keep, "content", self.content.run)
                 await nursery.start(self.keep, "vfs", self.vfs.run)
+                nursery.start_soon(self._watch)
                 task_status.started()
         self.eviction.life_ended.set()
+
+    async def _watch(self) -> None:
+        """Look for faults that raise no error."""
+        ledger = self.vfs.core.ledger
+        while not ledger.journal.is_deleted:
+            waiting = len(ledger.outbox) + len(ledger.holding) + self.content.pending_files
+            self.stalls.look(
+                trio.current_time(),
+                ledger.outbox.settled + self.content.progress,
+                is_waiting=waiting > 0 and not self.session.contact.is_away,
+            )
+            await trio.sleep(WATCH_EVERY_S)
+        self._stop_changes(f"the journal in {self.folder.path} was deleted")
+
+    def _stop_changes(self, cause: str) -> str:
+        reason = f"{cause}, so this mount accepts no more changes: unmount and mount again"
+        self.failures.append(reason)
+        self.session.is_stopped, self.content.stopped = True, reason
+        return reason
 
     async def keep(
         self,
@@ -206,17 +293,23 @@ class OpenSpace:
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Run background work whose failure must not end the process: it is logged and shown instead."""
+        """Run background work whose failure must not end the process. Its state is in doubt then, so the mount
+        becomes read-only, and the next one continues from the journal.
+        """
         try:
             await run(task_status=task_status)
         except Exception as error:
             _log.critical("background work failed", work=name, exc_info=error)
-            self.failures.append(f"{name} failed ({error!r}): unmount and mount again")
+            if not self._is_serving:
+                raise
+            self._dead_work = self._stop_changes(f"{name} failed ({sole_error(error)!r})")
 
     # --- ending ------------------------------------------------------------------------------------------
 
     async def sync(self) -> None:
         """Wait until all changes are on the servers. Raises Denied if the right to the space has ended."""
+        if self._dead_work and (self.vfs.status()["pending_entries"] or self.content.pending_files):
+            raise Unavailable(Code.INTERNAL, self._dead_work)
         await self.eviction.unless_lost(self.vfs.sync)
 
     async def ship(self, wait_s: float) -> bool:
@@ -245,6 +338,8 @@ class OpenSpace:
                 await self.vfs.aclose()
                 await self.content.aclose()
                 if shipped:
+                    note_all_sent(self.folder.path)
+                    self._lineage.end()
                     try:
                         await self.session.close()
                     except CloudVergeError as error:

@@ -4,11 +4,14 @@ In this order: requests of the kernel fail from now on (``REVOKED``), the kernel
 work ends, what was not shipped is kept for its author (``salvage``), and all that the cache folder holds of the
 space is removed. The mountpoint stays, answering EACCES, so that nobody writes into the bare folder below it.
 
+If only the sign-in has ended, or ``salvage`` fails, the journal and the spill stay for the next mount.
+
 What had been read before cannot be unread; this is for an honest mount. Must never ship or apply anything.
 """
 
 import shutil
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -17,7 +20,7 @@ import trio
 
 from cloudverge_mount.filedata.content import Content
 from cloudverge_mount.operations.vfs import Vfs
-from cloudverge_mount.process.salvage import salvage
+from cloudverge_mount.process.salvage import try_salvage
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied
 
 _log = structlog.get_logger()
@@ -31,8 +34,11 @@ Drop = Callable[[list[int], list[tuple[int, bytes]]], None]
 class Eviction:
     """``lost`` when the right is gone; ``run`` beside the mount does the rest; ``reason`` tells people."""
 
-    def __init__(self) -> None:
+    def __init__(self, blocks: Path | None = None) -> None:
         self.reason = ""
+        self.headline = "your right to this space has ended"
+        self.is_signed_out = False  # the user has the right, and can sign in again
+        self._blocks = blocks  # of the disk cache, if that is not in the cache folder
         self.life = trio.CancelScope()  # of the background work that needs the right
         self.life_ended = trio.Event()
         self._error: CloudVergeError | None = None
@@ -65,7 +71,7 @@ class Eviction:
         await self._noted.wait()
         error = self._error
         assert error is not None
-        self.reason = reason = f"your right to this space has ended: {error.message}"
+        self.reason = reason = f"{self.headline}: {error.message}"
         listed = bar()
         inodes, names = vfs.cached_by_kernel()
         drop([*inodes, *listed], names)  # first: until then the kernel answers by itself
@@ -73,19 +79,34 @@ class Eviction:
             scope.cancel()
         with trio.move_on_after(UNWIND_S):
             await self.life_ended.wait()  # it has files open that are closed below
-        folder = salvage(vfs, content, cache / "recovery", error)
+        folder, is_saved = None, False
+        if not self.is_signed_out:
+            folder, is_saved = try_salvage(vfs, content, cache / "recovery", error)
+        stays = not is_saved and await _keep_unsent(vfs, content)
         await content.aclose()
         vfs.abandon()
-        await trio.to_thread.run_sync(_remove, cache)
+        given = [] if stays else [cache / name for name in GIVEN]
+        await trio.to_thread.run_sync(_remove, [*given, self._blocks or cache / "blocks"])
         _log.critical("the right to the space is lost", reason=error.message, kept=str(folder or ""))
-        if folder:
+        if stays:
+            self.reason = f"{reason}; unsent changes are kept in {cache} for the next mount"
+        elif folder:
             self.reason = f"{reason}; what was not stored is kept in {folder}"
 
 
-def _remove(cache: Path) -> None:
-    for name in GIVEN:
-        path = cache / name
+async def _keep_unsent(vfs: Vfs, content: Content) -> bool:
+    """Make all unsent changes durable, also those of open files. Returns whether there are any."""
+    for ino in content.dirty_inodes():
+        content.save_locally(ino)
+    with suppress(CloudVergeError):
+        await vfs.core.disk.sync()
+    return bool(any(vfs.unsent()) or vfs.spilled())
+
+
+def _remove(paths: Iterable[Path]) -> None:
+    for path in paths:
         if path.is_dir():
             shutil.rmtree(path, ignore_errors=True)
         else:
-            path.unlink(missing_ok=True)
+            with suppress(OSError):
+                path.unlink()

@@ -6,7 +6,7 @@ the next command that reads the file removes it. The folder is private (0700), s
 
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -39,12 +39,13 @@ class MountRecord(msgspec.Struct, frozen=True):
     grant: int | None = None
     machine: bool = False  # mounted with a machine token, without an account
     arguments: tuple[str, ...] = ()  # of cvmount, to make the same mount later
+    cache_root: str = ""  # the user's cache, as this mount sees it
 
 
 def start_time(pid: int) -> int:
     """The start time of a process, in ticks since boot; 0 if there is no such process."""
     try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
         return 0 if fields[0] in "ZX" else int(fields[19])
     except (OSError, IndexError, ValueError):
         return 0
@@ -133,6 +134,12 @@ def _read(file: Path) -> MountRecord | None:
     for stale in (file, file.with_suffix(".sock")):
         stale.unlink(missing_ok=True)
     return None
+
+
+def mount_above(path: Path, mounts: Iterable[MountRecord]) -> MountRecord | None:
+    """The mount that contains this path. A mount can lie in another one."""
+    above = (record for record in mounts if path.is_relative_to(record.mountpoint))
+    return max(above, key=lambda record: len(record.mountpoint), default=None)
 
 
 def mount_at(mountpoint: Path) -> MountRecord | None:

@@ -2,73 +2,140 @@
 
 They go to a folder below ``recovery``, for the user, and nothing applies them. ``changes.jsonl`` has the operations as
 lines of JSON. ``files`` has the files, with the bytes that were dirty or in the spill file, and holes for the rest.
-Bytes of an open file that were uploaded, but not committed, are lost.
+Bytes that were uploaded, but not committed, come from the disk cache, as far as it has them.
 
 A name that came from a server never leads out of the folder. A file that cannot be written is logged; the others are
-saved, and the caches are removed in any case.
+saved.
 """
 
 import os
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from itertools import chain
 from pathlib import Path
+from typing import Final
 
 import structlog
 
 from cloudverge_mount.filedata.content import Content
+from cloudverge_mount.filedata.interface import Spilled
 from cloudverge_mount.journal.refused import write_changes
+from cloudverge_mount.localdisk import sync_path, sync_tree
 from cloudverge_mount.operations.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.inodes import Extent
+from cloudverge_protocol.operations import Write
+
+NOT_SHIPPED: Final = "-not-shipped"
 
 _log = structlog.get_logger()
 
 
 def salvage(vfs: Vfs, content: Content, recovery: Path, error: CloudVergeError) -> Path | None:
     """Save all changes that were not sent. Returns their folder, or None if there were none."""
+    return try_salvage(vfs, content, recovery, error)[0]
+
+
+def try_salvage(
+    vfs: Vfs, content: Content, recovery: Path, error: CloudVergeError
+) -> tuple[Path | None, bool]:
+    """``salvage``, and whether all is on the disk. Only then may the journal and the spill be deleted."""
     entries, held = vfs.unsent()
-    spilled = vfs.spilled()
-    unstored = list(dict.fromkeys((*content.dirty_inodes(), *spilled)))
+    spilled, uploaded = vfs.spilled(), _uploaded(vfs)
+    unstored = list(dict.fromkeys((*content.dirty_inodes(), *spilled, *uploaded)))
     if not (entries or held or unstored):
-        return None
-    folder = recovery / f"{time.strftime('%Y%m%d-%H%M%S')}-not-shipped"
+        return None, True
+    folder = recovery / f"{time.strftime('%Y%m%d-%H%M%S')}{NOT_SHIPPED}"
+    paths = vfs.known_paths(unstored)
     try:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        kept = [
+            keep(folder / "files", paths.of(ino), ino, _pieces(vfs, content, ino, spilled, uploaded))
+            for ino in unstored
+        ]
         write_changes(folder / "changes.jsonl", entries, held, error)
+        sync_tree(folder)
+        sync_path(recovery.parent)
     except OSError as failure:
         _log.error("changes that were not shipped could not be kept", folder=str(folder), error=str(failure))
-    paths = vfs.known_paths(unstored)
-    for ino in unstored:
-        keep(folder / "files", paths.of(ino), ino, content.unstored_pieces(ino, spilled.get(ino, ())))
-    return folder
+        return folder, False
+    return folder, all(kept)
+
+
+def saved_instead(cache: Path) -> list[str]:
+    """A line for ``cv status`` about each folder of ``salvage`` that the user has not deleted."""
+    return [
+        f"changes were not sent; they are saved in {path}: delete this folder when you do not need them"
+        for path in sorted(cache.glob(f"recovery/*{NOT_SHIPPED}"))
+    ]
 
 
 def save_files(vfs: Vfs, content: Content, inodes: Collection[InodeId], folder: Path) -> None:
     """Save the bytes of these files that may be on this device only."""
-    spilled, paths = vfs.spilled(), vfs.known_paths(inodes)
+    spilled, uploaded, paths = vfs.spilled(), _uploaded(vfs), vfs.known_paths(inodes)
     for ino in inodes:
-        pieces = content.unstored_pieces(ino, spilled.get(ino, ()))
+        pieces = _pieces(vfs, content, ino, spilled, uploaded)
         if (first := next(pieces, None)) is not None:
             keep(folder, paths.of(ino), ino, chain((first,), pieces))
+    with suppress(OSError):
+        sync_tree(folder)
 
 
-def keep(folder: Path, path: Path, ino: InodeId, pieces: Iterable[tuple[int, bytes]]) -> None:
-    """Write the bytes of a file to ``path`` below ``folder``, or under its number where that cannot be."""
+def _uploaded(vfs: Vfs) -> dict[InodeId, list[Extent]]:
+    """The extents of all Writes that are not committed, oldest first."""
+    entries, held = vfs.unsent()
+    found: dict[InodeId, list[Extent]] = {}
+    for op in chain((entry.op for entry in entries), (each.op for each in held)):
+        if isinstance(op, Write) and op.extents:
+            found.setdefault(op.ino, []).extend(op.extents)
+    return found
+
+
+def _pieces(
+    vfs: Vfs,
+    content: Content,
+    ino: InodeId,
+    spilled: Mapping[InodeId, list[Spilled]],
+    uploaded: Mapping[InodeId, list[Extent]],
+) -> Iterator[tuple[int, bytes]]:
+    """The bytes of a file that this device has, with their offsets, oldest first."""
+    pieces = content.unstored_pieces(ino, spilled.get(ino, ()))
+    if ino in uploaded:
+        cached = (
+            (each.offset + at - each.chunk_offset, data)
+            for each in uploaded[ino]
+            for at, data in content.cached_pieces(
+                each.chunk, each.chunk_offset, each.chunk_offset + each.length
+            )
+        )
+        pieces = chain(pieces, cached, content.unstored_pieces(ino, ()))
+    node = vfs.core.rows.node(ino)
+    now = vfs.core.pendings.get(ino) or (node.row if node else None)
+    if now is None or not now.size:
+        return pieces
+    size = now.size  # an earlier save can be longer
+    return ((offset, data[: size - offset]) for offset, data in pieces if offset < size)
+
+
+def keep(folder: Path, path: Path, ino: InodeId, pieces: Iterable[tuple[int, bytes]]) -> bool:
+    """Write the bytes of a file to ``path`` below ``folder``, or else under its number. Returns whether it could."""
     try:
         try:
             fd = _create(folder / path)
         except OSError:  # too long, or another file is there
             fd = _create(folder / f"inode-{ino}")
-        try:
+        with open(fd, "wb") as file:
             for offset, data in pieces:
-                os.pwrite(fd, data, offset)
-        finally:
-            os.close(fd)
+                file.seek(offset)
+                file.write(data)
     except OSError as failure:
         _log.error(
             "a file that was not shipped could not be kept", ino=ino, path=str(path), error=str(failure)
         )
+        return False
+    return True
 
 
 def _create(path: Path) -> int:

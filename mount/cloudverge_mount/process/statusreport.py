@@ -95,6 +95,8 @@ class ServerList:
         self._tls = tls
         self._known: list[dict[str, Any]] = []
         self._asked_at = -FRESH_S
+        # Keys of the status. "unknown": why the mount cannot tell whether files can be read.
+        self.health: dict[str, Any] = {"unknown": "the cluster does not name the metaserver's HTTP address"}
 
     async def get(self, url: str, ticket: str) -> list[dict[str, Any]]:
         """The servers, each with name, state and room; empty if that is not to be had now."""
@@ -105,8 +107,14 @@ class ServerList:
                 timeout=TIMEOUT_S, verify=self._tls or url.startswith("https:"), trust_env=False
             ) as http:
                 answer = await http.get(f"{url}/v1/servers", headers={"Authorization": f"Bearer {ticket}"})
-            self._known = list(answer.raise_for_status().json()["servers"])
+            told = answer.raise_for_status().json()
+            self._known = list(told["servers"])
+            self.health = {
+                "unknown": "" if told.get("is_known", True) else "not all storage servers have reported yet",
+                "has_unreadable_files": told.get("has_unreadable_files", False),
+            }
         except (httpx.HTTPError, CloudVergeError, ValueError, KeyError, TypeError):
-            self._known = []
-        self._asked_at = trio.current_time()
+            self._known, self.health = [], {"unknown": "the metaserver did not answer"}
+        if not self.health["unknown"]:
+            self._asked_at = trio.current_time()
         return self._known

@@ -5,13 +5,36 @@ from typing import Final
 
 import trio
 
-from cloudverge_mount.process.cachefolder import CacheFolder
+from cloudverge_mount.process.cachefolder import CacheFolder, Home
 from cloudverge_mount.process.controlclient import ask
+from cloudverge_mount.process.copiedfolder import settle
+from cloudverge_mount.process.migration import migrate_all, separate_blocks
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
+from cloudverge_mount.process.statefolders import choose, is_used, moved_to
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
 
 FOLDER_WAIT_S: Final = 15.0  # for a mount that is just ending
 RETRY_S: Final = 0.25
+
+
+async def take_folder_of(home: Home, given: Path | None, *, owned: bool) -> CacheFolder:
+    """Reserve the folder for this owner, and move those of earlier versions. ``given``: by --cache-dir."""
+    if given is not None and moved_to(given) is None and is_used(given):
+        folder = await take_folder(given)  # first, so that it stays where it is
+        await trio.to_thread.run_sync(migrate_all)
+    else:
+        await trio.to_thread.run_sync(migrate_all)
+        path = choose(home, all_mounts(), owned=owned) if given is None else moved_to(given) or given
+        folder = await take_folder(path)
+        if path != given:
+            folder.blocks = separate_blocks(path)
+    try:
+        folder.belong_to(home)
+        settle(folder.path)
+    except BaseException:
+        folder.unlock()
+        raise
+    return folder
 
 
 async def take_folder(path: Path) -> CacheFolder:

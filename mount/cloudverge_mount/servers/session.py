@@ -75,6 +75,8 @@ class Session(GrantedSession):
         self._asked = 0
         self._tried = trio.Event()  # set after each attempt to renew or open
         self.trouble = ""  # the reason why the space is read-only, for the user
+        self.is_stopped = False  # this mount accepts no more changes
+        self.vet: Callable[[SessionReply], Awaitable[None]] | None = None  # before a new incarnation is used
 
     # --- state --------------------------------------------------------------------------------------
 
@@ -99,7 +101,7 @@ class Session(GrantedSession):
     @property
     def read_only(self) -> bool:
         """Whether the space is read-only, because of the user's role or a lost right."""
-        return self._granted.read_only or bool(self.trouble)
+        return self._granted.read_only or bool(self.trouble) or self.is_stopped
 
     @property
     def valid_until(self) -> float:
@@ -179,6 +181,8 @@ class Session(GrantedSession):
         async with self._asking:
             asked_at = self._clock()
             reply = await self._meta.open_session(self._request)
+            if self.vet is not None:
+                await self.vet(reply)
             self._reply = reply
             self._told(asked_at, reply)
             self._restart_use(reply.used_bytes, reply.used_inodes, reply.seq)

@@ -211,6 +211,18 @@ async def test_after_revocation_requests_fail_first_and_the_cache_is_deleted_las
     mounts.vfs = None
 
 
+async def test_the_journal_stays_if_the_recovery_folder_cannot_be_written(mounts, root):
+    vfs, eviction = await mounts.start(), Eviction()
+    await vfs.mkdir(1, b"unsent", 0o755, root)
+    (mounts.folder / "recovery").write_text("a file where the folder should be")
+    eviction.life_ended.set()
+    eviction.lost(LOST)
+    await eviction.run(mounts.folder, tuple, vfs, Unstored(), lambda inodes, names: None)
+    assert "for the next mount" in eviction.reason
+    await mounts.start()
+    assert b"unsent" in await mounts.names(1)
+
+
 async def test_a_call_that_waits_for_background_work_fails_when_access_is_revoked(mounts, nursery):
     eviction, vfs = Eviction(), await mounts.start()
     eviction.life_ended.set()

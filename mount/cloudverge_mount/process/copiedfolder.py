@@ -1,0 +1,155 @@
+"""Recognizes a folder that was copied. Two mounts with one ``cache-id`` would end each other's session.
+
+``place`` says where the folder was used last. A copy without unsent changes gets a new id. One with unsent changes is
+refused, because only one of the two may send them.
+
+A disk image or a backup comes back at the same place. There the metaserver's reply shows it: ``incarnation`` names
+the last one that this folder has opened, and only another folder can have closed it or used a later one.
+"""
+
+import contextlib
+import os
+import shutil
+import socket
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from cloudverge_mount.journal.outbox import item_of
+from cloudverge_mount.journal.segments import records_in
+from cloudverge_mount.process.cachefolder import write_durably
+from cloudverge_mount.process.unsent import has_unsent
+from cloudverge_protocol import jsontext
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.messages import SessionReply
+
+MACHINE_ID: Final = Path("/etc/machine-id")
+TAKEN: Final = b"taken by a copy"
+CLOSED: Final = b"closed "
+
+
+class Place(msgspec.Struct, frozen=True):
+    """Where a folder is. The name of the host can change while the folder stays."""
+
+    machine: str
+    host: str
+    path: str
+
+
+def _read(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return b""
+
+
+def _place_of(folder: Path) -> Place:
+    return Place(os.fsdecode(_read(MACHINE_ID).strip()), socket.gethostname(), str(folder.resolve()))
+
+
+def share_an_id(folder: Path, other: Path) -> bool:
+    """Whether these are two folders of the same session."""
+    return _read(folder / "cache-id") == _read(other / "cache-id") != b"" and not folder.samefile(other)
+
+
+def mark_as_copy(folder: Path, original: Path) -> None:
+    """For a copy that an earlier version has left without a ``place``."""
+    write_durably(folder / "place", jsontext.encode(_place_of(original)))
+
+
+def settle(folder: Path) -> None:
+    """Before a session is opened: give a copy its own id. Raises Refused for a copy with unsent changes."""
+    if _read(folder / "incarnation") == TAKEN and not has_unsent(folder):
+        begin_anew(folder)
+    here = _place_of(folder)
+    try:
+        last = jsontext.decode(_read(folder / "place"), Place)
+    except msgspec.DecodeError:
+        last = None
+    if last == here:
+        return
+    if last is not None:
+        if not has_unsent(folder):
+            begin_anew(folder)
+        elif last.machine != here.machine or share_an_id(folder, Path(last.path)):
+            raise Refused(
+                Code.INVALID,
+                f"{folder} is a copy of {last.path} on {last.host}, with changes that were not uploaded. If the "
+                f"original is still used, it sends them: delete this copy. If not, delete only {folder / 'place'}, "
+                "and this copy sends them. Then mount again",
+            )
+    _note(folder / "place", jsontext.encode(here))
+
+
+def begin_anew(folder: Path) -> None:
+    """Drop the session of this folder. Its id goes last, because no other session can send its journal."""
+    with contextlib.suppress(FileNotFoundError):
+        for segment in sorted((folder / "journal").iterdir()):  # acknowledgements outlast their entries
+            segment.unlink()
+    for name in ("journal", "spill"):
+        shutil.rmtree(folder / name, ignore_errors=True)
+    for path in (
+        *folder.glob("replica.sqlite3*"),
+        folder / "sent",
+        folder / "cache-id",
+        folder / "incarnation",
+    ):
+        path.unlink(missing_ok=True)
+
+
+def _note(path: Path, data: bytes) -> None:
+    """On a full disk, no note is better than an outdated one."""
+    try:
+        write_durably(path, data)
+    except OSError:
+        with contextlib.suppress(OSError):
+            path.unlink()
+
+
+def was_continued(last: int, high_water: Mapping[int, int]) -> bool:
+    """Whether another folder has used the session since incarnation ``last``. Pure.
+
+    A later incarnation without entries proves nothing: the reply to an own request may have been lost.
+    """
+    return last not in high_water or any(number for each, number in high_water.items() if each > last)
+
+
+class Lineage:
+    """The last incarnation of one folder."""
+
+    def __init__(self, folder: Path) -> None:
+        self._path = folder / "incarnation"
+
+    def follow(self, reply: SessionReply, history: str) -> bool:
+        """The session was opened. Returns False if a copy of the folder has used it meanwhile."""
+        if reply.read_only:
+            return True
+        session = f"{history} {reply.session}".encode()  # a restored database has another history
+        is_taken = self._is_taken(session, reply)
+        _note(self._path, TAKEN if is_taken else b"%s %d" % (session, reply.incarnation))
+        return not is_taken
+
+    def _is_taken(self, session: bytes, reply: SessionReply) -> bool:
+        note = _read(self._path)
+        known, _, last = note.rpartition(b" ")
+        high_water = {int(each): int(number) for each, number in reply.high_water}
+        if known.removeprefix(CLOSED) != session or not last.isdigit():
+            return note == TAKEN
+        if known.startswith(CLOSED):  # a new id costs nothing then, so a suspicion is enough
+            is_open = any(int(last) < each < reply.incarnation for each in high_water)
+            return is_open and not has_unsent(self._path.parent)
+        # Earlier versions do not keep the note, but their entries are in the journal.
+        return was_continued(int(last), high_water) and was_continued(
+            max(int(last), self._last_in_journal()), high_water
+        )
+
+    def _last_in_journal(self) -> int:
+        items = map(item_of, records_in(self._path.with_name("journal")))
+        return max((item.incarnation for item in items if item is not None), default=0)
+
+    def end(self) -> None:
+        """Before this folder closes its session."""
+        if (note := _read(self._path)) and note != TAKEN:
+            _note(self._path, CLOSED + note.removeprefix(CLOSED))

@@ -1,0 +1,171 @@
+"""Where mounts keep their folders, and which of them need attention although no mount uses them.
+
+$XDG_STATE_HOME/cloudverge/NAME            journal, spill, recovery, database, ids, log
+$XDG_STATE_HOME/cloudverge/NAME.2          a further folder of the same owner
+$XDG_STATE_HOME/cloudverge/elsewhere/      a symlink to each folder of --cache-dir
+$XDG_CACHE_HOME/cloudverge/NAME/blocks     the disk cache, which may vanish at any time
+$XDG_CACHE_HOME/cloudverge/NAME/home       the path of the rest; earlier versions refuse such a folder
+"""
+
+import contextlib
+import hashlib
+import itertools
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+import platformdirs
+
+from cloudverge_mount.kernel.mounttable import mounted_at
+from cloudverge_mount.process.cachefolder import Home, folder_names, write_durably
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, is_alive
+from cloudverge_mount.process.unsent import has_unsent
+from cloudverge_protocol import jsontext
+
+MOVED: Final = b"moved to "
+
+
+def state_root() -> Path:
+    """The folder for all that must not be lost."""
+    return platformdirs.user_state_path("cloudverge")
+
+
+def cache_root() -> Path:
+    """The folder for all that the servers have, too."""
+    return platformdirs.user_cache_path("cloudverge")
+
+
+def is_used(folder: Path) -> bool:
+    """Whether a mount has kept its state in this folder."""
+    return os.path.exists(folder / "cache-id") or os.path.exists(folder / "journal")
+
+
+def free_path(name: str, infix: str = "") -> Path:
+    """A path for a new state folder."""
+    names = itertools.chain([name], (f"{name}.{infix}{number}" for number in itertools.count(2)))
+    return next(path for each in names if not os.path.lexists(path := state_root() / each))
+
+
+def choose(home: Home, running: Sequence[MountRecord], *, owned: bool) -> Path:
+    """The folder of a mount without --cache-dir. Among several, one with unsent changes comes first.
+
+    Mounts with different XDG_CACHE_HOME can run at the same time, each with a folder of its own.
+    """
+    names = folder_names(home, owned=owned)
+    found = [path for name in names if is_used(path := cache_root() / name)]  # could not be moved
+    for name in names:
+        paths = sorted(state_root().glob(f"{name}*"))
+        found += [
+            path for path in paths if path.name == name or (path.stem == name and path.suffix[1:].isdecimal())
+        ]
+    found = [path for path in found if _may_belong(path, home)]
+    others = {each.cache_dir for each in running if each.cache_root not in ("", str(cache_root()))}
+    found = [path for path in found if str(path) not in others]
+    if len(found) > 1:
+        found.sort(key=lambda path: not has_unsent(path))
+    if found:
+        return found[0]
+    return free_path(names[0]) if os.access(state_root(), os.W_OK) else cache_root() / names[0]
+
+
+def _may_belong(folder: Path, home: Home) -> bool:
+    try:
+        return home.may_own((folder / "home").read_text(errors="replace"))
+    except OSError:
+        return True
+
+
+def leave_pointer(cache: Path, state: Path) -> None:
+    """Keep earlier versions from beginning anew in ``cache``, where they would not see the unsent changes."""
+    if not is_used(cache) and cache.resolve() != state.resolve() and moved_to(cache) != state:
+        with contextlib.suppress(OSError):
+            cache.mkdir(mode=0o700, parents=True, exist_ok=True)
+            write_durably(cache / "home", MOVED + jsontext.encode(str(state)))
+
+
+def moved_to(cache: Path) -> Path | None:
+    """The state folder that ``leave_pointer`` has noted here."""
+    with contextlib.suppress(OSError, msgspec.DecodeError):
+        if (text := (cache / "home").read_bytes()).startswith(MOVED):
+            return Path(jsontext.decode(text.removeprefix(MOVED), str))
+    return None
+
+
+def unsafe_place(folder: Path) -> str:
+    """A warning if a mount without --cache-dir had to stay in the user's cache; else empty."""
+    if folder.parent != cache_root() or cache_root().resolve() == state_root().resolve():
+        return ""
+    return (
+        f"unsent changes are kept in {folder}, where cleaners may delete them: "
+        f"make sure that {state_root()} is writable and has room, then mount again"
+    )
+
+
+def remember(record: MountRecord) -> None:
+    """Let commands find the folder of this mount after its end. A full disk must not prevent the mount."""
+    folder, links = Path(record.cache_dir), state_root() / "elsewhere"
+    with contextlib.suppress(OSError):
+        (folder / "mount.json").write_bytes(jsontext.encode(record))
+    if folder.parent != state_root():
+        with contextlib.suppress(OSError):
+            links.mkdir(mode=0o700, parents=True, exist_ok=True)
+            for link in links.iterdir():
+                if not os.path.exists(link):
+                    link.unlink(missing_ok=True)
+            (links / hashlib.sha256(bytes(folder)).hexdigest()[:16]).symlink_to(folder)
+
+
+class Unmounted(NamedTuple):
+    """A folder without a running mount. ``is_dead``: the process was killed, and its mountpoint gives errors."""
+
+    folder: str
+    mountpoint: str  # "" if an earlier version used it last
+    has_unsent: bool
+    is_dead: bool
+
+    def in_words(self) -> str:
+        """One line for the user."""
+        state = "its process has ended" if self.is_dead else "not mounted"
+        if not self.has_unsent:
+            return f"{self.mountpoint}: {state}: mount it again, or run cvumount"
+        return (
+            f"{self.mountpoint or 'a space'}: {state}, with changes that are not uploaded: "
+            f"mount it again to send them; they are in {self.folder}"
+        )
+
+
+def unmounted() -> list[Unmounted]:
+    """The folders of this user that need attention."""
+    caches = list(cache_root().glob("*"))
+    paths = [
+        *state_root().glob("*"),
+        *state_root().glob("elsewhere/*"),
+        *caches,
+        *filter(None, map(moved_to, caches)),
+    ]
+    folders = {path.resolve() for path in paths if is_used(path) and path.suffix not in (".PART", ".MOVED")}
+    running = all_mounts()
+    found = []
+    for folder in sorted(folders - {Path(each.cache_dir).resolve() for each in running}):
+        last = _last_mount(folder)
+        is_dead = last is not None and _is_dead(last, running)
+        each = Unmounted(str(folder), last.mountpoint if last else "", has_unsent(folder), is_dead)
+        if each.has_unsent or each.is_dead:
+            found.append(each)
+    return found
+
+
+def _is_dead(last: MountRecord, running: Sequence[MountRecord]) -> bool:
+    if is_alive(last) or any(each.mountpoint == last.mountpoint for each in running):
+        return False
+    there = mounted_at(Path(last.mountpoint))
+    return there is not None and there.kind == "fuse.cloudverge"
+
+
+def _last_mount(folder: Path) -> MountRecord | None:
+    try:
+        return jsontext.decode((folder / "mount.json").read_bytes(), MountRecord)
+    except (OSError, msgspec.DecodeError):
+        return None

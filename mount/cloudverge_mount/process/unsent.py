@@ -1,0 +1,63 @@
+"""Tells whether a folder of a mount has unsent changes, without the servers and without changing the folder.
+
+A mount that has sent everything notes the end of its journal in ``sent``. Otherwise the journal is read. A change
+counts as unsent until its acknowledgement is there.
+"""
+
+import contextlib
+from pathlib import Path
+
+from cloudverge_protocol.errors import CloudVergeError
+
+
+def note_all_sent(folder: Path) -> None:
+    """The servers have everything in the journal, which is closed."""
+    with contextlib.suppress(OSError):
+        (folder / "sent").write_bytes(_journal_end(folder))
+
+
+def has_unsent(folder: Path) -> bool:
+    """True also if the journal cannot be read."""
+    try:
+        end = _journal_end(folder)
+        with contextlib.suppress(FileNotFoundError):
+            if (folder / "sent").read_bytes() == end:
+                return False
+        return bool(end) and _finds_unsent(folder)
+    except (OSError, CloudVergeError):
+        return True
+
+
+def _journal_end(folder: Path) -> bytes:
+    last = max((folder / "journal").glob("*.log"), default=None)
+    if last is None:
+        return b""
+    found = last.stat()
+    return f"{last.name} {found.st_size} {int(found.st_mtime)}\n".encode()
+
+
+def _finds_unsent(folder: Path) -> bool:
+    # These are slow to import, and cv status and cvumount seldom need them.
+    from cloudverge_mount.journal import records
+    from cloudverge_mount.journal.outbox import entry_of, item_of
+    from cloudverge_mount.journal.replay import Verdicts
+    from cloudverge_mount.journal.segments import records_in
+    from cloudverge_protocol.codec import decode
+    from cloudverge_protocol.operations import ChunkDone, Reap
+
+    verdicts, waiting = Verdicts({}), set[int]()
+    for found in records_in(folder / "journal"):
+        verdicts.learn(found)
+        if found.kind == records.HELD:
+            waiting.add(decode(records.HeldRecord, found.payload).hold)
+        elif found.kind == records.RELEASED:
+            waiting.discard(decode(records.ReleasedRecord, found.payload).hold)
+    if waiting - verdicts.aside_holds or verdicts.torn(lambda _: False):  # all files that need the spill
+        return True
+    return any(
+        not verdicts.is_committed(item.incarnation, item.number)
+        and not verdicts.is_aside(item.incarnation, item.number)
+        and not isinstance(entry_of(item).op, ChunkDone | Reap)
+        for item in map(item_of, records_in(folder / "journal"))
+        if item is not None
+    )
