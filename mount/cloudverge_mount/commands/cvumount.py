@@ -6,7 +6,6 @@ mount. ``--force`` does not wait, and unmounts even if programs use the mount.
 
 import contextlib
 import os
-import select
 import signal
 import sys
 import time
@@ -14,16 +13,19 @@ from pathlib import Path
 from typing import Final
 
 from cloudverge_mount.commands.occupants import occupants
-from cloudverge_mount.commands.terminal import show
+from cloudverge_mount.commands.terminal import clean, show
 from cloudverge_mount.kernel.mounttable import mounted_at, unmount
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, is_alive, mount_at
+from cloudverge_mount.process.statefolders import unmounted
+from cloudverge_mount.process.unsent import has_unsent
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 
 PATIENT_S: Final = 1.0
 END_WAIT_S: Final = 30.0
 TRIES: Final = 4
 PAUSE_S: Final = 0.1
+POLL_S: Final = 0.01
 
 
 def find(mountpoint: Path) -> MountRecord | None:
@@ -41,10 +43,11 @@ def find(mountpoint: Path) -> MountRecord | None:
 def drain(record: MountRecord) -> None:
     """Wait until all changes are uploaded and committed. Raises if that fails and can still succeed later."""
     try:
-        show(ask(Path(record.socket), "sync"))
+        for reason in show(ask(Path(record.socket), "sync")).get("not_sent", ()):
+            _warn(reason)
     except CloudVergeError as error:
         if reason := right_ended(record):
-            print(f"cvumount: {reason}", file=sys.stderr)
+            _warn(reason)
             return
         raise type(error)(
             error.code,
@@ -62,27 +65,26 @@ def right_ended(record: MountRecord) -> str:
 
 def wait_until_ended(record: MountRecord) -> None:
     """Wait for the process of the mount. Tell it to end if another mount namespace still holds the mount."""
-    try:
-        handle = os.pidfd_open(record.pid)
-    except OSError:
+    if _ends_within(record, PATIENT_S):
         return
-    try:
-        if not is_alive(record) or _ends_within(handle, PATIENT_S):
-            return
-        with contextlib.suppress(CloudVergeError):
-            list(ask(Path(record.socket), "end"))
-        if not _ends_within(handle, END_WAIT_S):
-            raise Unavailable(
-                Code.TIMEOUT, f"unmounted, but process {record.pid} is still saving its changes"
-            )
-    finally:
-        os.close(handle)
+    with contextlib.suppress(CloudVergeError):
+        list(ask(Path(record.socket), "end"))
+    if not _ends_within(record, END_WAIT_S):
+        raise Unavailable(Code.TIMEOUT, f"unmounted, but process {record.pid} is still saving its changes")
 
 
-def _ends_within(handle: int, timeout_s: float) -> bool:
-    poll = select.poll()
-    poll.register(handle, select.POLLIN)
-    return bool(poll.poll(timeout_s * 1000))
+def _ends_within(record: MountRecord, timeout_s: float) -> bool:
+    """Polls, because some builds of Python lack ``os.pidfd_open``, and some containers forbid it."""
+    give_up_at = time.monotonic() + timeout_s
+    while is_alive(record):
+        if time.monotonic() > give_up_at:
+            return False
+        time.sleep(POLL_S)
+    return True
+
+
+def _warn(text: str) -> None:
+    print(f"cvumount: {clean(text)}", file=sys.stderr)
 
 
 def unmount_and_wait(mountpoint: Path, *, force: bool) -> None:
@@ -92,10 +94,21 @@ def unmount_and_wait(mountpoint: Path, *, force: bool) -> None:
     if record is not None and not force:
         drain(record)
     _unmount(mountpoint, lazy=force or record is None)
-    if record is not None:
+    if record is None:
+        left = [each.folder for each in unmounted() if each.has_unsent and each.mountpoint == str(mountpoint)]
+    else:
         if force:
-            os.kill(record.pid, signal.SIGTERM)
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(record.pid, signal.SIGTERM)
         wait_until_ended(record)
+        left = [record.cache_dir] if has_unsent(Path(record.cache_dir)) else []
+    if left:
+        told = (
+            f"unmounted, but some changes are not uploaded: the next mount sends them from {', '.join(left)}"
+        )
+        if record is not None and not force:
+            raise Unavailable(Code.UNAVAILABLE, told)
+        _warn(told)
 
 
 def _unmount(mountpoint: Path, *, lazy: bool) -> None:

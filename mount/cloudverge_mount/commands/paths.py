@@ -17,7 +17,7 @@ from cloudverge_mount.account.serverapi import People
 from cloudverge_mount.commands.terminal import show
 from cloudverge_mount.kernel.mounttable import resolve
 from cloudverge_mount.process.controlclient import ask
-from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 
@@ -61,7 +61,7 @@ def locate(
 ) -> Located:
     """The path that ``text`` names; raises Refused. A colon may also be part of an existing name."""
     absolute = resolve(Path(text))
-    mount = next((each for each in mounts if absolute.is_relative_to(each.mountpoint)), None)
+    mount = mount_above(absolute, mounts)
     space, colon, below = text.partition(":")
     named = bool(colon and space) and "/" not in space
     if mount is not None and (not named or exists(text)):

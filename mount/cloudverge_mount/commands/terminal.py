@@ -23,25 +23,26 @@ def _escape(letter: str) -> str:
     return f"\\x{ord(letter) & 0xFF:02x}" if is_byte else letter.encode("unicode_escape").decode()
 
 
-def show(answers: Iterable[dict[str, Any]]) -> None:
-    """Wait for a sync to end, and show its progress. Prints nothing if it ends at once."""
-    if sys.stderr.isatty():
-        _show_live(answers)
-    else:
-        _show_plainly(answers)
+def show(answers: Iterable[dict[str, Any]]) -> dict[str, Any]:
+    """Wait for a sync to end, and show its progress. Prints nothing if it ends at once. Returns the last answer."""
+    return _show_live(answers) if sys.stderr.isatty() else _show_plainly(answers)
 
 
-def _show_live(answers: Iterable[dict[str, Any]]) -> None:
+def _show_live(answers: Iterable[dict[str, Any]]) -> dict[str, Any]:
     from rich.console import Console  # slow to import, and needed only on a terminal
 
+    status: dict[str, Any] = {}
     with Console(stderr=True).status("uploading") as line:
         for status in answers:
             line.update(f"still to upload: {pending_in_words(status)}")
+    return status
 
 
-def _show_plainly(answers: Iterable[dict[str, Any]]) -> None:
+def _show_plainly(answers: Iterable[dict[str, Any]]) -> dict[str, Any]:
+    status: dict[str, Any] = {}
     said_at = time.monotonic()
     for status in answers:
         if time.monotonic() - said_at > PLAIN_EVERY_S and not status.get("done"):
             print(f"still to upload: {pending_in_words(status)}", file=sys.stderr)
             said_at = time.monotonic()
+    return status

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from cloudverge_mount.process.pendingwork import pending_in_words, size_in_words
 
 ALMOST_FULL: Final = 0.95
+CLOCK_OFF_S: Final = 5.0
 
 Status = dict[str, Any]
 
@@ -20,14 +21,15 @@ class Verdict(NamedTuple):
     text: str
 
 
-def verdict(mounts: Sequence[Status]) -> Verdict:
-    """The state of all mounts of a user."""
-    if not mounts:
-        return Verdict(True, "nothing is mounted; cvmount DIR mounts your space")
+def verdict(mounts: Sequence[Status], unmounted: Sequence[str] = ()) -> Verdict:
+    """The state of all mounts of a user. ``unmounted``: the problems of those that do not run."""
     troubles = [f"{mount['mountpoint']}: {found[0]}" for mount in mounts if (found := problems_of(mount))]
+    troubles += unmounted
     if troubles:
         others = f" (and {len(troubles) - 1} more, see below)" if len(troubles) > 1 else ""
         return Verdict(False, troubles[0] + others)
+    if not mounts:
+        return Verdict(True, "nothing is mounted; cvmount DIR mounts your space")
     pending = [f"{left} at {mount['mountpoint']}" for mount in mounts if (left := pending_in_words(mount))]
     return Verdict(True, f"all is well: {_uploading(pending)}")
 
@@ -40,12 +42,33 @@ def problems_of(mount: Status) -> list[str]:
     """The problems of one mount, the most important first."""
     rules = () if mount.get("is_away") else _RULES  # the rules judge servers, whose state is unknown now
     found = [mount.get("right_ended", ""), *(rule(mount) for rule in rules), *mount["degraded"]]
+    if mount.get("unknown") and not mount.get("right_ended"):
+        found.append(f"it is not known yet whether your files can be read: {mount['unknown']}")
     return [problem for problem in dict.fromkeys(found) if problem]
+
+
+def name_of(server: Status) -> str:
+    """As in ``cv nodes``. Earlier metaservers send no label."""
+    return str(server.get("label") or server.get("name"))
+
+
+def _files_unreadable(mount: Status) -> str:
+    if not mount.get("has_unreadable_files"):
+        return ""
+    return f"some files cannot be read: cv doctor {mount['mountpoint']} lists them"
+
+
+def _clocks_wrong(mount: Status) -> str:
+    return "; ".join(
+        f"the clock of {name_of(server)} is {abs(off):.0f} s {'ahead' if off > 0 else 'behind'}: synchronize it"
+        for server in mount.get("servers", [])
+        if abs(off := server.get("clock_ahead_s") or 0) > CLOCK_OFF_S
+    )
 
 
 def _servers_away(mount: Status) -> str:
     servers = mount.get("servers", [])
-    silent = [str(server["name"]) for server in servers if server["state"] == "silent"]
+    silent = [name_of(server) for server in servers if server["state"] == "silent"]
     if not silent:
         return ""
     return f"{len(silent)} of {len(servers)} storage servers do not answer: start {', '.join(silent)} again"
@@ -67,4 +90,10 @@ def _quota_used_up(mount: Status) -> str:
     return f"{size_in_words(used)} of your {size_in_words(quota)} are used: delete files, or ask for a larger quota"
 
 
-_RULES: Final[tuple[Callable[[Status], str], ...]] = (_servers_away, _servers_full, _quota_used_up)
+_RULES: Final[tuple[Callable[[Status], str], ...]] = (
+    _servers_away,
+    _files_unreadable,
+    _servers_full,
+    _quota_used_up,
+    _clocks_wrong,
+)

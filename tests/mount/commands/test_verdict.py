@@ -35,6 +35,12 @@ def test_all_is_well(mounts, said):
     ("facts", "said"),
     [
         ({"degraded": ["the cache folder is full"]}, "the cache folder is full"),
+        ({"has_unreadable_files": True}, "some files cannot be read: cv doctor /home/ann/cloud lists them"),
+        ({"unknown": "no answer"}, "it is not known yet whether your files can be read: no answer"),
+        (
+            {"servers": [UP | {"label": "storage node 1 (chunkserver-2)", "clock_ahead_s": -20.2}]},
+            "the clock of storage node 1 (chunkserver-2) is 20 s behind: synchronize it",
+        ),
         (
             {
                 "servers": [UP, UP | {"name": "chunkserver:2", "state": "silent"}],
