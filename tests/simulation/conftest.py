@@ -7,7 +7,9 @@ from cloudverge_mount.metadata import manyrows
 from cloudverge_mount.operations import remotechanges
 
 # so that a failed check shows its values
-pytest.register_assert_rewrite("tests.simulation.crashworld", "tests.simulation.crashsteps")
+pytest.register_assert_rewrite(
+    "tests.simulation.crashworld", "tests.simulation.crashsteps", "tests.simulation.resultsoracle"
+)
 
 TINY = (
     (outbox, "ITEMS_MAX", 4),

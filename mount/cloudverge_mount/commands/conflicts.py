@@ -8,7 +8,13 @@ import typer
 from cloudverge_mount.commands.status import mounts_of
 from cloudverge_mount.commands.tables import show
 from cloudverge_mount.commands.units import show_when
-from cloudverge_mount.journal.conflictlist import Conflict, ConflictList
+from cloudverge_mount.journal.conflictlist import UNMOVED, Conflict, ConflictList
+
+
+def _yours(mountpoint: str, conflict: Conflict) -> str:
+    if conflict.yours:
+        return mountpoint + conflict.yours + conflict.damage()
+    return UNMOVED if conflict.is_unmoved else "deleted: kept, it was changed"
 
 
 def conflicts(
@@ -31,8 +37,6 @@ def conflicts(
     columns = {
         "WHEN": lambda row: show_when(row[1].at),
         "FILE": lambda row: row[0] + row[1].path,
-        "YOUR VERSION": lambda row: (
-            row[0] + row[1].yours if row[1].yours else "deleted: kept, it was changed"
-        ),
+        "YOUR VERSION": lambda row: _yours(*row),
     }
     show(found, columns, as_json=as_json, none="there are no conflicts")

@@ -7,5 +7,5 @@ Reading order:
   accept;
 - sending: outbox, sender, refused, barriers;
 - after a crash: replay, rebuild, recovery;
-- after changes by others: reconcile, amend, conflictlist.
+- after changes by others: reconcile, merging, amend, conflictlist.
 """

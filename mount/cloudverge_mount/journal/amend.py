@@ -3,16 +3,25 @@
 One journal record contains all changes. So after a kill, either all of them are valid or none.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 from cloudverge_mount.journal.accept import Ledger
 from cloudverge_mount.journal.outbox import entry_of
 from cloudverge_mount.journal.reconcile import Others
-from cloudverge_mount.journal.records import ASIDE, AsideRecord, encode
+from cloudverge_mount.journal.records import ASIDE, AsideRecord, HeldRecord, encode
 from cloudverge_protocol.ids import EntryNumber, Incarnation
-from cloudverge_protocol.operations import Entry, Operation
+from cloudverge_protocol.operations import Entry, Link, Operation, Rename
+from cloudverge_protocol.touched import inodes_met
 
 NumberedEntry = tuple[int, int]  # incarnation and number
+
+
+class Added(NamedTuple):
+    """A new operation. ``after``: further inodes whose earlier operations it must follow."""
+
+    op: Operation
+    after: tuple[int, ...] = ()
 
 
 def uncommitted(ledger: Ledger, others: Others) -> Iterator[Operation]:
@@ -21,11 +30,42 @@ def uncommitted(ledger: Ledger, others: Others) -> Iterator[Operation]:
     yield from (held.op for held in ledger.holding.held.values())
 
 
+def revise(
+    ledger: Ledger, others: Others, fit: Callable[[Operation], Operation | None], added: Sequence[Added]
+) -> bool:
+    """``amend`` all uncommitted operations that ``fit`` changes. Returns whether anything has changed."""
+    entries: dict[NumberedEntry, Operation | None] = {
+        (item.incarnation, item.number): new
+        for item in ledger.outbox
+        if not others.is_committed(item) and (new := fit(op := entry_of(item).op)) != op
+    }
+    held = {hold: new for hold, one in ledger.holding.held.items() if (new := fit(one.op)) != one.op}
+    amend(ledger, entries, held, added)
+    return bool(entries or held or added)
+
+
+def _waiting(ledger: Ledger, hold: int, added: Added) -> HeldRecord:
+    """A file gets a name only after its bytes (I9)."""
+    op, writes = added.op, ledger.writes
+    dirty = (op.ino,) if isinstance(op, Link | Rename) and writes.content.is_dirty(op.ino) else ()
+    for ino in dirty:
+        if not writes.content.is_spilled(ino):
+            writes.content.save_locally(ino)
+    sources = tuple((ino, writes.spilled_through(ino)) for ino in dirty)
+    return HeldRecord(hold, op, tuple({*inodes_met(op), *added.after}), sources)
+
+
 def amend(
-    ledger: Ledger, entries: Mapping[NumberedEntry, Operation | None], held: Mapping[int, Operation | None]
+    ledger: Ledger,
+    entries: Mapping[NumberedEntry, Operation | None],
+    held: Mapping[int, Operation | None],
+    added: Sequence[Added] = (),
 ) -> None:
-    """Send these operations in place of the accepted ones; None: send nothing. ``held``: by the number of the hold."""
-    if not entries and not held:
+    """Send these operations in place of the accepted ones; None: send nothing. ``held``: by the number of the hold.
+
+    The ``added`` operations wait until the caller has changed the rows, and releases them.
+    """
+    if not entries and not held and not added:
         return
     new = {
         (incarnation, number): Entry(Incarnation(incarnation), EntryNumber(number), op)
@@ -35,8 +75,9 @@ def amend(
     new_held = {hold: op for hold, op in held.items() if op is not None}
     gone = tuple((Incarnation(key[0]), EntryNumber(key[1])) for key in entries if key not in new)
     gone_held = tuple(hold for hold in held if hold not in new_held)
-    record = AsideRecord(gone, gone_held, tuple(new.values()), tuple(new_held.items()))
-    ledger.journal.append(ASIDE, encode(record))
+    more = tuple(_waiting(ledger, *each) for each in enumerate(added, ledger.entries.last_hold + 1))
+    record = AsideRecord(gone, gone_held, tuple(new.values()), tuple(new_held.items()), more)
+    segment = ledger.journal.append(ASIDE, encode(record))
     ledger.outbox.replace({key: encode(entry) for key, entry in new.items()})
     ledger.holding.replace(new_held)
     ledger.committed(ledger.outbox.remove({(int(first), int(second)) for first, second in gone}))
@@ -44,3 +85,6 @@ def amend(
     for waiting in given_up:
         ledger.holding.bypass(waiting)
     ledger.give_up(given_up)
+    for each in more:
+        ledger.hold_again(each, segment)
+        ledger.overtake(each.op)

@@ -14,21 +14,34 @@ from cloudverge_protocol import jsontext
 
 SHOWN_MAX: Final = 1000
 FILE_BYTES_MAX: Final = 16 * 1024 * 1024
+UNMOVED: Final = "not moved here, because another device has moved or deleted it"
 
 _log = structlog.get_logger()
 
 
 class Conflict(msgspec.Struct, frozen=True):
-    """``path`` in the space, and what has become of this device's change. ``yours``: the path of its version, or ""."""
+    """``path`` in the space, and what has become of this device's change. ``yours``: the path of its version, or "".
+
+    ``missing_bytes``: so many bytes of that version could not be read. ``is_unmoved``: a move to ``path`` was not done.
+    """
 
     at: float
     path: str
     yours: str = ""
+    missing_bytes: int = 0
+    is_unmoved: bool = False
+
+    def damage(self) -> str:
+        """What is wrong with this device's version, to follow its name."""
+        lacking = f"; {self.missing_bytes} of its bytes could not be read and are zeroes: see cv history"
+        return lacking if self.missing_bytes else ""
 
     def in_words(self) -> str:
         """One line for the user."""
         if self.yours:
-            return f'{self.path}: your version is "{self.yours.rpartition("/")[2]}"'
+            return f'{self.path}: your version is "{self.yours.rpartition("/")[2]}"{self.damage()}'
+        if self.is_unmoved:
+            return f"{self.path}: {UNMOVED}"
         return f"{self.path} is still there, because another device has changed it"
 
 

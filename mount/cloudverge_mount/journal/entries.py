@@ -66,6 +66,11 @@ class Entries:
             self.incarnation, self.number = self._rights.incarnation, 0
             self.old_hold = self._hold
 
+    @property
+    def last_hold(self) -> int:
+        """The highest number of a waiting operation so far."""
+        return self._hold
+
     def skip_holds(self, hold: int) -> None:
         """Do not use numbers of waiting operations up to this one again."""
         self._hold = self.old_hold = max(self._hold, hold)

@@ -14,7 +14,7 @@ An uncommitted operation that the rules refuse now, because another device chang
 the view. If it is a journal entry, the metaserver will refuse it too, and it is set aside then.
 """
 
-from collections.abc import AsyncIterator, Collection, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
 from contextlib import asynccontextmanager
 from itertools import islice
 
@@ -25,6 +25,7 @@ from cloudverge_mount.journal.accept import Ledger, made
 from cloudverge_mount.journal.order import Held
 from cloudverge_mount.journal.outbox import Item, entry_of
 from cloudverge_mount.journal.reconcile import Reconciler
+from cloudverge_mount.metadata.cache import UNKNOWN
 from cloudverge_mount.metadata.databasewriter import ReplicaWriter
 from cloudverge_mount.metadata.loader import Loader
 from cloudverge_mount.metadata.workingset import LocalSet, NotLoaded
@@ -73,11 +74,16 @@ class Rebase:
         self._writer = writer
 
     async def rebase(
-        self, touched: Touched, reconciler: Reconciler | None = None, kept: Collection[int] = ()
+        self,
+        touched: Touched,
+        reconciler: Reconciler | None = None,
+        kept: Collection[int] = (),
+        prepare: Callable[[], None] = lambda: None,
     ) -> list[Held]:
         """Rebuild these rows, except those of ``kept`` inodes. Returns the waiting operations that are refused now.
 
         ``reconciler`` fits the operations to what others have done. The caller must then store its changes.
+        ``prepare`` can supply rows once the old ones are forgotten.
         """
         all_touched = nothing_touched()
         all_touched.include(*touched)
@@ -93,6 +99,7 @@ class Rebase:
         await self._writer.forget(all_touched.inodes, all_touched.names)
         self._ledger.unbuilt = all_touched
         self._loader.generation += 1
+        prepare()
         refused = await self._again(reconciler)
         await self._load_dirty(all_touched.inodes)
         await self._prune_orphans(all_touched.inodes)
@@ -138,7 +145,7 @@ class Rebase:
         rows = self._ledger.rows
         inodes = [ino for ino in needed.inodes - newborn if rows.node(ino) is None]
         await self._loader.inodes(inodes)
-        names = [key for key in needed.names if key[0] not in newborn]
+        names = [key for key in needed.names if key[0] not in newborn and rows.name(*key) is UNKNOWN]
         await self._loader.names(names)
 
     async def _do(self, op: Operation, reconciler: Reconciler | None) -> Operation | None:

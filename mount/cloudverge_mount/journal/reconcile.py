@@ -1,13 +1,8 @@
-"""Decides what becomes of changes that were made offline, where other devices have changed the same things. Pure.
+"""What other devices have done since this mount knew the space (``Others``), and conflict names. Pure.
 
-``Others`` collects what other devices have done since this mount knew the space. ``Reconciler.fit`` then gets the
-uncommitted operations of this mount in their order, with the rows that result from the operations before. It returns
-the operation to do in place of each, or None.
-
-The rules: the other device's version keeps the name, and this mount's version gets a conflict name beside it. What
-others have deleted exists again if this mount has changed it. What others have changed is not deleted. The last change
-of attributes wins. Contents written to a file that others have changed, too, are copied before (``ConflictCopies``),
-because both versions of the file have the same inode.
+``merging`` decides what becomes of offline work. If the rules refuse its result, ``Reconciler.fit`` takes the
+uncommitted operations one by one, and returns the operation to do in place of each, or None. That keeps all contents,
+too, but can leave needless copies, and moves the files of a deleted folder to the one above.
 """
 
 import stat
@@ -19,7 +14,7 @@ from msgspec.structs import replace
 from cloudverge_mount.journal.order import Held
 from cloudverge_mount.journal.outbox import Item
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE, InodeId
-from cloudverge_protocol.inodes import Dentry
+from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import (
     RENAME_EXCHANGE,
     CloneRange,
@@ -53,7 +48,12 @@ class Others:
         self.seq, self.is_complete = seq, is_complete
         self.touched: Touched = nothing_touched()
         self.contents: set[int] = set()  # files whose bytes were changed or deleted, and deleted folders
-        self.placed: set[Place] = set()  # names that were made or replaced
+        self.written: set[int] = set()  # files whose bytes were changed
+        self.attributed: set[int] = set()  # inodes whose attributes were set
+        self.folders: set[int] = set()  # deleted ones
+        self.named: dict[int, Place] = {}  # inode -> the last name that it got
+        self.since: int | None = None  # without the oplog: rows with a higher version may have any change
+        self.placed: set[Place] = set()  # names that were made or replaced, and still exist
         self.removed: dict[int, Place] = {}  # inode -> a name that was deleted or replaced
         self.committed: dict[int, int] = {}  # incarnation -> highest number of this mount's committed entries
 
@@ -62,16 +62,31 @@ class Others:
         self.touched.add(entry.op)
         self.contents.update(content_changed(entry.op))
         op = entry.op
-        if isinstance(op, Create | Link):
-            self.placed.add((op.parent, op.name))
-        elif isinstance(op, Rename):
-            self.placed.add((op.new_parent, op.new_name))
+        self.written.update(content_changed(op))
+        if isinstance(op, Unlink | Rmdir) or (isinstance(op, Rename) and not op.flags & RENAME_EXCHANGE):
+            self.placed.discard((op.parent, op.name))
+        if isinstance(op, Create | Link | Rename):
+            place = (op.new_parent, op.new_name) if isinstance(op, Rename) else (op.parent, op.name)
+            self.placed.add(place)
+            self.named[op.ino] = place
+            if isinstance(op, Rename) and op.flags & RENAME_EXCHANGE:
+                self.named[op.target] = op.parent, op.name
+        elif isinstance(op, Setattr | Setxattr | Removexattr):
+            self.attributed.add(op.ino)
+        elif isinstance(op, Rmdir):
+            self.folders.add(op.ino)
         if isinstance(op, Unlink | Rmdir):
             self.contents.add(op.ino)
             self.removed[op.ino] = op.parent, op.name
         elif isinstance(op, Rename) and op.target not in (0, op.ino) and not op.flags & RENAME_EXCHANGE:
             self.contents.add(op.target)
             self.removed[op.target] = op.new_parent, op.new_name
+
+    def is_newer(self, row: Inode) -> bool:
+        """Whether a committed row can have changes of others that are not collected here."""
+        if self.since is None:
+            return self.is_complete and row.version > self.seq
+        return row.version > self.since
 
     def add_own(self, entry: LogEntry) -> None:
         """This mount has done it, even if it has not got the reply."""
@@ -94,13 +109,13 @@ def contents_met(op: Operation) -> tuple[int, ...]:
     return (op.src, op.dst) if isinstance(op, CloneRange) else content_changed(op)
 
 
-def conflict_name(name: bytes, label: bytes, number: int) -> bytes:
+def conflict_name(name: bytes, label: bytes, number: int, length: int = NAME_MAX) -> bytes:
     """``notes (ann-laptop, 2026-12-01).txt`` for ``notes.txt``; from 2 on, the number follows."""
     stem, dot, ending = name.rpartition(b".")
     if not stem or len(ending) > NAME_MAX // 4:
         stem, dot, ending = name, b"", b""
     end = b" (" + label + b")" + (b" %d" % number if number > 1 else b"") + dot + ending
-    return _shortened(stem, NAME_MAX - len(end)) + end
+    return _shortened(stem, length - len(end)) + end
 
 
 def _shortened(name: bytes, length: int) -> bytes:

@@ -125,13 +125,15 @@ class SettledRecord(Record, frozen=True):
 class AsideRecord(Record, frozen=True):
     """These entries and waiting operations were set aside. They are never sent.
 
-    ``new_entries`` and ``new_held`` are sent in a changed form, because of what other devices have done.
+    ``new_entries`` and ``new_held`` are sent in a changed form, because of what other devices have done. ``added``
+    follow all operations so far.
     """
 
     entries: tuple[tuple[Incarnation, EntryNumber], ...]
     held: tuple[int, ...]
     new_entries: tuple[Entry, ...] = ()
     new_held: tuple[tuple[int, Operation], ...] = ()
+    added: tuple[HeldRecord, ...] = ()
 
 
 _encoder = msgspec.msgpack.Encoder()

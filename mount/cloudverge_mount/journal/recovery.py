@@ -122,6 +122,7 @@ class CatchUp:
         """
         if self._rights.seq_now >= since + RESTORE_JUMP:
             since = -1
+        others.since = since
         self.note_committed(others)
         inos, made_here = set(ledger.pendings), set[int]()
         for op in uncommitted(ledger, others):

@@ -105,6 +105,10 @@ class Verdicts:
             return True
         return (incarnation, number) <= self._acked
 
+    def may_have_unsent(self) -> bool:
+        """After the first pass: whether the journal has uncommitted entries, or closed bytes that may be."""
+        return bool(self._spilled) or not all(self.is_committed(*last) for last in self.last_number.items())
+
     def torn(self, is_whole: Callable[[Spilled], bool]) -> dict[InodeId, int]:
         """For each file with a torn record: the first spill number of the save with this record."""
         torn: dict[InodeId, int] = {}
@@ -173,6 +177,12 @@ class Replay:
             self._take_entry(self._verdicts.final(item), found)
         elif found.kind == HELD:
             self._take_held(self._verdicts.final_held(decode(HeldRecord, found.payload)), found)
+        elif found.kind == ASIDE:
+            aside = decode(AsideRecord, found.payload)
+            # The record would apply to later operations with these numbers, too.
+            self._ledger.entries.skip_holds(max((0, *aside.held, *(hold for hold, _ in aside.new_held))))
+            for record in aside.added:
+                self._take_held(self._verdicts.final_held(record), found)
         elif found.kind == SPILL:
             self._take_spill(decode(SpillRecord, found.payload), segment_of(found.position))
         elif found.kind == COMING:

@@ -184,6 +184,13 @@ class Replica:
         )
         return {row[0]: Dentry(row[1], row[2], InodeId(row[0]), row[4], row[3]) for row in rows}
 
+    def all_names_of(self, inos: Iterable[int]) -> list[tuple[int, int, bytes]]:
+        """The same for all their names: inode, folder and name."""
+        return self._select(
+            "select ino, parent, name from dentry where ino in (select value from json_each(?))",
+            (json.dumps(list(inos)),),
+        ).fetchall()
+
     def everything(self) -> tuple[set[int], set[tuple[int, bytes]]]:
         """All stored inodes and names."""
         inodes = {row[0] for row in self._select("select ino from inode")}

@@ -282,6 +282,10 @@ class Loader:
         keys = tuple((InodeId(parent), name) for parent, name in names)
         return await self._load(Load(self._space, tuple(map(InodeId, inos)), keys))
 
+    async def ask(self, request: Load) -> LoadReply:
+        """``look`` for any rows."""
+        return await self._load(request)
+
     async def fetch_again(
         self, inos: Collection[int], names: Sequence[tuple[int, bytes]]
     ) -> Callable[[], None]:

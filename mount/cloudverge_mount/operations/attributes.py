@@ -5,6 +5,8 @@ import stat
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from cloudverge_mount.journal.unsavedattributes import Pending
 from cloudverge_mount.operations.aclupdates import before_chmod
 from cloudverge_mount.operations.context import Core, NotStored
@@ -43,7 +45,7 @@ def may_keep_setgid(row: Inode, ctx: Caller) -> bool:
     if ctx.uid == 0 or ctx.gid == row.gid:
         return True
     try:
-        status = Path(f"/proc/{ctx.pid}/status").read_text()
+        status = Path(f"/proc/{ctx.pid}/status").read_text(errors="replace")
     except OSError:  # the process has ended, or is in another pid namespace
         return False
     groups = next((line for line in status.splitlines() if line.startswith("Groups:")), "")
@@ -88,13 +90,20 @@ class Attributes:
         core = self.core
         if changes.size is not None:
             await core.change(self._truncate, ino, changes, ctx)
+            written = core.handles.file(changes.fh).ino if changes.fh else ino
             changes = changes._replace(size=None, mode=None, fh=0)
+            if written != ino:
+                return replace(core.shown(core.row(written)), ino=InodeId(ino))
             if changes == _NOTHING:
                 return core.shown(core.row(ino))
         return await core.change(self._set, ino, changes, ctx)
 
     def _truncate(self, ino: int, changes: SetattrRequest, ctx: Caller) -> None:
         assert changes.size is not None
+        if changes.fh:
+            handle = self.core.handles.file(changes.fh)
+            handle.check_unfenced()
+            ino = handle.ino  # it may be a conflict copy
         truncate(self.core, ino, changes.size, self._mode_after(ino, changes, ctx))
 
     def _set(self, ino: int, changes: SetattrRequest, ctx: Caller) -> Inode:

@@ -1,36 +1,37 @@
 """Keeps this mount's version of files that it has changed offline, and that other devices have changed, too.
 
 Both versions have the same inode, and it belongs to the others. So this mount's version is copied to a new file, as its
-programs see it. Then, in one step, the copy gets its name, the operations that wrote to the old file are taken out, and
-programs that still write to the file go on with the copy.
-A kill loses nothing: before this step the next start does the same again.
+programs see it. Then, in one journal record, the copy replaces the file in this mount's view, and the operations that
+wrote to the old file are taken out. Programs that still write to the file go on with the copy. ``journal/merging`` then
+decides its name. A kill loses nothing: before this record the next start does the same again.
 """
 
 import os
 import socket
 import stat
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
 import structlog
+from msgspec.structs import replace
 
-from cloudverge_mount.journal.amend import amend, uncommitted
-from cloudverge_mount.journal.outbox import entry_of
-from cloudverge_mount.journal.reconcile import Others, conflict_name, content_changed, contents_met
-from cloudverge_mount.metadata.cache import UNKNOWN
-from cloudverge_mount.metadata.knownpaths import KnownPaths
-from cloudverge_mount.metadata.workingset import NotLoaded
+from cloudverge_mount.journal.amend import Added, revise, uncommitted
+from cloudverge_mount.journal.merging.outcome import Outcome
+from cloudverge_mount.journal.merging.ownview import OwnView, is_stand_in
+from cloudverge_mount.journal.merging.survey import FORKED, MISSING
+from cloudverge_mount.journal.reconcile import Others, Place, content_changed, contents_met
+from cloudverge_mount.metadata.database import EXTENTS
 from cloudverge_mount.operations.attributes import truncate
 from cloudverge_mount.operations.context import IDS_AT_ONCE, Core
 from cloudverge_mount.operations.files import Files
 from cloudverge_mount.operations.inheritance import inherit_attributes
-from cloudverge_mount.operations.nameless import must_outlive_name, pin_nameless
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE, DentryId, InodeId, region_of
 from cloudverge_protocol.inodes import Dentry, Inode
-from cloudverge_protocol.operations import CloneRange, Create, Link, Operation, Rename, Setattr, Unlink
+from cloudverge_protocol.moments import DELETED, at_moment
+from cloudverge_protocol.operations import Create, Link, Rename, Setattr, Setxattr
 
 STEP_BYTES: Final = 1024 * 1024
 NAMES_MAX: Final = 1000  # tried for one copy
@@ -41,7 +42,7 @@ _log = structlog.get_logger()
 
 
 class Copy(NamedTuple):
-    """``fh``: the open copy, which has no name yet. ``dentry``: for its name. ``entry``: a name of the old file.
+    """``fh``: the open copy, which has no name yet. ``dentry``: for its name. ``entry``: of the old file.
 
     ``old``: the old file as it was copied.
     """
@@ -65,56 +66,19 @@ def _entry(place: tuple[int, bytes], ino: InodeId) -> Dentry:
 
 
 class ConflictCopies:
-    """``make`` runs before the rows of the changed files are loaded again."""
+    """``fork`` runs before the rows of the changed files are loaded again."""
 
     def __init__(self, core: Core, files: Files) -> None:
         self._core, self._files = core, files
-        self._places: dict[int, Dentry] = {}  # after a start: names of files, as this mount knew them
 
     async def restore(self, others: Others) -> set[int]:
-        """After a start: find the files whose bytes this mount needs as they were before others changed them.
-
-        Their rows must stay as they are.
-        """
-        core, written = self._core, self._overlaid(others)
-        met = {ino for op in uncommitted(core.ledger, others) for ino in contents_met(op)}
-        needed = written | (met & others.contents)
-        if not needed:
-            return needed
-        self._places = self._last_places(written, others)
-        await core.loader.inodes([ino for ino in needed if core.rows.node(ino) is None])
-        for ino in written:
-            node = core.rows.node(ino)
-            if node is None or node.row is None:  # deleted, and the local database is new
-                now_ns, mode = core.clock_ns(), stat.S_IFREG | 0o600
-                core.rows.put_inode(
-                    Inode(InodeId(ino), mode, 0, 0, 1, 0, now_ns, now_ns, now_ns, now_ns, parent=ROOT_INODE)
-                )
-        return needed
-
-    def _last_places(self, inos: set[int], others: Others) -> dict[int, Dentry]:
-        """A name of each inode, from the local database and the uncommitted operations."""
-        core = self._core
-        names = KnownPaths(core.rows, map(InodeId, inos))
-        places = {ino: entry for ino in inos if (entry := names.entry(ino)) is not None}
-        for ino in others.removed.keys() & inos - places.keys():
-            places[ino] = _entry(others.removed[ino], InodeId(ino))
-        for op in uncommitted(self._core.ledger, others):
-            if isinstance(op, Rename | Link) and op.ino in inos:
-                place = (op.new_parent, op.new_name) if isinstance(op, Rename) else (op.parent, op.name)
-                places[op.ino] = _entry(place, op.ino)
-            elif isinstance(op, Unlink) and op.ino in inos:
-                places.pop(op.ino, None)
-        return places
-
-    # --- which files -------------------------------------------------------------------------------------
+        """The files whose bytes this mount needs as they were before others changed them."""
+        met = {ino for op in uncommitted(self._core.ledger, others) for ino in contents_met(op)}
+        return self._overlaid(others) | (met & others.contents)
 
     def _overlaid(self, others: Others) -> set[int]:
         """The files that others have changed, and that have uncommitted bytes of this mount."""
-        own = {ino for ino in self._core.pendings if self._core.content.is_dirty(InodeId(ino))}
-        for op in uncommitted(self._core.ledger, others):
-            own.update(content_changed(op))
-        return own & others.contents
+        return Outcome(uncommitted(self._core.ledger, others), self._core.pendings).written & others.contents
 
     def check(self, others: Others) -> None:
         """Raise Unavailable if a program has written to such a file since ``make``.
@@ -124,78 +88,83 @@ class ConflictCopies:
         if self._overlaid(others):
             raise Unavailable(Code.UNAVAILABLE, WRITTEN_MEANWHILE)
 
-    def _cloned(self, others: Others) -> set[int]:
-        """The files of this mount that share bytes with such a file, which the metaserver would find too late."""
-        changed, cloned = set(others.contents), set[int]()
-        for op in uncommitted(self._core.ledger, others):
-            if isinstance(op, CloneRange) and op.src in changed and op.dst not in changed:
-                changed.add(op.dst)
-                cloned.add(op.dst)
-        return cloned
-
     async def make(self, others: Others, label: bytes) -> dict[int, bytes]:
-        """Copy what this mount has written to files that others have changed, and do not write to them any more.
+        """``fork`` all such files for a ``Reconciler``. Returns the copies that must get other names first: none."""
+        await self.fork(self._overlaid(others), others, ())
+        return {}
 
-        Returns the copies, with the names that they should get if those are free.
-        """
-        overlaid = self._overlaid(others)
-        written = overlaid | self._cloned(others)
-        if not written:
-            return {}
-        names = KnownPaths(self._core.rows, map(InodeId, written))
-        copies: list[Copy] = []
+    async def fork(self, inos: Collection[int], others: Others, gone: Collection[int]) -> None:
+        """Replace these files by copies, and do not write to them any more. Others have deleted those in ``gone``."""
+        core, copies = self._core, list[Copy]()
+        (names, written), writers = self._names(inos, others), core.handles.open_files()
         try:
-            for ino in written:
-                place = self._places.get(ino) if ino in overlaid else None
-                entry = place or await self._name_of(ino, names)
-                if entry is not None:
-                    copies.append(await self._copy(InodeId(ino), entry))
-            await self._core.change(self._replace, copies, written, others, label)
+            for ino in map(InodeId, sorted(inos)):
+                is_needed = names[ino] or writers.get(ino)
+                source = await self._source(ino, ino in gone, ino in written, others) if is_needed else None
+                if source is not None:
+                    await self._copy(ino, source, ino in written, copies)
+            for copy in copies:
+                core.content.save_locally(copy.ino)
+                if not core.content.is_spilled(copy.ino):
+                    await core.content.upload(copy.ino)
+            await core.disk.sync()  # an fsync may have promised the bytes that are dropped next
+            await core.rights.ensure_ids(IDS_AT_ONCE * sum(map(len, names.values())))
+            await core.change(self._replace, copies, names, others)
         finally:
             for copy in copies:
                 await self._files.release(copy.fh)
-        self._places.clear()
-        return {copy.ino: copy.entry.name for copy in copies}
 
-    async def _name_of(self, ino: int, names: KnownPaths) -> Dentry | None:
-        """A name of this file. None: this mount has deleted it."""
+    def _names(self, inos: Collection[int], others: Others) -> tuple[dict[int, list[Place]], set[int]]:
+        """The names of these files, and all files with uncommitted bytes."""
         core = self._core
-        if core.rows.node(ino) is None:
-            await core.loader.inodes((ino,))
-        node = core.rows.node(ino)
-        if node is None or node.row is None or not node.row.nlink:
-            return None
-        entry = self._valid(names.entry(ino))
-        if entry is not None:
-            return entry
-        await core.loader.load(NotLoaded(folder=node.row.parent or ROOT_INODE))
-        entry = self._valid(KnownPaths(core.rows, (InodeId(ino),)).entry(ino))
-        return entry or _entry((ROOT_INODE, b"file %d" % ino), InodeId(ino))
-
-    def _valid(self, entry: Dentry | None) -> Dentry | None:
-        """This name, if the file still has it."""
-        there = None if entry is None else self._core.rows.name(entry.parent, entry.name)
-        return there if isinstance(there, Dentry) and entry is not None and there.ino == entry.ino else None
+        mine = Outcome(uncommitted(core.ledger, others), core.pendings)
+        view = OwnView(core.rows, core.pendings, mine, others.removed)
+        view.learn(inos)
+        names = {ino: view.names(ino) for ino in inos}
+        for ino in mine.written.intersection(inos):
+            if not names[ino] and view.has_name(ino):
+                names[ino] = [(ROOT_INODE, b"file %d" % ino)]
+        return names, mine.written
 
     # --- copying -----------------------------------------------------------------------------------------
 
-    async def _copy(self, ino: InodeId, entry: Dentry) -> Copy:
-        core = self._core
+    async def _source(self, ino: InodeId, is_gone: bool, is_written: bool, others: Others) -> InodeId | None:
+        """The inode with the bytes of this mount's version: the file, or that in the trash. None: there is none."""
+        core, node = self._core, self._core.rows.node(ino)
+        if node is not None and node.row is not None:
+            has_extents = bool(node.known & EXTENTS) or not node.row.size
+            if is_written or (has_extents and not is_stand_in(node.row)):
+                return ino
+        if is_gone and not core.shows_past:
+            return None
+        source = at_moment(ino, DELETED) if is_gone else ino
+        await core.loader.inodes((source,))
+        node = core.rows.node(source)
+        if node is None or node.row is None or not node.row.is_file:
+            return None
+        return source if is_gone or ino not in others.written else None
+
+    async def _copy(self, ino: InodeId, source: InodeId, is_written: bool, copies: list[Copy]) -> None:
+        """Add a copy, unless none of its bytes can be read and none is new."""
+        core, lacking = self._core, list[int]()
         await core.rights.ensure_ids(IDS_AT_ONCE)
-        row, new, dentry = await core.change(self._begin, ino)
+        row, new, dentry = await core.change(self._begin, source)
         fh = core.handles.open_file(new, 0, os.O_RDWR, True)
-        try:
-            await core.change(inherit_attributes, core, ino, new)
-            for at in range(0, row.size, STEP_BYTES):
-                data = await self._read(ino, at, min(STEP_BYTES, row.size - at))
-                if data.strip(b"\0"):
-                    await self._files.write(fh, at, data)
-            if row.size:
-                await core.change(truncate, core, new, row.size, None)
-        except BaseException:
-            await self._files.release(fh)
-            raise
-        return Copy(fh, new, dentry, entry, row)
+        copies.append(Copy(fh, new, dentry, _entry((row.parent, b""), ino), row))
+        await core.change(inherit_attributes, core, source, new)
+        for at in range(0, row.size, STEP_BYTES):
+            data = await self._read(source, at, min(STEP_BYTES, row.size - at), lacking)
+            if data.strip(b"\0"):
+                await self._files.write(fh, at, data)
+        if row.size:
+            await core.change(truncate, core, new, row.size, None)
+        missing = sum(lacking) + (row.hole_bytes if is_stand_in(row) else 0)
+        if missing and missing == row.size and not is_written:
+            return await self._files.release(copies.pop().fh)
+        if missing:
+            await core.change(core.ledger.accept, Setxattr(new, MISSING, b"%d" % missing, 0, core.clock_ns()))
+        times = Setattr(new, core.clock_ns(), atime_ns=row.atime_ns, mtime_ns=row.mtime_ns)
+        await core.change(core.ledger.accept, times)
 
     def _begin(self, ino: InodeId) -> tuple[Inode, InodeId, DentryId]:
         """Create the new file, without a name."""
@@ -207,8 +176,8 @@ class ConflictCopies:
         core.ledger.accept(op, newborn=new)
         return core.shown(row), new, dentry
 
-    async def _read(self, ino: InodeId, offset: int, length: int) -> bytes:
-        """The bytes of this mount's version. Those that others have replaced may not exist any more."""
+    async def _read(self, ino: InodeId, offset: int, length: int, lacking: list[int]) -> bytes:
+        """The bytes of this mount's version. Those that others have replaced may be gone: see ``lacking``."""
         content, end = self._core.content, offset + length
         try:
             return b"".join(await content.views(ino, offset, length))
@@ -217,10 +186,13 @@ class ConflictCopies:
         except CloudVergeError as error:
             if edges := self._edges(ino, offset, end):
                 parts = pairwise([offset, *edges, end])
-                return b"".join([await self._read(ino, start, stop - start) for start, stop in parts])
+                return b"".join(
+                    [await self._read(ino, start, stop - start, lacking) for start, stop in parts]
+                )
             _log.error(
                 "a conflict copy lacks bytes", inode=ino, offset=offset, length=length, reason=error.message
             )
+            lacking.append(length)
             return bytes(length)
 
     def _edges(self, ino: InodeId, start: int, end: int) -> list[int]:
@@ -234,57 +206,39 @@ class ConflictCopies:
 
     # --- the step that replaces --------------------------------------------------------------------------
 
-    def _replace(self, copies: list[Copy], written: Collection[int], others: Others, label: bytes) -> None:
-        """Name the copies, and take out the operations that wrote to the old files. Does not suspend."""
-        core = self._core
-        for copy in copies:
-            now = core.shown(core.row(copy.old.ino))
-            if (now.size, now.ctime_ns) != (copy.old.size, copy.old.ctime_ns):
-                raise Unavailable(Code.UNAVAILABLE, WRITTEN_MEANWHILE)
-        taken = set[tuple[int, bytes]]()
-        places = [self._free_name(copy.entry, label, taken) for copy in copies]
-        for copy, (parent, name) in zip(copies, places, strict=True):
-            now_ns, old = core.clock_ns(), copy.entry
-            if old.ino not in others.contents:  # a file of this mount alone, whose name the copy gets
-                keep = must_outlive_name(core, old.ino)
-                core.ledger.accept(Unlink(old.parent, old.name, old.ino, keep, now_ns))
-                pin_nameless(core, old.ino)
-            core.content.save_locally(copy.ino)
-            core.ledger.accept(Setattr(copy.ino, now_ns, mtime_ns=copy.old.mtime_ns))
-            sources = (copy.ino,) if core.content.is_dirty(copy.ino) else ()
-            core.ledger.accept(Link(copy.ino, InodeId(parent), name, copy.dentry, now_ns), sources=sources)
-            core.handles.move_writers(old.ino, copy.ino)
-        self._take_out(written, others)
-
-    def _free_name(self, entry: Dentry, label: bytes, taken: set[tuple[int, bytes]]) -> tuple[int, bytes]:
-        """A conflict name beside ``entry``, or in the top folder if the folder is gone since a start."""
-        folder = self._core.rows.node(entry.parent)
-        if folder is None:
-            raise NotLoaded(inode=entry.parent)
-        parent = ROOT_INODE if folder.row is None else entry.parent
-        for number in range(1, NAMES_MAX):
-            place = parent, conflict_name(entry.name, label, number)
-            there = self._core.rows.name(*place)
-            if there is UNKNOWN:
-                raise NotLoaded(name=place)
-            if there is None and place not in taken:
-                break
-        taken.add(place)
-        return place
-
-    def _take_out(self, written: Collection[int], others: Others) -> None:
-        ledger = self._core.ledger
-        entries: Mapping[tuple[int, int], Operation | None] = {
-            (item.incarnation, item.number): None
-            for item in ledger.outbox
-            if not others.is_committed(item) and any(i in written for i in content_changed(entry_of(item).op))
-        }
-        held: Mapping[int, Operation | None] = {
-            one.hold: None
-            for one in ledger.holding.held.values()
-            if any(ino in written for ino in content_changed(one.op))
-        }
-        amend(ledger, entries, held)
-        for ino in written:
-            ledger.entries.restate.discard(ino)
+    def _replace(self, copies: list[Copy], names: Mapping[int, Sequence[Place]], others: Others) -> None:
+        """Give the copies the names of the old files, and take out what wrote to these. Does not suspend."""
+        core, ledger = self._core, self._core.ledger
+        states = ((core.shown(core.row(copy.old.ino)), copy.old) for copy in copies)
+        is_same = all((now.size, now.ctime_ns) == (old.size, old.ctime_ns) for now, old in states)
+        if not is_same or self._names(names, others)[0] != names:
+            raise Unavailable(Code.UNAVAILABLE, WRITTEN_MEANWHILE)
+        rows = {copy.ino: core.row(copy.ino) for copy in copies}
+        moves = [self._move(copy, place) for copy in copies for place in names[copy.entry.ino]]
+        added = [
+            Added(each)
+            for op in moves
+            for each in (Link(op.ino, op.parent, op.name, op.dentry, op.now_ns), op)
+        ]
+        ledger.entries.restate -= names.keys()
+        revise(ledger, others, lambda op: op if names.keys().isdisjoint(content_changed(op)) else None, added)
+        core.doubt()
+        for op in moves:
+            row = rows[op.ino] = replace(rows[op.ino], nlink=rows[op.ino].nlink + 1, parent=op.parent)
+            core.rows.put_inode(row)
+            core.rows.drop_orphan(op.ino)
+            core.rows.put_name(Dentry(op.parent, op.new_name, op.ino, stat.S_IFREG, op.dentry))
+            core.pages.drop(op.parent)
+        for ino in names:
             ledger.writes.forget_content(InodeId(ino))
+        for copy in copies:
+            core.handles.move_writers(copy.entry.ino, copy.ino)
+        others.touched.inodes.update(names)
+        core.drop_in_kernel((), [(op.parent, op.new_name) for op in moves])
+
+    def _move(self, copy: Copy, place: Place) -> Rename:
+        core, folder, old = self._core, InodeId(place[0]), copy.entry.ino
+        return Rename(
+            folder, FORKED % copy.ino, folder, place[1], copy.ino, old, 0, False, DentryId(core.take_id()),
+            DentryId(0), core.clock_ns(), trashed=True,
+        )  # fmt: skip

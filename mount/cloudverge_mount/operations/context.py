@@ -86,6 +86,8 @@ class Core(LeaseChecks):
         self.pages = FolderPages(ledger.rows)
         self.disk = LocalDisk((lambda: self.content.spill_files(), ledger.journal.files))
         self.device_name = socket.gethostname()  # in the names of conflict copies
+        # Hears of folders that reconciling has replaced, with the new inode of each.
+        self.on_succeeded: Callable[[dict[int, int]], None] = lambda folders: None
         self.is_strict = False  # an fsync always needs the servers
         self.shows_past = False  # each folder has a folder .snapshots
         self.has_acls = False  # the kernel checks access control lists, and leaves umasks to this mount

@@ -3,6 +3,7 @@
 import os
 import stat
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -26,6 +27,10 @@ from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
 
 SETID: Final = stat.S_ISUID | stat.S_ISGID
 CREATE_TRIES: Final = 10
+
+
+class _Forked(Exception):
+    """Not an error: the handle has got another file while a write waited."""
 
 
 class Files:
@@ -175,13 +180,10 @@ class Files:
         """Write a range. With O_APPEND, write at the current end of the file."""
         core = self.core
         handle = core.handles.file(fh)
-        ino, at = InodeId(handle.ino), await self._put(handle, offset, data)
-        end = at + len(data)
+        end = await self._put(handle, offset, data) + len(data)
+        ino = InodeId(handle.ino)
         if ino not in core.pendings:
             core.content.drop(ino)
-        if handle.ino != ino:  # another device has changed the file, and this program goes on with a copy
-            return await self.write(fh, offset, data)
-        if ino not in core.pendings:
             raise Refused(Code.NOT_FOUND, "the file was deleted during the write")
         self._written(handle, end, len(data))
         if handle.direct:
@@ -191,22 +193,25 @@ class Files:
     async def _put(self, handle: FileHandle, offset: int, data: bytes) -> int:
         """Make these bytes dirty. Returns their offset.
 
-        After each wait, the file may have another size, and the mount may need the lease again.
+        After each wait, the file may have another size, and the mount may need the lease again. If another device has
+        changed the file, the handle may be fenced, or belong to a copy.
         """
-        core, ino = self.core, InodeId(handle.ino)
+        core = self.core
         while True:
-            pending = core.pendings.get(ino)
-            if pending is None or not core.is_calm() or not core.holds(ino):
-                pending = await core.change(self.begin_dirty, ino)
+            pending = core.pendings.get(handle.ino)
+            if pending is None or not core.is_calm() or not core.holds(handle.ino):
+                pending = await core.change(self._begin_writing, handle)
+            ino = InodeId(handle.ino)
             at = pending.size if handle.append else offset
-            check = partial(self._check_growth, ino, at + len(data), pending.size, len(data))
+            check = partial(self._check_growth, handle, ino, at + len(data), pending.size, len(data))
             try:
                 check()
                 await self._store(ino, pending, at, data, check)
                 return at
             except Spent:
-                await core.change(check)
-            except NotHeld:
+                with suppress(_Forked):
+                    await core.change(check)
+            except (NotHeld, _Forked):
                 pass
             except BaseException:  # includes an interrupted wait for room
                 core.ledger.writes.settle_if_clean(ino)  # a failed write leaves no pending attributes
@@ -222,6 +227,13 @@ class Files:
         finally:
             pending.writers -= 1
 
+    def _begin_writing(self, handle: FileHandle) -> Pending:
+        handle.check_unfenced()
+        core, pending = self.core, self.begin_dirty(handle.ino)
+        if core.handles.is_exposed and not core.is_doubtful:  # with a lease, all changes of others are known
+            core.handles.cover(lambda fh, ino: all(map(core.leases.may_change, core.unit_known(ino))))
+        return pending
+
     def begin_dirty(self, ino: int) -> Pending:
         """The future attributes of a file that will be dirty. Loads its extents first."""
         core = self.core
@@ -235,7 +247,10 @@ class Files:
             pending = core.pendings[ino] = Pending(row.size)
         return pending
 
-    def _check_growth(self, ino: InodeId, end: int, size: int, length: int) -> None:
+    def _check_growth(self, handle: FileHandle, ino: InodeId, end: int, size: int, length: int) -> None:
+        if handle.is_fenced or handle.ino != ino:
+            handle.check_unfenced()
+            raise _Forked
         if not self.core.holds(ino):
             raise NotHeld(self.core.units_of((ino,)))
         if end > FILE_BYTES_MAX:

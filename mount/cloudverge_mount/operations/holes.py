@@ -109,6 +109,7 @@ class Holes:
     def _allocate(self, handle: FileHandle, mode: int, offset: int, end: int) -> None:
         """All checks come before the first change."""
         core, ino = self.core, handle.ino
+        handle.check_unfenced()
         core.check_writable(ino)
         row = core.shown(core.row(ino))
         grows = end > row.size

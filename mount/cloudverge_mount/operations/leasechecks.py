@@ -45,6 +45,7 @@ class LeaseChecks(Barriers):
     moved_until: int  # the number of entries up to the last move of a folder to another one
     is_doubtful: bool  # other mounts may have changed what uncommitted operations meet
     catch_up: Callable[[], Awaitable[None]]  # returns when the changes of other mounts are known
+    spare_databases: Callable[[], Awaitable[None]] | None = None  # see ``RemoteChanges``
     committing: trio.CancelScope  # for another mount, which may wait for this one in doubt
 
     def row(self, ino: int) -> Inode:
@@ -136,6 +137,9 @@ class LeaseChecks(Barriers):
             if not all(map(self.leases.may_change, units)):
                 await self.leases.acquire(units)
                 units = self._units_uncommitted()  # changes by others can have led to more
+            if self.spare_databases is not None and units:
+                await self.spare_databases()
+                units = self._units_uncommitted()
         except CloudVergeError as error:
             raise Unavailable(Code.UNAVAILABLE, error.message) from None
         if not all(map(self.leases.may_change, units)):

@@ -24,6 +24,28 @@ class Locking:
         self.core = core
         self.locks = locks
         self.lockers: dict[int, set[tuple[Key, int]]] = {}
+        core.handles.on_fenced = self._take_away
+
+    def _has_locks(self, fh: int) -> bool:
+        return any(self.locks.holds(*each) for each in self.lockers.get(fh, ()))
+
+    def expose(self) -> None:
+        """Other devices may have ignored the current locks, because this one was away."""
+        self.core.handles.expose(list(filter(self._has_locks, self.lockers)))
+
+    def lost(self, key: Key, owner: int) -> None:
+        """Another device has the lock of this owner, who must not write to the file any more."""
+        handles = self.core.handles
+        losers = [handles.file(fh) for fh, owners in self.lockers.items() if (key, owner) in owners]
+        handles.fence((key.ino,), lambda handle: handle in losers)
+
+    def _take_away(self, fh: int) -> None:
+        for key, owner in self.lockers.get(fh, ()):
+            self.locks.take_away(key, owner)
+
+    def _unlocked(self, fh: int) -> None:
+        if self.core.handles.is_exposed and not self._has_locks(fh):
+            self.core.handles.cover(lambda each, ino: each == fh)
 
     async def getlk(self, ino: int, fh: int, lock: Lock) -> Lock | None:
         """F_GETLK of fcntl(2): a lock that conflicts with this one. Raises Refused: BAD_HANDLE, INVALID."""
@@ -40,12 +62,19 @@ class Locking:
         """
         key, claim = self._named(fh, lock)
         if lock.type == fcntl.F_UNLCK:
-            return await self.locks.release(key, claim.owner, claim.start, claim.end)
+            await self.locks.release(key, claim.owner, claim.start, claim.end)
+            return self._unlocked(fh)
+        handle = self.core.handles.file(fh)
+        handle.check_unfenced()
+        handle.locks_ranges |= (claim.start, claim.end) != (0, END_MAX)
         self.lockers.setdefault(fh, set()).add((key, claim.owner))
         if wait:
             await self.locks.acquire(key, claim)
         elif not await self.locks.attempt(key, claim):
             raise Refused(Code.LOCKED, "another process has a conflicting lock")
+        if handle.is_fenced:  # while it waited
+            self._take_away(fh)
+            handle.check_unfenced()
 
     def _named(self, fh: int, lock: Lock) -> tuple[Key, Claim]:
         key = Key(self.core.handles.file(fh).ino, lock.is_flock)
@@ -60,8 +89,10 @@ class Locking:
         if fh in self.lockers:
             self.lockers[fh].discard((key, owner))
         await self.locks.release(key, owner)
+        self._unlocked(fh)
 
     async def unlock_released(self, fh: int) -> None:
         """End all locks of a released handle."""
         for key, owner in self.lockers.pop(fh, ()):
             await self.locks.forget(key, owner)
+        self._unlocked(fh)

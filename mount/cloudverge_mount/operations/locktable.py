@@ -47,6 +47,12 @@ class LockTable(Protocol):
     async def forget(self, key: Key, owner: int) -> None:
         """The owner has ended: end its locks and waiting requests."""
 
+    def holds(self, key: Key, owner: int) -> bool:
+        """Whether this owner has a lock of the file."""
+
+    def take_away(self, key: Key, owner: int) -> None:
+        """End all locks of this owner at once."""
+
 
 class MountLocks:
     """The ``LockTable`` of one mount."""
@@ -54,6 +60,14 @@ class MountLocks:
     def __init__(self) -> None:
         self._parked: dict[Waiter, trio.lowlevel.Task] = {}
         self.rules = LockRules(self._wake)
+
+    def holds(self, key: Key, owner: int) -> bool:
+        """See ``LockTable``."""
+        return bool(self.rules.held(key, owner))
+
+    def take_away(self, key: Key, owner: int) -> None:
+        """See ``LockTable``."""
+        self.rules.release(key, owner)
 
     def _wake(self, waiter: Waiter) -> None:
         task = self._parked.pop(waiter, None)

@@ -11,7 +11,7 @@ opened next.
 
 import os
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from itertools import islice
 from typing import Final
 
@@ -24,6 +24,7 @@ from cloudverge_protocol.moments import PRESENT_END
 BYPASSED_MAX: Final = 50_000  # files
 WAITED: Final = "waited for"
 KNOWN: Final = "known to the kernel"
+TAKEN_OVER: Final = "another device has taken over this file: open it again, and see cv conflicts"
 
 
 class FileHandle:
@@ -32,22 +33,38 @@ class FileHandle:
     ``uid``: the user that opened it (writes by others than root clear setuid bits). ``keeps_setgid``: see
     ``attributes.may_keep_setgid``. ``is_written``: a program has written here, and has not closed a descriptor since.
     ``failure``: why changes of the file were lost, until an fsync has returned it here.
+    ``locks_ranges``: the program has locked a part of the file, as databases do. ``is_fenced``: see ``Handles.fence``.
     """
 
     __slots__ = (
-        "append", "direct", "failure", "ino", "is_written", "keeps_setgid", "mappable", "uid", "writable",
+        "append",
+        "direct",
+        "failure",
+        "ino",
+        "is_fenced",
+        "is_written",
+        "keeps_setgid",
+        "locks_ranges",
+        "mappable",
+        "uid",
+        "writable",
     )  # fmt: skip
 
     def __init__(self, ino: int, uid: int, flags: int, keeps_setgid: bool) -> None:
         self.ino = ino
         self.uid = uid
         self.keeps_setgid = keeps_setgid
-        self.is_written = False
+        self.is_written = self.is_fenced = self.locks_ranges = False
         self.failure: CloudVergeError | None = None
         self.append = bool(flags & os.O_APPEND)
         self.direct = bool(flags & os.O_DIRECT) or only_appends(flags)
         self.writable = flags & os.O_ACCMODE != os.O_RDONLY
         self.mappable = flags & os.O_ACCMODE == os.O_RDWR
+
+    def check_unfenced(self) -> None:
+        """Raise if the program must not change or lock the file any more."""
+        if self.is_fenced:
+            raise Refused(Code.FENCED, TAKEN_OVER)
 
 
 class Handles:
@@ -62,6 +79,9 @@ class Handles:
         self._bypassed: set[int] = set()
         self._mappable: Counter[int] = Counter()  # inode -> number of handles that can map it for writing
         self._next = 0
+        self._exposed: set[int] = set()
+        self._moved: dict[int, int] = {}  # handle -> the inode for which the kernel has opened it
+        self.on_fenced: Callable[[int], None] = lambda fh: None
         self._reported: set[int] = set()  # open ones that other mounts keep if they delete them
 
     def __len__(self) -> int:
@@ -124,11 +144,48 @@ class Handles:
             if handle.ino in inodes:
                 handle.failure = error
 
+    def open_files(self) -> dict[int, bool]:
+        """The files that programs have open, and whether one of them can write."""
+        found = dict.fromkeys((handle.ino for handle in self._files.values()), False)
+        return found | {
+            each.ino: True for each in self._files.values() if each.writable and not each.is_fenced
+        }
+
+    def expose(self, handles: Collection[int]) -> None:
+        """Other devices may not have seen the locks of these handles."""
+        self._exposed = set(handles)
+
+    def cover(self, is_safe: Callable[[int, int], bool]) -> None:
+        """The handles for which ``is_safe(fh, ino)`` are not exposed any more."""
+        files = self._files
+        self._exposed = {fh for fh in self._exposed if fh in files and not is_safe(fh, files[fh].ino)}
+
+    @property
+    def is_exposed(self) -> bool:
+        """Whether there are such handles."""
+        return bool(self._exposed)
+
+    def exposed(self) -> set[int]:
+        """Their files."""
+        return {self._files[fh].ino for fh in self._exposed & self._files.keys()}
+
+    def fence(
+        self, inodes: Collection[int], chosen: Callable[[FileHandle], bool] = lambda handle: True
+    ) -> None:
+        """Programs that have these files open lose their locks, and get errors if they lock or write."""
+        for fh, handle in self._files.items():
+            if handle.ino in inodes and not handle.is_fenced and chosen(handle):
+                handle.is_fenced = True
+                self._exposed.discard(fh)
+                self.on_fenced(fh)
+
     def close_file(self, fh: int) -> int:
         """Close a file. Returns the inode if it is not kept any more, else 0."""
         handle = self._files.pop(fh, None)
         if handle is None:
             return 0
+        if self._moved and fh in self._moved:
+            self.bypass(self._moved.pop(fh))
         self._mappable[handle.ino] -= handle.mappable
         return self._let_go(handle.ino)
 
@@ -140,8 +197,13 @@ class Handles:
     def move_writers(self, ino: int, to: int) -> None:
         """Programs that have opened ``ino`` for writing go on with another file."""
         for fh, handle in list(self._files.items()):
-            if handle.ino == ino and handle.writable:
+            if handle.ino == ino and handle.writable and not handle.is_fenced:
+                opened = self._moved.get(fh, ino)
                 self.close_file(fh)
+                self._moved[fh] = opened
+                self._exposed.discard(fh)
+                self.on_fenced(fh)  # its locks are on the old file
+                self.bypass(opened)  # the kernel puts what they write into the pages of that inode
                 handle.ino = to
                 self._files[fh] = handle
                 self._mappable[to] += handle.mappable
@@ -160,7 +222,8 @@ class Handles:
         """Whether the kernel must drop its pages of this file. Forgets it afterwards."""
         if ino not in self._bypassed:
             return False
-        self._bypassed.remove(ino)
+        if ino not in self._moved.values():
+            self._bypassed.remove(ino)
         return True
 
     def allow_link(self, ino: int, allowed: bool) -> None:

@@ -11,7 +11,7 @@ Otherwise the kernel would show zeroes between the old last page and a new, long
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
@@ -29,6 +29,7 @@ from cloudverge_mount.metadata.knownpaths import KnownPaths
 from cloudverge_mount.operations.conflictcopies import WRITTEN_MEANWHILE, ConflictCopies, label_now
 from cloudverge_mount.operations.context import Core
 from cloudverge_mount.operations.nameless import deleted_elsewhere
+from cloudverge_mount.operations.reconciling import NoPlan, Reconciling
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused, Unavailable
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Dentry
@@ -67,12 +68,16 @@ class RemoteChanges:
     ) -> None:
         self.core, self.rebase, self.seq = core, rebase, seq
         self._catch_up, self._copies, self.conflicts = catch_up, copies, conflicts
+        self.reconciling = Reconciling(core, rebase, copies, conflicts)
         self._acknowledged = seq  # this mount has the replies for all its changes up to it
         self._lock = trio.Lock()
         self._behind = trio.Event()
         self._noted: dict[int, Change] = {}  # by their first seq
+        self._unsettled = nothing_touched()  # rows that an unfinished reconciling has to rebuild
         self._has_all_names = True  # of the folders that others have changed
         self.is_outdated = False  # the session was opened again, and changes by others are not read yet
+        self._in_use: set[int] = set()  # see ``spare_databases``
+        self.expose_locks: Callable[[], None] = lambda: None
         self.watchers: Watchers | None = None
 
     async def until(self, seq: int, changes: Sequence[Change] = ()) -> None:
@@ -115,6 +120,7 @@ class RemoteChanges:
 
     def reopened(self) -> None:
         """The session has been opened again."""
+        self.expose_locks()
         self.is_outdated = self.core.rights.seq_now > self.seq
         self._behind.set()
 
@@ -130,8 +136,10 @@ class RemoteChanges:
 
     async def _take_in(self, seq: int) -> None:
         """Take in all changes that are known, and those up to ``seq`` at least."""
+        if not self.core.leases.is_valid():
+            self.expose_locks()
         touched, last = self._noted_changes()
-        if last <= self.seq or last < seq or self._must_fit():
+        if last <= self.seq or last < seq or self._must_fit() or self._meets_locks(touched):
             touched, last = await self._from_oplog()
         if touched.inodes:
             await self._renew(touched)
@@ -152,7 +160,7 @@ class RemoteChanges:
         """
         if not self._must_fit():
             others = await self._read_oplog()
-            if others.is_complete and self.core.leases.is_valid():
+            if others.is_complete and self.core.leases.is_valid() and not self._meets_locks(others.touched):
                 return others.touched, others.seq
             # Then it does not tell whether the last batch was committed.
             if not (others.is_complete or self._must_fit()):
@@ -161,29 +169,66 @@ class RemoteChanges:
             others = await self._read_oplog()
             if not others.is_complete:
                 self._acknowledged = others.seq  # the oplog says nothing about the time before
-            unbuilt = self.core.ledger.unbuilt
-            if unbuilt is None and not self._meets_own(others.touched):
-                return others.touched, others.seq
-            if unbuilt is not None:
-                others.touched.include(*unbuilt)
-            await self._reconcile(others)
-        return nothing_touched(), others.seq
+            others.written |= self._in_use
+            others.touched.inodes.update(self._in_use)
+            is_rebuilt = await self._reconcile(others)
+            self._in_use = set()
+        return nothing_touched() if is_rebuilt else others.touched, others.seq
 
     def _must_fit(self) -> bool:
         """Whether uncommitted operations of this mount may have to be applied again."""
-        return self.core.is_doubtful or self.core.ledger.unbuilt is not None
+        return self.core.is_doubtful or self.core.ledger.unbuilt is not None or bool(self._in_use)
 
-    async def _reconcile(self, others: Others) -> None:
-        """Fit the uncommitted operations of this mount to what others have done to the same rows. Nothing is sent."""
+    def _meets_locks(self, touched: Touched) -> bool:
+        """Whether these rows include a file whose lock others may have ignored, or the folder with its logs."""
         core = self.core
+        exposed = core.handles.exposed() if core.handles.is_exposed else ()
+        return any(not touched.inodes.isdisjoint((ino, *core.unit_known(ino))) for ino in exposed)
+
+    async def spare_databases(self, is_used_elsewhere: Callable[[int], Awaitable[bool]]) -> None:
+        """A database that is open on another device counts as changed there: a change would damage it."""
+        async with self._lock:
+            self._in_use = {ino for ino in self.reconciling.databases() if await is_used_elsewhere(ino)}
+            if self._in_use:
+                await self._take_in(0)
+
+    async def _reconcile(self, others: Others) -> bool:
+        """Fit the uncommitted work of this mount to what others have done. Returns whether the rows were rebuilt."""
+        core, is_unbuilt = self.core, self.core.ledger.unbuilt is not None
+        if not others.touched.inodes and not is_unbuilt:
+            return False
         if self.watchers is not None:
             self.watchers.note(others.touched)
-        label = label_now(core.clock_ns(), core.device_name)
-        copies = await self._copies.make(others, label)
-        async with core.gate.shut():
-            self._copies.check(others)
-            await self.fit_own(others, label, copies)
-        core.drop_in_kernel(others.touched.inodes, others.touched.names)
+        others.touched.include(*self._unsettled)
+        is_unbuilt = is_unbuilt or bool(self._unsettled.inodes)
+        self._unsettled = others.touched
+        try:
+            is_rebuilt = await self.reconciling.run(
+                others, must_rebuild=lambda: is_unbuilt or self._meets_own(others.touched)
+            )
+        except NoPlan as error:
+            _log.error("offline changes are fitted to those of others one by one", reason=str(error))
+            label, is_rebuilt = label_now(core.clock_ns(), core.device_name), True
+            copies = await self._copies.make(others, label)
+            async with core.gate.shut():
+                self._copies.check(others)
+                await self.fit_own(others, label, copies)
+        self._unsettled = nothing_touched()
+        if is_rebuilt:
+            core.drop_in_kernel(others.touched.inodes, others.touched.names)
+        return is_rebuilt
+
+    async def begin(self, others: Others) -> None:
+        """After a start with this device's own view: reconcile now, or as soon as the file contents work."""
+        if not others.is_complete:
+            await self.core.writer.write()
+            others.touched.include(*self.core.rows.everything())
+        with suppress(NoPlan):
+            if await self.reconciling.run_on_names(others):
+                self.seq = others.seq
+                return
+        self._unsettled, self.is_outdated = others.touched, True
+        self._behind.set()
 
     async def fit_own(
         self, others: Others, label: bytes, copies: Mapping[int, bytes], kept: Collection[int] = ()
@@ -244,7 +289,7 @@ class RemoteChanges:
             return found
         _log.warning("the oplog does not contain all changes by others: reading everything again")
         others, self._has_all_names = Others(self.core.rights.seq_now, is_complete=False), False
-        if self.core.is_doubtful or not self.core.leases.is_valid():
+        if self.core.is_doubtful or self.core.handles.is_exposed or not self.core.leases.is_valid():
             await self._catch_up.compare(others, self.core.ledger, self.seq)
         else:
             self._catch_up.note_committed(others)

@@ -8,7 +8,7 @@ do not count then, and the mount reports its locks as soon as the servers answer
 the next request waits for that.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import nullcontext
 from itertools import islice
 from typing import Final, Protocol
@@ -38,6 +38,7 @@ WAIT_S: Final = 5.0  # until the metaserver answers a request that waits
 WAITING_MAX: Final = 64  # requests that wait at the metaserver at the same time
 OWNERS_AT_ONCE: Final = 40  # in one report
 RETRY_S: Final = 0.2
+SQLITE_SHARED: Final = 0x4000_0002  # locked during a transaction, and in WAL mode while the database is open
 
 Part = tuple[Key, int, int, int, int]  # file, owner, start, end, and the request that ended there, or 0
 _log = structlog.get_logger()
@@ -63,6 +64,7 @@ class SharedLocks:
         self._number = self._asking = 0
         self._asked: dict[int, tuple[Key, int]] = {}  # requests whose owner was not reported since
         self._is_sending = False
+        self.on_lost: Callable[[Key, int], None] = lambda key, owner: None
         core.rights.contact.on_change(self._contact_changed)
 
     # --- LockTable ---------------------------------------------------------------------------------------
@@ -113,6 +115,32 @@ class SharedLocks:
         """See ``LockTable``."""
         await self.release(key, owner)
         await self.own.forget(key, owner)
+
+    def holds(self, key: Key, owner: int) -> bool:
+        """See ``LockTable``."""
+        return self.own.holds(key, owner)
+
+    def take_away(self, key: Key, owner: int) -> None:
+        """See ``LockTable``."""
+        self.own.take_away(key, owner)
+        self._note(key, Claim(owner, 0, END_MAX, exclusive=False, pid=0))
+
+    async def is_used_elsewhere(self, ino: int) -> bool:
+        """Whether sqlite has this database locked on another device. This mount must hold a lease."""
+        await self._report_done()
+        key, ref = Key(ino, is_flock=False), self._leases.session.ref()
+        rules = self.own.rules
+        own = [claim for file, owner in rules.owners() if file == key for claim in rules.held(key, owner)]
+        owner = LockOwner(InodeId(ino), False, own[0].owner if own else 0)
+        request = Lock(
+            ref.session, ref.incarnation, ref.lease_epoch, self._leases.term, self._next(), owner,
+            LockedRange(SQLITE_SHARED, SQLITE_SHARED, True, 0), 0.0, True,
+        )  # fmt: skip
+        try:
+            found = (await self._source.lock(request)).in_the_way
+        except Refused:  # not in the folder of a guest any more
+            return False
+        return found is not None and found.pid not in {claim.pid for claim in own}
 
     # --- requests ----------------------------------------------------------------------------------------
 
@@ -280,8 +308,8 @@ class SharedLocks:
         for lost in reply.lost:
             _log.warning("another device has taken a file lock of this one", inode=lost.ino)
             key = Key(lost.ino, lost.is_flock)
-            await self.own.release(key, lost.owner)
-            self._note(key, Claim(lost.owner, 0, END_MAX, exclusive=False, pid=0))  # it may have others
+            self.take_away(key, lost.owner)  # it may have others
+            self.on_lost(key, lost.owner)
         if reply.is_alone and not (self._unreported or self._asking or self.own.rules):
             self._alone_since = since if since == self._leases.whole_since else None
         return True

@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from cloudverge_mount.filedata.interface import FileData, Sink
 from cloudverge_mount.journal import recovery
 from cloudverge_mount.journal.accept import Ledger
+from cloudverge_mount.journal.amend import uncommitted
 from cloudverge_mount.journal.conflictlist import ConflictList
 from cloudverge_mount.journal.order import Held
 from cloudverge_mount.journal.rebuild import Gate, Rebase
@@ -38,6 +39,7 @@ from cloudverge_mount.operations.vfs import Vfs
 from cloudverge_mount.servers.sessioninfo import Rights
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
+from cloudverge_protocol.operations import ChunkDone, Reap
 
 __all__ = ["Meta", "OwnerPolicy", "Vfs", "open_vfs"]
 
@@ -54,12 +56,13 @@ async def open_vfs(
     owners: OwnerPolicy,
     *,
     clock_ns: Callable[[], int] = time.time_ns,
+    device_name: str = "",
 ) -> Vfs:
     """Restore the state in the cache folder, and make the file system ready. ``make_content(sink)`` creates Content.
 
     The session must be open, and ``Content.run`` must start only afterwards, followed by ``vfs.run``.
     """
-    start = _Start(cache_dir, session, meta)
+    start = _Start(cache_dir, session, meta, device_name)
     try:
         return await start.open(make_content, owners, clock_ns)
     except BaseException:
@@ -70,7 +73,8 @@ async def open_vfs(
 class _Start:
     """The steps of ``recovery`` over one cache folder."""
 
-    def __init__(self, cache_dir: Path, rights: Rights, meta: Meta) -> None:
+    def __init__(self, cache_dir: Path, rights: Rights, meta: Meta, device_name: str) -> None:
+        self._device_name = device_name
         self._rights = rights
         self._meta = meta
         self._cache_dir = cache_dir
@@ -99,10 +103,13 @@ class _Start:
         vfs = self._assemble(ledger, port, catch_up, owners, clock_ns, self._seen)
         ledger.writes.content = vfs.core.content = make_content(port)
         replay = recovery.replay_into(ledger, vfs.core.content, self._verdicts, position)
-        others.touched.include(*replay.doubtful)
         if not others.is_complete:
             await catch_up.compare(others, ledger, self._seen)
-        await self._rebuild(vfs, others, replay)
+        recovery.forget_clean(ledger)
+        must_reconcile = self._must_reconcile(ledger, others)
+        await self._rebuild(vfs, others, replay, must_reconcile)
+        if must_reconcile:
+            await vfs.changes.begin(others)
         self._note_high_water(vfs.core)
         old = replay.incarnations | {int(incarnation) for incarnation in self._rights.high_water}
         vfs.core.shipper.retire(old - {int(self._rights.incarnation)}, ())
@@ -120,12 +127,20 @@ class _Start:
             found = await catch_up.foreign(self._seen, self._known())
             if found is not None:
                 return replica, found
+            if self._has_own_versions():
+                return replica, Others(self._rights.seq, is_complete=False)
         replica.close()
         known = max(self._seen, self._verdicts.seen)
         self._seen = min(known, self._rights.seq) if known >= 0 else int(self._rights.seq)
         found = await catch_up.foreign(self._seen)
         replica = self._replica = recovery.new_replica(self._path)
         return replica, found or Others(self._rights.seq, is_complete=False)
+
+    def _has_own_versions(self) -> bool:
+        """Whether the database may have the only rows of files with unsent changes, and lacks no own entry."""
+        known = self._known()
+        is_whole = all(number <= known.get(key, 0) for key, number in self._rights.high_water.items())
+        return is_whole and self._verdicts.may_have_unsent() and self._seen < self._rights.seq
 
     def _header(self, valid_end: int) -> HeaderRecord:
         rights = self._rights
@@ -163,6 +178,7 @@ class _Start:
         aside = Aside(ledger, rebase, gate, self._cache_dir / "recovery")
         shipper = Shipper(ledger, self._meta, aside.entry)
         core = port.core = Core(ledger, loader, writer, shipper, aside, gate, owners, clock_ns)
+        core.device_name = self._device_name or core.device_name
         vfs = Vfs(core, rebase, catch_up, ConflictList(self._cache_dir), seq)
         self._connect(vfs)
         return vfs
@@ -192,18 +208,30 @@ class _Start:
 
     # --- rebuilding --------------------------------------------------------------------------------------
 
-    async def _rebuild(self, vfs: Vfs, others: Others, replay: Replay) -> None:
+    def _must_reconcile(self, ledger: Ledger, others: Others) -> bool:
+        """Whether this mount has unsent work, and others may have changed the space."""
+        if self._seen >= others.seq or (others.is_complete and not others.touched.inodes):
+            return False
+        return bool(ledger.pendings) or not all(
+            isinstance(op, Reap | ChunkDone) for op in uncommitted(ledger, others)
+        )
+
+    async def _rebuild(self, vfs: Vfs, others: Others, replay: Replay, must_reconcile: bool) -> None:
         """Apply all accepted changes to rows and dirty files. Set aside those that are impossible now.
 
-        Files that this mount and others have changed stay as this mount knew them, until ``RemoteChanges`` has copied
-        them.
+        If others have changed the space, too, it stays as this mount knew it until ``RemoteChanges`` has reconciled.
         """
         core, ledger = vfs.core, vfs.core.ledger
-        recovery.forget_clean(ledger)
-        versions = await vfs.copies.restore(others)
-        await vfs.changes.fit_own(others, label_now(core.clock_ns()), {}, versions)
+        if must_reconcile:
+            await vfs.changes.reconciling.restore_view(others, replay.doubtful)
+        else:
+            others.touched.include(*replay.doubtful)
+            if not others.is_complete:
+                others.touched.include(*core.rows.everything())
+            kept = await vfs.copies.restore(others)
+            await vfs.changes.fit_own(others, label_now(core.clock_ns()), {}, kept)
         core.doubt()
-        if not core.is_doubtful:
+        if not core.is_doubtful and not must_reconcile:
             vfs.changes.seq = others.seq
         self._drop_orphans(core)
         for ino in list(ledger.pendings):

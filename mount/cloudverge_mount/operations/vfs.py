@@ -86,6 +86,8 @@ class Vfs:
         self.rebase = rebase
         self.copies = ConflictCopies(core, files)
         self.changes = RemoteChanges(core, rebase, catch_up, self.copies, conflicts, seq)
+        self.changes.expose_locks = locking.expose
+        core.rights.contact.on_change(lambda is_away: locking.expose())
         core.catch_up = lambda: self.changes.until(core.rights.seq_now)
         self.leases: Leases | None = None
         self._recalls: Recalls | None = None
@@ -96,6 +98,8 @@ class Vfs:
         core.leases = self.leases = leases
         self.locking.locks = locks = SharedLocks(core, leases, source)
         leases.restore_locks, leases.opened = locks.restore, core.handles.report
+        locks.on_lost = self.locking.lost
+        core.spare_databases = partial(self.changes.spare_databases, locks.is_used_elsewhere)
         core.rights.on_reopened(locks.report_all)
         self._recalls = Recalls(core, leases, locks, self.changes.until, self.cached_by_kernel)
         leases.take_in, leases.answer = self._recalls.take_in, self._recalls.answer

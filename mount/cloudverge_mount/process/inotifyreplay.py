@@ -71,6 +71,9 @@ class InotifyReplay:
                 except (CloudVergeError, OSError, ValueError, trio.BrokenResourceError) as error:
                     _log.info("programs may have missed changes of other devices", reason=repr(error))
                     await trio.sleep(RETRY_S)
+                except Exception as error:
+                    _log.error("inotify events failed and start again", exc_info=error)
+                    await trio.sleep(RETRY_S)
 
     async def _run_process(self, answers: ReplayAnswers) -> None:
         """Start the process, and use it until there is nothing to do."""

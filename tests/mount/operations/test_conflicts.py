@@ -223,7 +223,9 @@ async def test_what_another_device_has_changed_is_not_deleted(mounts, root, kill
 
 
 @killed
-async def test_files_in_a_folder_that_another_device_has_deleted_move_up(mounts, root, killed) -> None:
+async def test_files_in_a_folder_that_another_device_has_deleted_keep_their_paths(
+    mounts, root, killed
+) -> None:
     await mounts.start()
     folder = await mounts.vfs.mkdir(1, b"folder", 0o755, root)
     old = await mounts.file(folder.ino, b"old", b"old")
@@ -233,7 +235,9 @@ async def test_files_in_a_folder_that_another_device_has_deleted_move_up(mounts,
     by_another(mounts, Unlink(folder.ino, b"old", old.ino, False, NOW))
     by_another(mounts, Rmdir(1, b"folder", folder.ino, False, NOW))
     await come_back(mounts, killed)
-    assert await contents(mounts) == {b"old": b"new", b"mine": b"mine"}
+    assert await contents(mounts) == {b"folder": b"/"}
+    again = await mounts.vfs.lookup(1, b"folder")
+    assert await contents(mounts, again.ino) == {b"old": b"new", b"mine": b"mine"}
 
 
 @killed

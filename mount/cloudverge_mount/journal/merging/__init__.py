@@ -1,0 +1,7 @@
+"""Decides what becomes of offline work, by comparing its result with that of other devices. No network, no clock.
+
+Reading order:
+
+- the two results: outcome, ownview, theirrows;
+- the decisions: programfiles, survey, placing, plan.
+"""

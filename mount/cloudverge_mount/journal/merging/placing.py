@@ -1,0 +1,330 @@
+"""Makes the operations that take files from their committed names to those that this device has given them. Pure.
+
+The other device's version keeps a name that both want. Equal files become one, and so do new folders. What others have
+changed is not deleted, and a deleted folder exists again if work of this device is in it. A file that is in the way, or
+whose place is not decided yet, is *parked* under a temporary name.
+"""
+
+import itertools
+import stat
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping
+from typing import Final, Protocol
+
+from cloudverge_mount.journal.merging.ownview import is_stand_in
+from cloudverge_mount.journal.merging.programfiles import INDEX, copy_name, database_of, logs_of, refs_start
+from cloudverge_mount.journal.merging.survey import Survey, is_database
+from cloudverge_mount.journal.merging.theirrows import Draft
+from cloudverge_mount.journal.reconcile import Place
+from cloudverge_protocol.ids import ROOT_INODE, DentryId, InodeId
+from cloudverge_protocol.operations import Create, Link, Operation, Rename, Rmdir, Setattr, Setxattr, Unlink
+from cloudverge_protocol.rules import apply
+from cloudverge_protocol.rules.checks import existing
+
+PARKED: Final = b".cloudverge-merge-%d"
+
+
+class Facts(Protocol):
+    """What the rows do not tell. ``label``: device and date."""
+
+    label: bytes
+    now_ns: int
+
+    def new_id(self) -> int: ...
+    def is_open(self, ino: int) -> bool: ...
+    def is_written(self, ino: int) -> bool: ...
+    def has_same_bytes(self, own: int, other: int) -> bool: ...
+    def contains(self, other: int, text: bytes) -> bool: ...
+
+
+class Placing:
+    """Decides the ``contested`` names. ``parked``: the new files of this device that belong to these names."""
+
+    def __init__(
+        self,
+        survey: Survey,
+        draft: Draft,
+        facts: Facts,
+        contested: Collection[Place],
+        parked: Mapping[int, Place],
+    ) -> None:
+        self._survey, self._mine, self._view = survey, survey.mine, survey.view
+        self._draft, self._facts = draft, facts
+        self._wanted = defaultdict[int, list[Place]](list)  # names that an inode has yet to get
+        # The names that each inode has to leave, each with the name that it had before it was parked.
+        self._leaving = defaultdict[int, dict[Place, Place]](dict)
+        self._databases: dict[
+            Place, bytes | None
+        ] = {}  # the names of those with a conflict; None: not needed
+        self._folders: dict[int, int] = {ROOT_INODE: ROOT_INODE}  # own folder -> the one to use
+        self._places: dict[int, Place] = {}  # where inodes were put
+        self.ops: list[Operation] = []
+        self.united: dict[int, int] = {}  # own inode -> that of others which stands for it
+        self.revived: dict[int, int] = {}
+        self.renamed: list[tuple[int, Place, Place]] = []  # inode, wanted name, conflict name
+        self.kept: list[Place] = []  # deleted here, but changed by others
+        self.unmoved: list[Place] = []  # names that nothing could be moved to
+        self.split: set[int] = set()  # files of databases that do not have their names any more
+        for ino, place in parked.items():
+            self._leaving[ino][place] = place
+        for place, ino in survey.rescued.items():
+            self._wanted[ino].append(place)
+        for place in sorted(self._mine.after.keys() & contested):
+            before, after = self._mine.before[place], self._mine.after[place]
+            if after and after != before:
+                self._wanted[after].append(place)
+            if before and before != after and draft.at(place) == before:
+                if place not in survey.members:
+                    self._leaving[before][place] = place
+                elif not after and place in survey.databases:
+                    self.kept.append(place)
+
+    def run(self) -> None:
+        """Fill ``ops``."""
+        self._spare()
+        for ino in list(self._wanted):
+            if ino in self._wanted:
+                for folder, _ in self._wanted[ino]:
+                    self._folder(folder)
+                self._place_all(ino)
+        left = [(ino, place) for ino, places in self._leaving.items() for place in places]
+        for ino, place in sorted(left, key=lambda each: -len(self.chain(each[1][0]))):
+            self._remove(ino, place)
+
+    # --- what stays --------------------------------------------------------------------------------------
+
+    def _spare(self) -> None:
+        """Do not delete files that others have changed, nor folders that do not become empty."""
+        doomed = [ino for ino in self._leaving if ino not in self._wanted and ino not in self._mine.created]
+        counts = Counter(folder for places in self._leaving.values() for folder, _ in places)
+        for ino in sorted(doomed, key=lambda ino: (self._draft.is_folder(ino), -len(self.chain(ino)))):
+            row, places = existing(self._draft, InodeId(ino)), list(self._leaving[ino])
+            if self._survey.is_changed(ino):
+                staying = [place for place in places if self._mine.after[place]]
+                staying = staying or (places if row.nlink <= len(places) else [])
+            else:
+                staying = places if row.entries > counts[ino] else []
+            for place in staying:
+                del self._leaving[ino][place]
+                counts[place[0]] -= 1
+                self.kept += [] if self._mine.after[place] else [place]
+
+    def _remove(self, ino: int, place: Place) -> None:
+        row, was = existing(self._draft, InodeId(ino)), self._leaving[ino][place]
+        if row.entries or (row.is_dir and ino in self._mine.gained and ino not in self.united):
+            if was != place:
+                self._move(ino, place, self._conflict(ino, was) if self._draft.at(was) else was)
+            return
+        is_open, is_old = self._facts.is_open(ino), ino not in self._mine.created
+        kind = Rmdir if row.is_dir else Unlink
+        self.do(kind(InodeId(place[0]), place[1], row.ino, is_open, self._facts.now_ns, is_old))
+
+    # --- folders -----------------------------------------------------------------------------------------
+
+    def _folder(self, ino: int) -> int:
+        """The folder to use for an own one. Those above it get their places first, so that none gets into itself."""
+        way: dict[int, list[Place]] = {}
+        above = ino
+        while above not in self._folders and above not in way:
+            way[above] = names = self._view.names(above)[:1]
+            above = names[0][0] if names else ROOT_INODE
+        is_needed = True  # a deleted folder is, if something is to be put there
+        for each, names in way.items():
+            is_done = each in self.revived or each in self.united
+            if is_needed and not is_done and not self._draft.is_folder(each):
+                self._wanted.setdefault(each, names)
+            is_needed = each in self._wanted
+        for each in reversed(way):
+            self._place_all(each)
+        return self._folders.setdefault(ino, self._usable(ino))
+
+    def _usable(self, ino: int) -> int:
+        ino = self.united.get(ino) or self.revived.get(ino, ino)
+        return ino if self._draft.is_folder(ino) else ROOT_INODE
+
+    def chain(self, folder: int) -> list[int]:
+        """A folder and those above it, without the root."""
+        found: dict[int, None] = {}
+        while folder != ROOT_INODE and folder not in found and self._draft.is_folder(folder):
+            found[folder] = None
+            folder = existing(self._draft, InodeId(folder)).parent
+        return list(found)
+
+    def path(self, folder: int) -> list[bytes]:
+        """The names of the folders from the root to this one."""
+        return [self._name_of(each) for each in reversed(self.chain(folder))]
+
+    def _name_of(self, folder: int) -> bytes:
+        place = self._places.get(folder) or self._survey.others.named.get(folder)
+        return (place or next(iter(self._view.names(folder)), (0, b"inode-%d" % folder)))[1]
+
+    # --- one name ----------------------------------------------------------------------------------------
+
+    def _place_all(self, ino: int) -> None:
+        for own in self._wanted.pop(ino, ()):
+            place = self._usable(own[0]), own[1]
+            if self._draft.at(place) == ino:
+                self._leaving[ino].pop(place, None)
+            elif self._cannot_move(ino, own, place):
+                self.unmoved.append(place)
+            elif (chosen := self._choose(ino, own, place)) is not None:
+                self._put(ino, chosen)
+
+    def _cannot_move(self, ino: int, own: Place, place: Place) -> bool:
+        """Whether the file is lost, or the move of another device wins."""
+        if self._survey.is_gone(ino):
+            row = self._view.row(ino)
+            return ino not in self._survey.others.folders and (row is None or row.is_file)
+        if self._draft.is_folder(ino):
+            return ino not in self._mine.created and (not self._leaving[ino] or ino in self.chain(place[0]))
+        is_plain_move = (
+            ino in self._mine.lost and ino not in self._mine.written and not self._mine.before[own]
+        )
+        is_unplaced = not self._leaving[ino] and ino not in self._places
+        return is_plain_move and is_unplaced and ino in self._survey.others.named
+
+    def _staying(self, place: Place) -> int:
+        """The inode that has this name and keeps it, or 0."""
+        there = self._draft.at(place)
+        return 0 if place in self._leaving.get(there, ()) else there
+
+    def _choose(self, ino: int, own: Place, place: Place) -> Place | None:
+        """The name for this device's version; None: it needs none."""
+        there, database = self._staying(place), database_of(own)
+        if not self._is_folder(ino) and (name := self._database_name(database, place[0])) != database[1]:
+            self.split.add(ino)
+            if name is None or own[1].endswith(INDEX):
+                return None
+            self.renamed.append((ino, place, (place[0], name + own[1].removeprefix(database[1]))))
+            return self.renamed[-1][2]
+        if there and not self._facts.is_written(ino) and self._is_same(ino, there):
+            self.united[ino], self._places[there] = there, place
+            return None
+        if there or self._is_damaged(ino) or self._hides_packed_ref(ino, place):
+            return self._conflict(ino, place)
+        return place
+
+    def _is_folder(self, ino: int) -> bool:
+        row = self._draft.inode(InodeId(ino)) or self._view.row(ino)
+        return ino in self._survey.others.folders or (row is not None and row.is_dir)
+
+    def _is_damaged(self, ino: int) -> bool:
+        """Whether this is a new copy that lacks bytes. It must not pass for the file."""
+        return ino in self._survey.damaged
+
+    def _is_same(self, ino: int, there: int) -> bool:
+        if self._is_folder(ino):
+            is_new = ino in self._mine.created or self._survey.is_gone(ino)
+            return is_new and self._draft.is_folder(there)
+        own, other = (
+            self._view.row(ino),
+            self._survey.theirs.inode(there) if there not in self._draft.new else None,
+        )
+        if own is None or other is None or self._survey.is_changed(ino) or there in self._mine.written:
+            return False
+        committed = self._survey.theirs.inode(ino)
+        if committed is not None and committed.nlink > len(self._mine.lost.get(ino, ())):
+            return False  # a new hard link to a file that stays is more than its contents
+        if len({(stat.S_IFMT(row.mode), row.size, row.target, row.rdev) for row in (own, other)}) > 1:
+            return False
+        return not (own.is_file and own.size) or self._facts.has_same_bytes(ino, there)
+
+    def _database_name(self, database: Place, folder: int) -> bytes | None:
+        """The name for a database and its logs, which are decided together."""
+        if database not in self._databases:
+            is_contested = database in self._survey.databases or folder != database[0]
+            self._databases[database] = self._decide(database, folder) if is_contested else database[1]
+        return self._databases[database]
+
+    def _decide(self, database: Place, folder: int) -> bytes | None:
+        if self._survey.databases.get(database) is False:
+            return None
+        places = database, *logs_of(database)
+        own = {place: ino for place in places if (ino := self._view.at(place))}
+        other = {place: ino for place in places if (ino := self._staying((folder, place[1])))}
+        files = [(place, self._view.row(ino)) for place, ino in own.items()]
+        files += [(place, self._draft.inode(InodeId(ino))) for place, ino in other.items()]
+        if not is_database(files) or not (other or any(map(self._is_damaged, own.values()))):
+            return database[1]
+        compared = (place for place in own | other if not place[1].endswith(INDEX))
+        if all(
+            place in own and place in other and self._is_same(own[place], other[place]) for place in compared
+        ):
+            return None
+        return self._free((folder, database[1]))[1]
+
+    def _hides_packed_ref(self, ino: int, place: Place) -> bool:
+        """Whether another device has moved this branch of git to ``packed-refs``, where a file would override it."""
+        path = self.path(place[0])
+        start = refs_start(path)
+        if start is None or self._is_folder(ino) or self._draft.at(place):
+            return False
+        packed = [ROOT_INODE, *reversed(self.chain(place[0]))][start], b"packed-refs"
+        there = self._survey.theirs.at(packed) if packed[0] not in self._draft.new else 0
+        line = b" " + b"/".join((*path[start:], place[1])) + b"\n"
+        return self._survey.is_changed(there) and self._facts.contains(there, line)
+
+    def _conflict(self, ino: int, place: Place) -> Place:
+        self.renamed.append((ino, place, self._free(place)))
+        return self.renamed[-1][2]
+
+    def _free(self, place: Place) -> Place:
+        """A conflict name that no file has or gets, and that no log of a database belongs to."""
+        folder, path = place[0], self.path(place[0])
+        for number in itertools.count(1):
+            found = folder, copy_name(path, place[1], self._facts.label, number)
+            if not any(
+                self._draft.at(each) or self._mine.after.get(each) for each in (found, *logs_of(found))
+            ):
+                break
+        return found
+
+    # --- operations --------------------------------------------------------------------------------------
+
+    def do(self, op: Operation) -> None:
+        """Add an operation. Raises Refused."""
+        apply(op, self._draft)
+        self.ops.append(op)
+
+    def _put(self, ino: int, place: Place) -> None:
+        draft, source = self._draft, next(iter(self._leaving[ino]), None)
+        if there := draft.at(place):
+            was = self._leaving[there].pop(place)
+            if source is None or there in self._wanted or draft.is_folder(there) or draft.is_folder(ino):
+                parked = place[0], PARKED % self._facts.new_id()
+                self._move(there, place, parked)
+                self._leaving[there][parked] = was
+        if source is not None:
+            del self._leaving[ino][source]
+            self._move(ino, source, place)
+        elif self._survey.is_gone(ino):
+            self._revive(ino, place)
+        else:
+            dentry = DentryId(self._facts.new_id())
+            self.do(Link(InodeId(ino), InodeId(place[0]), place[1], dentry, self._facts.now_ns))
+
+    def _move(self, ino: int, source: Place, place: Place) -> None:
+        facts, target = self._facts, InodeId(self._draft.at(place))
+        op = Rename(
+            InodeId(source[0]), source[1], InodeId(place[0]), place[1], InodeId(ino), target, 0,
+            facts.is_open(target), DentryId(facts.new_id()), DentryId(0), facts.now_ns, trashed=bool(target),
+        )  # fmt: skip
+        self.do(op)
+        self._places[ino] = place
+
+    def _revive(self, ino: int, place: Place) -> None:
+        """Make a deleted inode without contents again: a folder, a symlink or a special file."""
+        facts, row, folder = self._facts, self._view.row(ino), InodeId(place[0])
+        is_known = row is not None and not is_stand_in(row)
+        if row is None or not is_known:
+            row = existing(self._draft, folder)
+        new, dentry, now_ns = InodeId(facts.new_id()), DentryId(facts.new_id()), facts.now_ns
+        self._draft.new.add(new)
+        self.do(
+            Create(folder, place[1], new, dentry, row.mode, row.uid, row.gid, now_ns, row.rdev, row.target)
+        )
+        for name, value in self._view.xattrs(ino).items():
+            self.do(Setxattr(new, name, value, 0, now_ns))
+        mode = stat.S_IMODE(row.mode) if row.is_dir else None
+        self.do(Setattr(new, now_ns, mode, row.uid, row.gid, mtime_ns=row.mtime_ns))
+        self.revived[ino], self._places[new] = new, place

@@ -1,0 +1,178 @@
+"""Decides which uncommitted operations are sent as they are, and what is sent in place of the others. Pure.
+
+A name or inode is *contested* if an operation on it does not fit the committed rows, or would harm the work of others,
+or if it shares an operation with a contested one. Its operations on names are dropped, and ``Placing`` reaches their
+result in another way. So a temporary file leaves no trace, whatever others have done with its name.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from cloudverge_mount.journal.merging.outcome import AttributeChange, NameChange, effects
+from cloudverge_mount.journal.merging.placing import PARKED, Facts, Placing
+from cloudverge_mount.journal.merging.programfiles import refs_start
+from cloudverge_mount.journal.merging.survey import Survey
+from cloudverge_mount.journal.merging.theirrows import Draft
+from cloudverge_mount.journal.reconcile import Place, content_changed
+from cloudverge_protocol.errors import Refused
+from cloudverge_protocol.ids import ROOT_INODE, InodeId
+from cloudverge_protocol.operations import Create, Operation, Rename, Rmdir, Setattr, Setxattr, preserving
+from cloudverge_protocol.rules import apply
+
+Key = int | Place  # an inode or a name
+
+
+def _keys(op: NameChange) -> list[Key]:
+    target = (op.target,) if isinstance(op, Rename) and op.target else ()
+    return [op.ino, *target, *(place for place, _, _ in effects(op))]
+
+
+class Plan:
+    """``fit`` gives the new form of each operation, and ``added`` follows them. No file may need a fork any more.
+
+    Raises Refused if the rules do not allow the result.
+    """
+
+    def __init__(self, survey: Survey, facts: Facts) -> None:
+        self._survey, self._mine, self._facts = survey, survey.mine, facts
+        self._contested: set[Key] = set()
+        self._parked: dict[int, Create] = {}
+        self._steps: set[Rename] = set()  # see ``_parks``
+        self._ops_at = defaultdict[Key, list[NameChange]](list)
+        self._deleted = {op.ino for op in self._mine.name_changes if isinstance(op, Rmdir)}
+        for op in self._mine.name_changes:
+            self._deleted.update((op.target,) if isinstance(op, Rename) else ())
+            for key in _keys(op):
+                self._ops_at[key].append(op)
+        self._contest(self._endangered())
+        self._draft, self.placing = self._place()
+        self.void = self._void()  # inodes of which nothing is sent
+        self._given_up: set[int] = set()  # inodes whose changes of attributes are not sent
+        self._overridden: set[int] = set()  # inodes whose attributes both sides have changed
+        self._settle_attributes()
+        self.added = [op for op in self.placing.ops if getattr(op, "ino", 0) not in self.void]
+        moves = [op for op in (*self._mine.name_changes, *self.added) if isinstance(op, Rename)]
+        moved = {ino for op in moves if op.parent != op.new_parent for ino in (op.ino, op.target)}
+        self.moved_folders = tuple(filter(self._draft.is_folder, moved))
+
+    def fit(self, op: Operation) -> Operation | None:
+        """The operation to send in place of ``op``."""
+        if not self.void.isdisjoint((getattr(op, "ino", 0), *content_changed(op))):
+            return None
+        if isinstance(op, NameChange) and op.ino in self._contested:
+            return self._parked[op.ino] if isinstance(op, Create) else op if op in self._steps else None
+        if isinstance(op, AttributeChange) and op.ino in self._given_up:
+            return None
+        if isinstance(op, AttributeChange) and op.ino in self._overridden:
+            return preserving(op) if isinstance(op, Setattr) else None
+        return op
+
+    # --- names -------------------------------------------------------------------------------------------
+
+    def _endangered(self) -> Iterable[Key]:
+        """What needs a decision even if the rules accept its operations."""
+        survey = self._survey
+        yield from survey.members
+        yield from survey.originals
+        yield from (ino for ino in self._mine.lost if survey.is_taken(ino) or self._has_new_attributes(ino))
+        if not survey.others.is_complete or any(name == b"packed-refs" for _, name in survey.others.placed):
+            folders = {folder for folder, _ in self._mine.after}
+            refs = {folder for folder in folders if refs_start(survey.view.path(folder)) is not None}
+            yield from (place for place in self._mine.after if place[0] in refs)
+
+    def _contest(self, keys: Iterable[Key]) -> bool:
+        """Returns whether any of them was not contested yet."""
+        todo, count = list(keys), len(self._contested)
+        while todo:
+            key = todo.pop()
+            if key not in self._contested:
+                self._contested.add(key)
+                todo += [other for op in self._ops_at.get(key, ()) for other in _keys(op)]
+                if isinstance(key, tuple) and key[0] in self._deleted:
+                    todo.append(key[0])
+        return len(self._contested) > count
+
+    def _place(self) -> tuple[Draft, Placing]:
+        while True:
+            self._steps.clear()
+            draft = Draft(self._survey.theirs, self._survey.is_gone)
+            if self._contest([op.ino for op in self._mine.name_changes if not self._try(op, draft)]):
+                continue
+            places = {key for key in self._contested if isinstance(key, tuple)}
+            parked: dict[int, Place] = {ino: (op.parent, op.name) for ino, op in self._parked.items() if op.name}
+            parked |= {op.ino: (op.parent, op.new_name) for op in self._steps}
+            placing = Placing(self._survey, draft, self._facts, places, parked)
+            placing.run()
+            if not self._contest(place for place in self._mine.after if place[0] in placing.united):
+                return draft, placing
+
+    def _try(self, op: NameChange, draft: Draft) -> bool:
+        """Apply an operation as it will be sent. Returns False if it is refused."""
+        if op.ino in self._contested:
+            if isinstance(op, Rename) and self._parks(op):
+                with suppress(Refused):
+                    apply(op, draft)
+                    self._steps.add(op)
+            if not isinstance(op, Create):
+                return True
+            parent = op.parent if draft.is_folder(op.parent) else ROOT_INODE
+            op = self._parked[op.ino] = replace(op, parent=parent, name=op.name and PARKED % op.ino)
+        try:
+            apply(replace(op, like=InodeId(0)) if isinstance(op, Create) and op.like else op, draft)
+        except Refused:
+            if isinstance(op, Create) and op.ino not in self._contested:  # so that what is in a folder still fits
+                apply(replace(op, parent=ROOT_INODE, name=op.name and PARKED % op.ino, like=InodeId(0)), draft)
+            return False
+        return True
+
+    def _parks(self, op: Rename) -> bool:
+        """Whether a program has parked a file on its way to a new name. That step can stay as it is."""
+        mine, survey = self._mine, self._survey
+        old, new = (op.parent, op.name), (op.new_parent, op.new_name)
+        is_first = self._ops_at[op.ino][0] is op and mine.lost.get(op.ino) == [old] and op.ino in mine.gained
+        is_temporary = op.parent == op.new_parent and not (op.target or mine.before[new] or mine.after[new])
+        row = survey.theirs.inode(op.ino)
+        is_plain = row is not None and row.is_file and survey.members.isdisjoint((old, new))
+        return is_first and is_temporary and is_plain
+
+    def _void(self) -> set[int]:
+        mine = self._mine
+        needed = {op.src for op in mine.clones} | {folder for folder, _ in mine.after}
+        needed.update(op.parent for op in mine.created.values())
+        ended = {ino for ino in self._parked if (row := self._draft.inode(InodeId(ino))) is None or not row.nlink}
+        unused = {ino for ino in ended - needed if not self._facts.is_open(ino)}
+        return unused | set(filter(self._survey.is_gone, mine.inodes))
+
+    # --- attributes --------------------------------------------------------------------------------------
+
+    def _has_new_attributes(self, ino: int) -> bool:
+        row, others = self._survey.theirs.inode(ino), self._survey.others
+        return row is not None and (ino in others.attributed or others.is_newer(row))
+
+    def _settle_attributes(self) -> None:
+        """Attributes go with this device's version. Where there is only one version, the last change wins."""
+        mine, placing = self._mine, self.placing
+        for ino, ops in mine.attribute_changes.items():
+            if ino in self._contested and ino in mine.lost and not self._survey.view.names(ino):
+                self._given_up.add(ino)
+            elif self._has_new_attributes(ino):
+                self._overridden.add(ino)
+                self._repeat([op for op in ops if not isinstance(op, Setattr)], ino)
+        for ino, other in placing.united.items():
+            self._repeat(mine.attribute_changes.get(self._survey.originals.get(ino, ino), []), other)
+        changed = {place[0] for op in placing.ops for place, _, _ in effects(op)}
+        for ino, mtime_ns in mine.mtimes.items():
+            folder = InodeId(placing.revived.get(ino, ino))
+            if folder in changed and self._draft.is_folder(folder):
+                placing.do(Setattr(folder, self._facts.now_ns, mtime_ns=mtime_ns))
+
+    def _repeat(self, ops: list[AttributeChange], ino: int) -> None:
+        """Make these changes to the version of others, which the history keeps."""
+        now_ns = self._facts.now_ns
+        for op in (Setattr(InodeId(ino), now_ns, preserve=True), *ops) if ops else ():
+            again = replace(op, ino=InodeId(ino), now_ns=now_ns)
+            with suppress(Refused):  # others have removed the attribute, too
+                self.placing.do(replace(again, flags=0) if isinstance(again, Setxattr) else again)

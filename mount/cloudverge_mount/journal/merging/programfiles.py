@@ -1,0 +1,49 @@
+"""File names that programs interpret: the logs of databases, and the folders of git. Pure."""
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from cloudverge_mount.journal.reconcile import Place, conflict_name
+from cloudverge_protocol.ids import NAME_MAX
+
+JOURNAL: Final = b"-journal"
+INDEX: Final = b"-shm"  # sqlite builds it again from the log
+LOGS: Final = (b"-wal", JOURNAL, INDEX, b".wal")  # the last one is that of DuckDB
+PAGE_BYTES_MIN: Final = 512  # of sqlite
+_LOCK: Final = b".lock"
+_REF_KINDS: Final = (b"heads", b"tags", b"remotes", b"notes")
+
+
+def database_of(place: Place) -> Place:
+    """The database whose log could have this name. For other names, the name itself."""
+    folder, name = place
+    return folder, next((name.removesuffix(end) for end in LOGS if name.endswith(end) and name != end), name)
+
+
+def logs_of(database: Place) -> list[Place]:
+    """The names that the logs of a database can have."""
+    folder, name = database
+    return [(folder, name + end) for end in LOGS if len(name + end) <= NAME_MAX]
+
+
+def refs_start(folders: Sequence[bytes]) -> int | None:
+    """The position of git's folder ``refs`` in a path, if it has one."""
+    for at, name in enumerate(folders):
+        if name == b"refs" and (
+            any(above.endswith(b".git") for above in folders[:at])
+            or any(below in _REF_KINDS for below in folders[at + 1 : at + 2])
+        ):
+            return at
+    return None
+
+
+def copy_name(folders: Sequence[bytes], name: bytes, label: bytes, number: int) -> bytes:
+    """The conflict name for ``name``, which the program that owns the folder with this path accepts."""
+    end = b"-conflict-" + b"-".join(re.findall(rb"\w+", label)) + (b"-%d" % number if number > 1 else b"")
+    if refs_start(folders) is not None:  # a branch of its own; git must be able to lock it
+        stem = name.removesuffix(_LOCK)
+        return stem[: NAME_MAX - len(end + _LOCK)] + end + name[len(stem) :]
+    if re.fullmatch(rb"objects/[0-9a-f]{2}/[0-9a-f]{38,62}", b"/".join((*folders[-2:], name))):
+        return b"tmp_obj_" + name + end  # the same object, compressed differently: git fsck skips this name
+    return conflict_name(name, label, number, NAME_MAX - len(JOURNAL))

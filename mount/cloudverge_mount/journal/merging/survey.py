@@ -1,0 +1,150 @@
+"""Finds where the two results differ in ways that names alone cannot settle. Pure.
+
+A file needs a *fork* if this device's version of it cannot have its inode: a new file with the bytes that programs see
+here (``ConflictCopies``). After that, the device has replaced the file, and only names are left to decide.
+"""
+
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from cloudverge_mount.journal.merging.outcome import Outcome
+from cloudverge_mount.journal.merging.ownview import OwnView
+from cloudverge_mount.journal.merging.programfiles import INDEX, JOURNAL, PAGE_BYTES_MIN, database_of, logs_of
+from cloudverge_mount.journal.merging.theirrows import TheirRows
+from cloudverge_mount.journal.reconcile import Others, Place
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.moments import PRESENT_END
+from cloudverge_protocol.operations import Rename
+
+MISSING: Final = b"user.cloudverge.missing_bytes"  # of a fork with zeroes for bytes that could not be read
+FORKED: Final = b".cloudverge-fork-%d"  # its name until it replaces the file
+
+
+def is_database(files: Iterable[tuple[Place, Inode | None]]) -> bool:
+    """Whether these files, named like one database and its logs, can be that. "travel-journal" is usually a text."""
+    found = [(place, row) for place, row in files if row is not None and row.is_file]
+    logs = [place[1] for place, _ in found if database_of(place) != place]
+    sizes = [row.size for place, row in found if database_of(place) == place]
+    has_pages = bool(sizes) and not any(size % PAGE_BYTES_MIN for size in sizes)
+    return any(has_pages or not name.endswith(JOURNAL) for name in logs)
+
+
+class Survey:
+    """``locked``: files on which programs of this device had locks that other devices did not see."""
+
+    def __init__(
+        self, mine: Outcome, view: OwnView, theirs: TheirRows, others: Others, locked: Collection[int]
+    ) -> None:
+        self.mine, self.view, self.theirs, self.others = mine, view, theirs, others
+        self.originals: dict[int, int] = {  # of the forks that have no place yet
+            op.ino: op.target for op in mine.name_changes if isinstance(op, Rename) and op.name == FORKED % op.ino
+        }
+        counts = {ino: view.xattrs(ino).get(MISSING, b"") for ino in self.originals}
+        self.damaged = {ino: int(count) for ino, count in counts.items() if count.isdigit()}
+        self.rescued = self._rescued()  # what others have deleted with a folder that this device has moved
+        # The databases that both sides have used, and whether this device has changed them.
+        self.databases: dict[Place, bool] = {}
+        used = {*mine.after, *(place for ino in (*mine.written, *locked) for place in view.names(ino))}
+        for database in sorted({database_of(place) for place in used if place[0] not in mine.created}):
+            self._examine(database)
+        self.members = {place for each in self.databases for place in (each, *logs_of(each))}
+
+    # --- single files ------------------------------------------------------------------------------------
+
+    def is_gone(self, ino: int) -> bool:
+        """Whether others have deleted the last name of an inode."""
+        if ino in self.mine.created or ino >= PRESENT_END:
+            return False
+        row = self.theirs.inode(ino)
+        return row is None or (not row.nlink and (ino in self.others.contents or self.others.is_newer(row)))
+
+    def is_changed(self, ino: int) -> bool:
+        """Whether others may have changed the bytes of a file."""
+        row = self.theirs.inode(ino) if 0 < ino < PRESENT_END else None
+        return row is not None and row.is_file and (ino in self.others.written or self.others.is_newer(row))
+
+    def is_taken(self, ino: int) -> bool:
+        """Whether the file of this device's programs is not the committed one any more."""
+        return self.is_gone(ino) or self.is_changed(ino)
+
+    def _rescued(self) -> dict[Place, int]:
+        found: dict[Place, int] = {}
+        todo = [ino for ino in self.mine.gained if self.is_gone(ino)]
+        while todo:
+            for place, ino in self.view.children(todo.pop()):
+                is_old = self.mine.before.get(place, ino) == ino == self.view.at(place)
+                if is_old and place not in found and self.is_gone(ino):
+                    found[place] = ino
+                    todo.append(ino)
+        self.view.learn(found.values())
+        return found
+
+    # --- databases ---------------------------------------------------------------------------------------
+
+    def _before(self, place: Place) -> int:
+        """The inode that had this name before both sides made their changes."""
+        known = self.mine.before.get(place, self.view.at(place))
+        if known is None:
+            return 0 if place in self.others.placed else self.theirs.at(place)
+        return known
+
+    def _may_exist(self, place: Place) -> bool:
+        is_known = place in self.mine.after or place in self.others.touched.names or self.view.at(place)
+        return bool(is_known) or not self.others.is_complete
+
+    def _examine(self, database: Place) -> None:
+        places = [database, *filter(self._may_exist, logs_of(database))]
+        if len(places) == 1:
+            return
+        files = [(place, self.view.row(ino)) for place in places if (ino := self.view.at(place))]
+        files += [(place, self.theirs.inode(ino)) for place in places if (ino := self.theirs.at(place))]
+        if is_database(files) and any(map(self._differs_there, places)):
+            self.databases[database] = any(map(self._differs_here, places))
+
+    def _differs_there(self, place: Place) -> bool:
+        ino = self.theirs.at(place)
+        return ino != self._before(place) or self.is_changed(ino)
+
+    def _differs_here(self, place: Place) -> bool:
+        """A program that only reads a database makes and deletes an index and an empty log, too."""
+        ino = self.view.at(place)
+        if ino is None or (ino == self._before(place) and ino not in self.mine.written):
+            return False
+        if database_of(place) == place or (place[1].endswith(JOURNAL) and self._before(place)):
+            return True
+        row = self.view.row(ino) if ino else None
+        return not place[1].endswith(INDEX) and row is not None and row.size > 0
+
+    def database_files(self) -> set[int]:
+        """This device's files of the databases that both sides have used."""
+        return {ino for place in self.members if (ino := self.view.at(place))}
+
+    # --- forks -------------------------------------------------------------------------------------------
+
+    def forks(self) -> set[int]:
+        """The files that need a fork. For one without a name here, that only drops what was written to it."""
+        mine = self.mine
+        found = {ino for ino in mine.written - mine.created.keys() if self._is_not_writable(ino)}
+        found.update(self.rescued.values())
+        for ino in mine.gained:  # an editor moves the old file away, and writes a new one
+            is_replaced = any(mine.after[place] for place in mine.lost.get(ino, ()))
+            if self.is_gone(ino) or (is_replaced and self.is_changed(ino)):
+                found.add(ino)
+        for place in self.members:
+            ino = mine.before.get(place, self.view.at(place))
+            is_needed = ino and self.databases.get(database_of(place)) and not place[1].endswith(INDEX)
+            if ino and (ino in mine.written or (is_needed and self.view.names(ino))):
+                found.add(ino)
+        while more := {op.dst for op in mine.clones if op.src in found or self.is_taken(op.src)} - found:
+            found |= more  # the metaserver would copy other bytes
+        return {ino for ino in found if (row := self.view.row(ino)) is None or row.is_file}
+
+    def _is_not_writable(self, ino: int) -> bool:
+        if self.is_taken(ino):
+            return True
+        if not self.view.has_name(ino):  # deleted here, but others may have given it another name
+            return ino in self.others.named
+        return any(self.theirs.at(place) not in (0, ino) for place in self._old_names(ino))
+
+    def _old_names(self, ino: int) -> list[Place]:
+        return [place for place in self.view.names(ino) if self.mine.before.get(place, ino) == ino]

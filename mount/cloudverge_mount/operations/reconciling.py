@@ -1,0 +1,263 @@
+"""Reconciles offline work with the changes of other devices: the requests and records around ``journal/merging``.
+
+The local rows stay this device's view until everything is decided. One journal record then stores the decision. So a
+kill or a lost network at any time before it changes nothing, and the next attempt finds the same.
+"""
+
+import os
+import stat
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from cloudverge_mount.journal.amend import Added, revise, uncommitted
+from cloudverge_mount.journal.conflictlist import Conflict, ConflictList
+from cloudverge_mount.journal.merging.outcome import Outcome
+from cloudverge_mount.journal.merging.ownview import Insisting, OwnView, stand_in
+from cloudverge_mount.journal.merging.plan import Plan
+from cloudverge_mount.journal.merging.programfiles import database_of
+from cloudverge_mount.journal.merging.survey import Survey
+from cloudverge_mount.journal.merging.theirrows import TheirRows
+from cloudverge_mount.journal.rebuild import Rebase
+from cloudverge_mount.journal.reconcile import Others, Place
+from cloudverge_mount.metadata.cache import UNKNOWN
+from cloudverge_mount.metadata.changes import Node
+from cloudverge_mount.metadata.database import EXTENTS, XATTRS
+from cloudverge_mount.metadata.manyrows import load_all
+from cloudverge_mount.metadata.workingset import NotLoaded
+from cloudverge_mount.operations.conflictcopies import WRITTEN_MEANWHILE, ConflictCopies, label_now
+from cloudverge_mount.operations.context import Core
+from cloudverge_mount.operations.mergefacts import MergeFacts
+from cloudverge_mount.operations.nameless import freed
+from cloudverge_protocol.errors import Code, Refused, Unavailable
+from cloudverge_protocol.ids import REGION_BYTES, InodeId
+from cloudverge_protocol.messages import Load
+from cloudverge_protocol.operations import Operation, Rename
+from cloudverge_protocol.touched import Touched
+
+ROUNDS_MAX: Final = 20  # of copying and comparing; only programs that keep writing cause more than a few
+
+
+class NoPlan(Exception):
+    """The rules refuse the result that reconciling has decided on."""
+
+
+class Reconciling:
+    """Nothing may be sent while its methods run."""
+
+    def __init__(self, core: Core, rebase: Rebase, copies: ConflictCopies, conflicts: ConflictList) -> None:
+        self._core, self._rebase, self._copies, self._conflicts = core, rebase, copies, conflicts
+
+    def _outcome(self, others: Others) -> Outcome:
+        return Outcome(uncommitted(self._core.ledger, others), self._core.pendings)
+
+    def _view(self, mine: Outcome, others: Others) -> OwnView:
+        view = OwnView(self._core.rows, self._core.pendings, mine, others.removed)
+        view.learn(mine.inodes)
+        return view
+
+    def databases(self) -> set[int]:
+        """The committed files whose logs have uncommitted changes."""
+        nobody = Others(0)
+        mine = self._outcome(nobody)
+        view = OwnView(self._core.rows, self._core.pendings, mine, {})
+        view.learn(mine.written)
+        places = {*mine.after, *(place for ino in mine.written for place in view.names(ino))}
+        databases = {database_of(place) for place in places if database_of(place) != place}
+        return {ino for place in databases if (ino := mine.before.get(place, view.at(place)))}
+
+    # --- the own view ------------------------------------------------------------------------------------
+
+    async def restore_view(self, others: Others, doubtful: Touched) -> None:
+        """Rebuild these rows and those of uncommitted operations, as this device's programs saw them last."""
+        rows, mine = self._core.rows, self._outcome(others)
+        view, theirs = self._view(mine, others), TheirRows(mine.created)
+        old = mine.inodes - mine.created.keys()
+        theirs.missing.inodes.update(old | rows.known_among(doubtful.inodes) - mine.created.keys())
+        await self._load(theirs, mine)
+        taken = set(filter(Survey(Outcome((), ()), view, theirs, others, ()).is_taken, theirs.inodes))
+        kept = {ino for ino in taken if view.row(ino) is not None and (ino in old or ino in others.contents)}
+        links = Counter(mine.before.values())
+        links.update(ino for ino in old for place in view.names(ino) if place not in mine.after)
+
+        def prepare() -> None:
+            self._install(theirs)
+            for ino in old:
+                node = rows.node(ino)
+                row = None if node is None else node.row
+                if row is None and ino in mine.written and ino in others.contents:
+                    row = stand_in(ino, stat.S_IFREG)
+                if row is not None and not row.is_dir and (ino in taken or ino in others.touched.inodes):
+                    rows.put_inode(replace(row, nlink=links[ino] or min(row.nlink, 1)))
+
+        names = {place for place in doubtful.names if view.at(place) not in kept}
+        await self._rebase.rebase(
+            Touched(doubtful.inodes | old, names), Insisting(others, mine, rows), kept, prepare
+        )
+
+    # --- deciding ----------------------------------------------------------------------------------------
+
+    async def run(self, others: Others, *, must_rebuild: Callable[[], bool]) -> bool:
+        """Returns whether the rows were rebuilt, which is not needed if the changes do not meet. Raises NoPlan, too."""
+        core = self._core
+        facts = MergeFacts(core, label_now(core.clock_ns(), core.device_name))
+        tried: set[int] = set()  # a fork is impossible if the bytes of the file are gone
+        for _ in range(ROUNDS_MAX):
+            async with core.gate.shut():
+                if core.ledger.unbuilt is not None:
+                    others.touched.include(*core.ledger.unbuilt)
+                    await self.restore_view(others, core.ledger.unbuilt)
+                survey = await self._survey(others)
+                forks = survey.forks() - (tried - survey.mine.written)
+                self._stop_programs(survey, forks)
+                if not forks:
+                    plan = await self._plan(survey, facts)
+                    if not facts.has_questions:
+                        return await self._carry_out(plan, survey, bool(tried) or must_rebuild())
+            if forks:
+                tried |= forks
+                await self._copies.fork(forks, others, set(filter(survey.is_gone, forks)))
+            else:
+                await facts.find_out()
+        raise Unavailable(Code.UNAVAILABLE, WRITTEN_MEANWHILE)
+
+    async def run_on_names(self, others: Others) -> bool:
+        """``run`` before the file contents work. Returns False, and changes nothing, if they are needed."""
+        core = self._core
+        facts = MergeFacts(core, label_now(core.clock_ns(), core.device_name))
+        survey = await self._survey(others)
+        if survey.forks():
+            return False
+        plan = await self._plan(survey, facts)
+        return not facts.has_questions and await self._carry_out(plan, survey, must_rebuild=True)
+
+    async def _survey(self, others: Others) -> Survey:
+        core, mine = self._core, self._outcome(others)
+        view, theirs, locked = self._view(mine, others), TheirRows(mine.created), core.handles.exposed()
+        rows = (view.row(ino) for ino in mine.written if not view.names(ino))
+        if folders := {row.parent for row in rows if row is not None and row.nlink and row.parent}:
+            await core.loader.inodes(sorted(folders))
+            for folder in folders:  # the local database is new
+                await core.loader.load(NotLoaded(folder=folder))
+            view = self._view(mine, others)
+        for ino in (*mine.inodes, *locked):
+            theirs.inode(ino)
+        for place in mine.after:
+            theirs.dentry(place)
+        await self._load(theirs, mine)
+        while True:
+            survey = Survey(mine, view, theirs, others, locked)
+            survey.forks()
+            if not await self._load(theirs, mine):
+                return survey
+
+    async def _plan(self, survey: Survey, facts: MergeFacts) -> Plan:
+        while True:
+            facts.begin()
+            try:
+                plan = Plan(survey, facts)
+                self._listed(plan, survey)
+            except Refused as error:
+                if not await self._load(survey.theirs, survey.mine):
+                    raise NoPlan(error.message) from error
+                continue
+            if not await self._load(survey.theirs, survey.mine) and (
+                facts.has_questions or await facts.had_ids()
+            ):
+                return plan
+
+    async def _load(self, theirs: TheirRows, mine: Outcome) -> bool:
+        """Load the missing rows. Returns whether there were any."""
+        space, ask, missing = self._core.rights.space, self._core.loader.ask, theirs.missing
+        has_any = bool(missing.inodes or missing.names)
+
+        def request(part: Sequence[InodeId]) -> Load:
+            regions = tuple((ino, 0) for ino in part if ino in mine.written)
+            return Load(space, tuple(part), (), regions, tuple(part))
+
+        names = [(InodeId(folder), name) for folder, name in sorted(missing.names)]
+        await load_all(ask, names, lambda part: Load(space, dentries=tuple(part)), theirs.take_names)
+        await load_all(ask, [InodeId(ino) for ino in sorted(missing.inodes)], request, theirs.take_inodes)
+        missing.inodes.clear()
+        missing.names.clear()
+        return has_any
+
+    def _stop_programs(self, survey: Survey, forks: Collection[int]) -> None:
+        """Databases find their logs by name, and trust their caches, so they cannot go on with a copy."""
+        handles = self._core.handles
+        handles.fence(survey.database_files())
+        handles.fence(forks, lambda handle: handle.locks_ranges)
+        overtaken = {ino for ino in handles.exposed() if ino not in forks and survey.is_taken(ino)}
+        handles.fence(overtaken)
+
+    # --- carrying out ------------------------------------------------------------------------------------
+
+    async def _carry_out(self, plan: Plan, survey: Survey, must_rebuild: bool) -> bool:
+        core, others, placing = self._core, survey.others, plan.placing
+        conflicts = self._listed(plan, survey)
+        core.ledger.entries.restate -= plan.void
+        is_revised = revise(core.ledger, others, plan.fit, [self._added(op, plan) for op in plan.added])
+        if not is_revised and not must_rebuild:
+            return False
+        others.touched.include(survey.mine.inodes, survey.mine.after)
+        for op in plan.added:
+            others.touched.add(op)
+        core.ledger.unbuilt = others.touched
+        self._conflicts.add(conflicts)
+        core.handles.fence(placing.split)
+        core.handles.fence({ino for ino, _, _ in placing.renamed}, lambda handle: handle.locks_ranges)
+        for ino in plan.void:
+            core.ledger.writes.forget_content(InodeId(ino))
+        if is_revised:
+            core.doubt()
+            core.shipper.retire((), core.shipper.old_orphans)  # new operations may name their orphans
+        successors = placing.revived | placing.united
+        core.on_succeeded({ino: new for ino, new in successors.items() if placing.chain(new)})
+        insisting = Insisting(others, self._outcome(others), core.rows)
+        await self._rebase.rebase(others.touched, insisting, (), partial(self._install, survey.theirs))
+        core.ledger.entries.release_all(core.holding.all_ready())
+        for ino in survey.mine.inodes:
+            if not core.holding.waits_for(ino):
+                freed(core, ino)
+        return True
+
+    def _added(self, op: Operation, plan: Plan) -> Added:
+        if isinstance(op, Rename) and op.parent != op.new_parent and plan.placing.chain(op.ino):
+            return Added(op, plan.moved_folders)  # the rules read the folders above its new place
+        return Added(op)
+
+    def _install(self, theirs: TheirRows) -> None:
+        """Use the rows on which the decision rests: the network may be gone, and others may have gone on."""
+        rows = self._core.rows
+        for ino, row in theirs.inodes.items():
+            if rows.node(ino) is not None:
+                continue
+            if row is None:
+                rows.put_absent(ino)
+                continue
+            rows.changes.nodes[ino] = Node(row, XATTRS)
+            if theirs.xattrs.get(ino):
+                rows.put_xattrs(ino, theirs.xattrs[ino])
+            if ino in theirs.first_regions and row.size <= REGION_BYTES:
+                rows.put_extents(ino, 0, theirs.first_regions[ino])
+                rows.mark(ino, EXTENTS)
+        for place, entry in theirs.names.items():
+            if rows.name(*place) is UNKNOWN:
+                rows.drop_name(*place) if entry is None else rows.put_name(entry)
+
+    def _listed(self, plan: Plan, survey: Survey) -> list[Conflict]:
+        """The lines for ``cv conflicts``."""
+        placing, now_s = plan.placing, self._core.clock_ns() / 1e9
+
+        def path(place: Place) -> str:
+            return os.fsdecode(b"/".join((b"", *placing.path(place[0]), place[1])))
+
+        found = [
+            Conflict(now_s, path(wanted), path(new), survey.damaged.get(ino, 0))
+            for ino, wanted, new in placing.renamed
+        ]
+        found += [Conflict(now_s, path(place)) for place in placing.kept]
+        return found + [Conflict(now_s, path(place), is_unmoved=True) for place in placing.unmoved]

@@ -1,0 +1,246 @@
+"""A laptop and a desktop do random work on one tree, the laptop offline. ``resultsoracle`` judges the result.
+
+Each save has unique contents, but for a few that both devices make alike. The laptop returns running or after a stop,
+with or without the oplog, and may lose requests or be killed while it reconciles.
+CLOUDVERGE_SEEDS=FIRST:END chooses seeds.
+"""
+
+import os
+import random
+import re
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from cloudverge_mount.operations import remotechanges
+from cloudverge_mount.operations.filesystem import SetattrRequest
+from cloudverge_protocol import operations as op
+from cloudverge_protocol.errors import Refused
+from cloudverge_protocol.inodes import Extent
+from tests.fixtures.fakespace import assert_same, contents_of
+from tests.simulation import resultsoracle as oracle
+from tests.simulation.test_conflicts import MEMORY, ROOT, THEIR_CHUNK
+from tests.simulation.test_troubles import World
+
+pytestmark = pytest.mark.trio
+
+NAMES = (b"a", b"b.txt", b"caf\xe9\n", b"\xff" * 255)
+NOW = 10**18
+
+
+class Laptop:
+    """System calls on the mount."""
+
+    def __init__(self, world) -> None:
+        self.vfs = vfs = world.vfs
+        self.unlink, self.rmdir, self.rename, self.link = vfs.unlink, vfs.rmdir, vfs.rename, vfs.link
+
+    async def tree(self, ino=1, path=()):
+        vfs, row = self.vfs, await self.vfs.getattr(ino)
+        data = await vfs.core.content.read(ino, 0, row.size) if row.is_file else row.target or None
+        xattrs = [(name, await vfs.getxattr(ino, name)) for name in sorted(await vfs.listxattr(ino))]
+        found = {path: oracle.Node(ino, data, (row.mode, row.uid, *xattrs))}
+        for name, child, _ in (await vfs.listdir(ino, 0, 1000))[2:] if row.is_dir else ():
+            found |= await self.tree(child.ino, (*path, name))
+        return found
+
+    async def write(self, folder, name, data, appends=False):
+        flags = os.O_RDWR | (os.O_APPEND if appends else os.O_TRUNC)
+        fh, _ = await self.vfs.create(folder, name, 0o644, flags, ROOT)
+        await self.vfs.write(fh, 0, data)
+        await self.vfs.flush(fh)
+        await self.vfs.release(fh)
+
+    async def make(self, folder, name, mode, target=b""):
+        await self.vfs.names.make(folder, name, mode, ROOT, 0, target)
+
+    async def mark(self, ino, mode, value):
+        await self.vfs.setattr(ino, SetattrRequest(mode=mode, uid=mode), ROOT)
+        await self.vfs.setxattr(ino, b"user.tag", value, 0)
+
+
+class Desktop:
+    """The same calls on the committed state."""
+
+    def __init__(self, world) -> None:
+        self.server, self.rows, self.disk = world.server, world.server.rows, world.disk
+
+    async def tree(self, ino=1, path=()):
+        row = self.rows.inode(ino)
+        data = contents_of(self.server, self.disk, ino) if row.is_file else row.target or None
+        found = {path: oracle.Node(ino, data, (row.mode, row.uid, *sorted(self.rows.xattrs(ino).items())))}
+        for entry in self.rows.listing(ino):
+            found |= await self.tree(entry.ino, (*path, entry.name))
+        return found
+
+    def do(self, operation):
+        self.server.commit(op.Entry(99, 1, operation), session=99)
+
+    def at(self, folder, name):
+        return getattr(self.rows.dentry(folder, name), "ino", 0)
+
+    async def write(self, folder, name, data, appends=False):
+        if not self.at(folder, name):
+            await self.make(folder, name, 0o100644)
+        ino, chunk = self.at(folder, name), self.disk.chunks[THEIR_CHUNK]
+        extent = Extent(self.rows.inode(ino).size if appends else 0, len(data), THEIR_CHUNK, len(chunk))
+        chunk.extend(data)
+        self.do(op.Write(ino, (extent,), extent.end, NOW, NOW))
+
+    async def make(self, folder, name, mode, target=b""):
+        new = self.server.take_ids(2)
+        self.do(op.Create(folder, name, new, new + 1, mode, 0, 0, NOW, 0, target))
+
+    async def mark(self, ino, mode, value):
+        self.do(op.Setattr(ino, NOW, mode, mode))
+        self.do(op.Setxattr(ino, b"user.tag", value, 0, NOW))
+
+    async def unlink(self, folder, name):
+        self.do(op.Unlink(folder, name, self.at(folder, name), False, NOW))
+
+    async def rmdir(self, folder, name):
+        self.do(op.Rmdir(folder, name, self.at(folder, name), False, NOW))
+
+    async def link(self, ino, folder, name):
+        self.do(op.Link(ino, folder, name, self.server.take_ids(1), NOW))
+
+    async def rename(self, folder, name, to, new_name, flags):
+        new, inos = self.server.take_ids(2), (self.at(folder, name), self.at(to, new_name))
+        if inos[0] != inos[1]:
+            self.do(op.Rename(folder, name, to, new_name, *inos, flags, False, new, new + 1, NOW))
+
+
+async def save(device, kind, folder, name, data):
+    """As different programs do it."""
+    if kind == "editor":
+        await device.rename(folder, name, folder, b"old~", 0)
+        await device.write(folder, name, data)
+        await device.unlink(folder, b"old~")
+    elif kind == "replace":
+        await device.write(folder, b"x.lock", data)
+        await device.rename(folder, b"x.lock", folder, name, 0)
+    elif kind == "lock":
+        await device.write(folder, b"x.lock", data)
+        await device.unlink(folder, b"x.lock")
+    elif kind == "checkpoint":
+        await device.write(folder, b"db", data, appends=True)
+        await device.unlink(folder, b"db-wal")
+    else:
+        await device.write(folder, name, data, appends=kind == "append")
+
+
+SAVES = ("write", "write", "append", "editor", "replace", "lock", "checkpoint")
+KINDS = (
+    *SAVES,
+    "commit",
+    "folder",
+    "folder",
+    "symlink",
+    "move",
+    "move",
+    "swap",
+    "link",
+    "mark",
+    "remove",
+    "remove",
+)
+
+
+async def step(device, dice, data):
+    tree, kind = await device.tree(), dice.choice(KINDS)
+    above = dice.choice(sorted(path for path in tree if tree[path].data is None))
+    folder, name = tree[above].id, dice.choice(NAMES)
+    old = sorted(path for path in tree if path and not path[-1].startswith(b"db"))
+    path = dice.choice(old) if old else None
+    print(type(device).__name__, kind, short((*above, name)), short(path or ()), data)
+    if kind in SAVES:
+        place = (tree[path[:-1]].id, path[-1]) if path and dice.random() < 0.5 else (folder, name)
+        await save(device, kind, *place, data)
+    elif kind == "commit":
+        await device.write(folder, b"db-wal" if (*above, b"db") in tree else b"db", data, appends=True)
+    elif kind in ("folder", "symlink"):
+        await device.make(folder, name, *((0o40750,) if kind == "folder" else (0o120777, b"/" + data)))
+    elif path and kind in ("move", "swap"):
+        await device.rename(tree[path[:-1]].id, path[-1], folder, name, 2 * (kind == "swap"))
+    elif path and kind == "link":
+        await device.link(tree[path].id, folder, name)
+    elif path and kind == "mark" and not (tree[path].data or b"").startswith(b"/"):
+        await device.mark(tree[path].id, 0o700 + dice.randrange(64), data)
+    elif path and kind == "remove":
+        for each in sorted((each for each in tree if each[: len(path)] == path), reverse=True):
+            await (device.rmdir if tree[each].data is None else device.unlink)(tree[each[:-1]].id, each[-1])
+
+
+def short(path):
+    return b"/".join(re.sub(b"\xff+", b"LONG", name) for name in path)
+
+
+async def work(world, device, dice, steps, alike=None):
+    """``alike``: the seed of first steps that the other device makes, too."""
+    for number in range(steps):
+        with suppress(Refused):
+            if alike is not None and number < 3:
+                await step(device, random.Random(alike + number), b"<both%d>" % (alike + number))
+            else:
+                await step(device, dice, world.text(b"save"))
+        if isinstance(device, Laptop) and dice.random() < 0.1:
+            await world.vfs.core.content.upload_all()
+
+
+async def absence(world, dice):
+    desktop, alike = Desktop(world), dice.randrange(10**6) if dice.random() < 0.3 else None
+    base = await Laptop(world).tree()
+    await world.vfs.core.writer.write()
+    await work(world, Laptop(world), dice, dice.randint(1, 10), alike)
+    if dice.random() < 0.7:
+        await world.vfs.core.writer.write()
+    await work(world, desktop, dice, dice.randint(1, 8), alike)
+    mine, theirs = await Laptop(world).tree(), await desktop.tree()
+    lacks_oplog, is_stopped = dice.random() < 0.25, dice.random() < 0.5
+    records = dice.randint(1, 15) if dice.random() < 0.25 else 0
+    faults = dice.choices((None, None, None, "before", "after"), k=20) if dice.random() < 0.25 else []
+    print(f"{lacks_oplog=} {is_stopped=} {records=} {faults=}")
+    world.troubles = [(lacks_oplog, faults)]
+    world.vfs.changes.conflicts.clear()
+    await world.come_back(is_stopped, records)
+    trees = base, mine, theirs, await desktop.tree()
+    print(*({short(path): node[:2] for path, node in tree.items()} for tree in trees), sep="\n")
+    assert not world.server.refused
+    assert not world.vfs.core.aside.count
+    for rule in oracle.SAFETY if lacks_oplog else (*oracle.SAFETY, *oracle.TIDINESS):
+        rule(*trees)
+    if not records and not lacks_oplog:
+        listed = {os.fsencode(each.yours) for each in world.vfs.changes.conflicts.read()}
+        assert {b"/" + b"/".join(path) for path in oracle.new_copies(base, trees[3])} <= listed
+    await assert_same(world.vfs, world.server, world.disk)
+
+
+async def play(seed, monkeypatch):
+    monkeypatch.setattr(remotechanges, "NoPlan", ())  # no fallback may hide a wrong plan
+    dice = random.Random(seed)
+    with tempfile.TemporaryDirectory(dir=MEMORY) as folder:
+        world = World(Path(folder), [])
+        await work(world, Desktop(world), dice, 14)
+        await world.start()
+        try:
+            for _ in range(2):
+                print("--- the laptop leaves")
+                await absence(world, dice)
+        finally:
+            world.vfs.abandon()
+
+
+@pytest.mark.parametrize("seed", range(*map(int, os.environ.get("CLOUDVERGE_SEEDS", "0:200").split(":"))))
+async def test_reconciling_compares_results(seed, monkeypatch) -> None:
+    await play(seed, monkeypatch)
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(3000)
+async def test_reconciling_compares_results_in_many_more_histories(monkeypatch, capsys) -> None:
+    for seed in range(200, 5000):
+        capsys.readouterr()
+        print(f"{seed=}")
+        await play(seed, monkeypatch)
