@@ -9,6 +9,7 @@ Reading order:
 - access control lists: acl, aclupdates;
 - file locks: locktable, sharedlocks, locking;
 - the past: pastfiles, restore, undo, trashfolder;
-- other devices: recalls, remotechanges, conflictcopies;
+- for files that replace others: inheritance, keeping;
+- other devices: recalls, remotechanges, reconciling, mergefacts, conflictcopies, successors;
 - for programs that watch files: foreignevents, foreignchanges.
 """

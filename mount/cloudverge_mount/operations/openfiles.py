@@ -11,7 +11,7 @@ opened next.
 
 import os
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from itertools import islice
 from typing import Final
 
@@ -207,6 +207,14 @@ class Handles:
                 handle.ino = to
                 self._files[fh] = handle
                 self._mappable[to] += handle.mappable
+                self._opens[to] = self._opens.get(to, 0) + 1
+
+    def move_folders(self, successors: Mapping[int, int]) -> None:
+        """Programs that have these folders open go on with other ones."""
+        for fh, ino in self._folders.items():
+            if ino in successors:
+                self._let_go(ino)
+                to = self._folders[fh] = successors[ino]
                 self._opens[to] = self._opens.get(to, 0) + 1
 
     def close_folder(self, fh: int) -> int:

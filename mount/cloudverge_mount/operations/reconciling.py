@@ -215,6 +215,7 @@ class Reconciling:
             core.doubt()
             core.shipper.retire((), core.shipper.old_orphans)  # new operations may name their orphans
         successors = placing.revived | placing.united
+        core.handles.move_folders(successors)
         core.on_succeeded({ino: new for ino, new in successors.items() if placing.chain(new)})
         insisting = Insisting(others, self._outcome(others), core.rows)
         await self._rebase.rebase(others.touched, insisting, (), partial(self._install, survey.theirs))

@@ -79,6 +79,10 @@ class RemoteChanges:
         self._in_use: set[int] = set()  # see ``spare_databases``
         self.expose_locks: Callable[[], None] = lambda: None
         self.watchers: Watchers | None = None
+        self.followers: list[Watchers] = []  # further ones
+
+    def _listeners(self) -> list[Watchers]:
+        return self.followers if self.watchers is None else [self.watchers, *self.followers]
 
     async def until(self, seq: int, changes: Sequence[Change] = ()) -> None:
         """Return when all changes up to ``seq`` are known. Raises CloudVergeError."""
@@ -147,8 +151,8 @@ class RemoteChanges:
         if not len(self.core.ledger.outbox):
             self._acknowledged = self.seq
         self.is_outdated = False
-        if self.watchers is not None:
-            self.watchers.taken_in()
+        for each in self._listeners():
+            each.taken_in()
         if is_new:
             await self.core.writer.note_seq()
 
@@ -197,8 +201,8 @@ class RemoteChanges:
         core, is_unbuilt = self.core, self.core.ledger.unbuilt is not None
         if not others.touched.inodes and not is_unbuilt:
             return False
-        if self.watchers is not None:
-            self.watchers.note(others.touched)
+        for each in self._listeners():
+            each.note(others.touched)
         others.touched.include(*self._unsettled)
         is_unbuilt = is_unbuilt or bool(self._unsettled.inodes)
         self._unsettled = others.touched
@@ -226,6 +230,7 @@ class RemoteChanges:
         with suppress(NoPlan):
             if await self.reconciling.run_on_names(others):
                 self.seq = others.seq
+                self.core.contact_changed(self.core.rights.contact.is_away)  # nothing may be left to doubt
                 return
         self._unsettled, self.is_outdated = others.touched, True
         self._behind.set()
@@ -335,8 +340,8 @@ class RemoteChanges:
         if put is None:
             wanted, listed = set(filter(core.handles.must_reap, known)), set()
             put = await core.loader.fetch_again(wanted, ())
-        if self.watchers is not None:
-            self.watchers.note(touched)
+        for each in self._listeners():
+            each.note(touched)
         await core.writer.drop(known, names, lambda: self._check(touched))
         core.loader.generation += 1
         core.drop_in_kernel(known, names if core.rights.read_only else ())

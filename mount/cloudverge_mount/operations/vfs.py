@@ -29,6 +29,7 @@ from cloudverge_mount.operations.names import Names
 from cloudverge_mount.operations.recalls import KernelCaches, Recalls
 from cloudverge_mount.operations.remotechanges import RemoteChanges
 from cloudverge_mount.operations.sharedlocks import LockSource, SharedLocks
+from cloudverge_mount.operations.successors import Successors, TranslatedCaches
 from cloudverge_mount.operations.trashfolder import TrashFolder
 from cloudverge_mount.operations.xattrs import Xattrs
 from cloudverge_mount.servers.leases import Leases
@@ -91,6 +92,8 @@ class Vfs:
         core.catch_up = lambda: self.changes.until(core.rights.seq_now)
         self.leases: Leases | None = None
         self._recalls: Recalls | None = None
+        self.successors = Successors(self)
+        core.on_succeeded = self.successors.add
 
     def share(self, leases: Leases, source: LockSource) -> None:
         """Other mounts can change the space, too."""
@@ -117,6 +120,7 @@ class Vfs:
 
     def use_kernel(self, kernel: KernelCaches | None) -> None:
         """The space is mounted, and these are the kernel's caches; None: it is not mounted any more."""
+        kernel = None if kernel is None else TranslatedCaches(kernel, self.successors)
         self.core.aside.invalidate = None if kernel is None else kernel.drop
         if self.leases is not None and self._recalls is not None:
             self._recalls.kernel = kernel

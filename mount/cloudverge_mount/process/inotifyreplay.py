@@ -28,8 +28,10 @@ from cloudverge_mount.operations.foreignevents import Event
 from cloudverge_mount.operations.vfs import Vfs
 from cloudverge_mount.process import eventcalls
 from cloudverge_mount.process.config import MountConfig
-from cloudverge_mount.process.eventscenes import Scene, scene
+from cloudverge_mount.process.eventscenes import Names, Scene, scene
+from cloudverge_mount.process.workingfolders import WorkingFolders
 from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.inodes import Inode
 
 PER_SECOND_MAX: Final = 200
 LOOK_SHARE: Final = 1 / 15
@@ -42,7 +44,7 @@ _log = structlog.get_logger()
 
 
 class InotifyReplay:
-    """Does nothing if the binding cannot create events, or if the user does not want them."""
+    """Also runs ``WorkingFolders``. Makes no events if the binding cannot, or if the user does not want them."""
 
     def __init__(self, config: MountConfig, kernel: KernelMount, vfs: Vfs) -> None:
         self._arguments = (str(config.mountpoint), *kernel.device.split(":"))
@@ -50,6 +52,7 @@ class InotifyReplay:
         self._answers = None if is_off else kernel.replay
         self._vfs = vfs
         self._changes = ForeignChanges(vfs.core)
+        self._folders = WorkingFolders(config.mountpoint, vfs)
         self._numbers = itertools.count(SIMULATED)
         self._life = trio.CancelScope()
 
@@ -60,20 +63,31 @@ class InotifyReplay:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Repeat changes until ``end`` is called."""
         task_status.started()
-        if self._answers is None:
-            return
-        self._vfs.changes.watchers = self._changes
         with self._life:
-            while True:
-                await self._changes.arrived()
-                try:
-                    await self._run_process(self._answers)
-                except (CloudVergeError, OSError, ValueError, trio.BrokenResourceError) as error:
-                    _log.info("programs may have missed changes of other devices", reason=repr(error))
-                    await trio.sleep(RETRY_S)
-                except Exception as error:
-                    _log.error("inotify events failed and start again", exc_info=error)
-                    await trio.sleep(RETRY_S)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._folders.run)
+                if self._answers is not None:
+                    await self._keep_repeating(self._answers)
+
+    async def _keep_repeating(self, answers: ReplayAnswers) -> None:
+        self._vfs.changes.watchers = self._changes
+        while True:
+            await self._changes.arrived()
+            try:
+                await self._run_process(answers)
+            except (CloudVergeError, OSError, ValueError, trio.BrokenResourceError) as error:
+                _log.info("programs may have missed changes of other devices", reason=repr(error))
+                await trio.sleep(RETRY_S)
+            except Exception as error:
+                _log.error("inotify events failed and start again", exc_info=error)
+                await trio.sleep(RETRY_S)
+
+    def _current(self, inode: Inode) -> Inode | None:
+        found = self._changes.current(inode)
+        return None if found is None else self._vfs.successors.shown(found)
+
+    def _in_kernel(self, names: Names) -> Names:
+        return {(self._vfs.successors.known(folder), name): inode for (folder, name), inode in names.items()}
 
     async def _run_process(self, answers: ReplayAnswers) -> None:
         """Start the process, and use it until there is nothing to do."""
@@ -86,7 +100,7 @@ class InotifyReplay:
             start_new_session=True,
         )
         try:
-            answers.begin(process.pid, self._changes.current)
+            answers.begin(process.pid, self._current)
             await self._use(Caller(process, answers))
         finally:
             process.kill()
@@ -106,7 +120,7 @@ class InotifyReplay:
                 await trio.sleep(PAUSE_S)
                 continue
             if must_look:
-                watched = set(await caller.ask({"kind": "look"}))
+                watched = set(map(self._vfs.successors.real, await caller.ask({"kind": "look"})))
                 looked_at = trio.current_time()
                 next_look_at = looked_at + min((looked_at - now) / LOOK_SHARE, LOOK_EVERY_S)
             for event in await self._changes.events(watched, is_all=must_look):
@@ -123,7 +137,9 @@ class InotifyReplay:
             return
         planned = scene(event, way, way_to, self._numbers, is_alive=is_alive)
         if planned is not None and changes.is_current(event):
-            failed = await caller.play(planned)
+            failed = await caller.play(
+                Scene(planned.call, self._in_kernel(planned.names), self._in_kernel(planned.then))
+            )
             if failed:
                 _log.debug("an event was not repeated", kind=event.kind, reason=os.strerror(failed))
 
