@@ -1,0 +1,365 @@
+"""The steps of a space's life. Each checks its own result, and ``Life.check`` then checks what must always hold."""
+
+import contextlib
+import os
+import sqlite3
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+
+import httpx
+
+from tests.fixtures.cluster import wait_until
+from tests.life.edits import NAMES, Author, Edit, remove, save
+from tests.life.oracle import DAY_S, Memory, check_reconciled, check_restored
+from tests.life.tree import build, differing, expect_equal, files, node_at, scan, without_times
+from tests.life.world import SETTLED_WITHIN_S, ZONES, Device
+
+THINNING_S = 660
+SHORT_GAPS_S = (130, THINNING_S, 3 * 3600, 20 * 3600)
+LONG_GAPS_S = (3 * DAY_S, 9 * DAY_S, 40 * DAY_S, 120 * DAY_S)
+SNAPSHOTS_MAX = 2
+APP_KNOWS_WITHIN_S = 30
+MIB = 1 << 20
+
+
+class Life:
+    def __init__(self, world, chance):
+        self._world, self._chance, self._pick = world, chance, chance.choice
+        self._author, self._memory = Author(chance), Memory()
+        self._found_in = {}  # the moment in which contents were found last
+        self.steps = (
+            *(self.work, self.work_after_a_holiday, self.upload, self.work_offline, self.snapshot, self.undo),
+            *(self.restore_a_version, self.restore_a_folder, self.use_the_trash, self.idle, self.race_apps),
+            *(self.restore_with_a_tight_quota, self.use_a_database_offline, self.download_during_a_save),
+            *(self.work, self.work_offline, self.work_offline, self.upload, self.delete_or_move_in_the_app),
+        )
+
+    @property
+    def _tree(self):
+        return self._memory.tree
+
+    def _device(self):
+        return self._pick(self._world.devices)
+
+    @contextlib.contextmanager
+    def _changing(self, device, *, by_product=False):
+        """Gives the tree from before the block. Afterwards, the present is what the device shows."""
+        began_s = time.time()
+        yield self._tree
+        device.mount.sync()
+        self._memory.observe(scan(device.root), began_s, time.time(), by_product=by_product)
+
+    def _do(self, device, edit, tree):
+        """Returns the new tree, which must be the one that a local disk gives."""
+        print(f"  {device.name}: {edit}")
+        with tempfile.TemporaryDirectory(prefix=b"life") as local:
+            build(tree, local)
+            edit.do(local)
+            edit.do(device.root)
+            after = scan(device.root)
+            expect_equal(without_times(after), without_times(scan(local)), "the result of the edit")
+        self._memory.saves |= {node.data for node in after.values()}
+        return after
+
+    def _edit(self, device, edit=None):
+        edit = edit or self._author.edit(self._tree)
+        with self._changing(device):
+            self._do(device, edit, self._tree)
+        return edit
+
+    def _save(self, device, path=None, size=0):
+        path = path or self._author.free_path(self._tree)
+        self._edit(device, Edit(save, (path,), (self._author.text(size),)))
+        return path
+
+    def _file(self):
+        """A file whose contents no other name has."""
+        texts = [node.data for node in self._tree.values()]
+        single = [path for path in files(self._tree) if texts.count(self._tree[path].data) == 1]
+        return self._pick(single) if single else self._save(self._device())
+
+    # --- what always holds ---
+
+    def check(self):
+        for device in self._world.devices:
+            expect_equal(scan(device.root), self._tree, f"the files on the {device.name}")
+        self._check_the_app()
+        self._check_the_past(self._device())
+
+    def check_from_a_new_device(self):
+        """Caches could hide that cleaning has removed contents."""
+        device = Device(self._world.cluster, "new", "UTC")
+        device.sign_in()
+        device.start()
+        expect_equal(scan(device.root), self._tree, "the files on a new device")
+        self._check_the_past(device)
+        device.cv("fsck", "--dir", self._world.cluster.home)
+
+    def _check_the_app(self):
+        deadline = time.monotonic() + APP_KNOWS_WITHIN_S
+        while True:
+            try:
+                wrong = self._world.app.differences(self._tree)
+            except httpx.HTTPStatusError as error:
+                wrong = error
+            if not wrong:
+                return
+            assert time.monotonic() < deadline, f"the sync client: {wrong}"
+            time.sleep(0.3)
+
+    def _check_the_past(self, device):
+        moments = os.listdir(device.path(b".snapshots"))
+        assert len(moments) == len(set(moments)), "two moments have one name"
+        for name, tree in self._memory.snapshots.items():
+            expect_equal(scan(device.path(b".snapshots/" + name)), tree, f"the snapshot {name}")
+        for path, data, _ in self._memory.debts(time.time()):
+            for name in [*self._found_in.get((device, path, data), ()), *sorted(moments, reverse=True)]:
+                with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+                    if node_at(device.path(b".snapshots/%s/%s" % (name, path))).data == data:
+                        self._found_in[device, path, data] = [name]
+                        break
+            else:
+                raise AssertionError(f"{data[:14]} at {path} ended less than a day ago, and is in no moment")
+
+    # --- work and rest ---
+
+    def work(self):
+        for _ in range(8):
+            self._edit(self._device())
+            self._check_the_app()
+
+    def idle(self, gaps_s=SHORT_GAPS_S + LONG_GAPS_S):
+        print(f"  idle for {(gap_s := self._pick(gaps_s))} s")
+        self._world.idle(gap_s)
+
+    def work_after_a_holiday(self):
+        device, path = self._device(), self._file()
+        self.idle([130])
+        self._save(device, path)
+        self.idle(LONG_GAPS_S)
+        self._save(device, path)
+        self.idle([130])
+        self._edit(device)
+        self.idle(SHORT_GAPS_S[1:])
+
+    # --- offline ---
+
+    def work_offline(self):
+        desktop, laptop = self._world.devices
+        base = offline = self._tree
+        self._world.unplug()
+        edits = [self._edit(desktop) for _ in range(self._chance.randrange(5))]
+        favourites = [path for edit in edits for path in edit.paths] + differing(base, self._tree)
+        for _ in range(self._chance.randrange(1, 7)):
+            edits.append(self._author.edit(offline, favourites))
+            offline = self._do(laptop, edits[-1], offline)
+        same = Edit(save, (self._pick(NAMES),), (self._author.text(),))
+        if all(same.paths[0] in files(tree) or same.paths[0] not in tree for tree in (offline, self._tree)):
+            self._edit(desktop, same)
+            offline = self._do(laptop, same, offline)
+        self.idle()
+        with self._changing(laptop, by_product=True) as online:
+            self._come_back(after_a_crash=self._chance.random() < 0.3)
+        has_moves = any(edit.action is os.rename for edit in edits)
+        check_reconciled(base, offline, online, self._tree, has_moves=has_moves)
+        laptop.cv("conflicts", "--json")
+
+    def _come_back(self, *, after_a_crash=False):
+        laptop = self._world.laptop
+        if after_a_crash:
+            print("  the laptop crashes")
+            laptop.crash_and_empty_the_cache()
+        self._world.plug()
+        if after_a_crash:
+            laptop.start()
+        laptop.settle()
+
+    def use_a_database_offline(self):
+        desktop, laptop = self._world.devices
+        mode = self._pick(("wal", "delete"))
+
+        def add(device, count):
+            database = sqlite3.connect(device.mountpoint / "db" / "data.db", isolation_level=None, timeout=60)
+            database.executescript(f"pragma journal_mode={mode}; create table if not exists t(who)")
+            database.executemany("insert into t values (?)", [[device.name * 300]] * count)
+            return database
+
+        (laptop.mountpoint / "db").mkdir()
+        add(laptop, 1).close()
+        laptop.settle()
+        self._world.unplug()
+        databases = [add(laptop, 2), add(desktop, 7)]
+        print(f"  {mode}; closed first: {(first := self._pick((0, 1)))}")
+        databases.pop(first).close()
+        self._come_back()
+        databases.pop().close()
+        laptop.settle()
+        counts = []
+        for path in (desktop.mountpoint / "db").glob("*.db"):
+            with contextlib.closing(sqlite3.connect(path, timeout=60)) as database:
+                assert database.execute("pragma integrity_check").fetchall() == [("ok",)]
+                counts += database.execute("select count(*) from t").fetchone()
+        assert sorted(counts) == [3, 8], f"the databases have {counts} rows"
+        remove(desktop.mountpoint / "db")
+
+    # --- apps ---
+
+    def _entry(self, path):
+        self._check_the_app()
+        (entry,) = [each for each in self._world.app.synchronize() if each.data == self._tree[path].data]
+        return entry
+
+    def upload(self):
+        app, path = self._world.app, self._file()
+        for _ in range(2):
+            entry, text = self._entry(path), self._author.text()
+            with self._changing(self._device(), by_product=True) as before:
+                app.put(entry.href, content=text, headers={"if-match": entry.tag}).raise_for_status()
+                stale = app.put(entry.href, content=b"stale", headers={"if-match": entry.tag})
+            assert stale.status_code == 412, f"an upload with an old tag: {stale}"
+            wanted = before | {path: before[path]._replace(data=text)}
+            expect_equal(without_times(self._tree), without_times(wanted), "after an upload")
+            assert self._entry(path).id == entry.id, "an upload has changed the id"
+
+    def delete_or_move_in_the_app(self):
+        app, source, victim = self._world.app, self._file(), self._save(self._device())
+        href, wanted = self._entry(victim).href, dict(self._tree)
+        with self._changing(self._device(), by_product=True):
+            if self._pick((True, False)):
+                app.delete(href).raise_for_status()
+                del wanted[victim]
+            else:
+                headers = {"destination": str(app.base_url.join(href))}
+                app.request("MOVE", self._entry(source).href, headers=headers).raise_for_status()
+                wanted[victim] = wanted.pop(source)
+        expect_equal(without_times(self._tree), without_times(wanted), "after a change in the app")
+
+    def race_apps(self):
+        app, texts = self._world.app, [self._author.text() for _ in range(4)]
+        path = texts[0][:13]
+        href, condition = app.top + path.decode(), {"if-none-match": "*"}
+        if self._pick((True, False)):
+            entry = self._entry(path := self._file())
+            href, condition = entry.href, {"if-match": entry.tag}
+        with self._changing(self._device(), by_product=True), ThreadPoolExecutor(4) as pool:
+            answers = [*pool.map(lambda text: app.put(href, content=text, headers=condition), texts)]
+        winners = [text for text, answer in zip(texts, answers, strict=True) if answer.status_code != 412]
+        assert winners == [self._tree[path].data], f"four uploads with {condition}: {answers}"
+
+    def download_during_a_save(self):
+        app, path = self._world.app, self._device().mountpoint / "large"
+        old, new = (self._author.text(24 * MIB) for _ in range(2))
+        save(path, old)
+        with contextlib.suppress(httpx.TransportError), app.stream("GET", f"{app.top}../large") as answer:
+            pieces = answer.raise_for_status().iter_bytes()
+            first = next(pieces)
+            save(path, new, "r+b")
+            assert first + b"".join(pieces) == old, "a download has mixed two versions"
+        path.unlink()
+
+    # --- the past ---
+
+    def snapshot(self):
+        device, snapshots = self._device(), self._memory.snapshots
+        name = self._pick([name for name in NAMES if name not in snapshots])
+        device.cv("snapshot", "--", device.root, name)
+        snapshots[name] = self._tree
+        if len(snapshots) > SNAPSHOTS_MAX:
+            del snapshots[name := self._pick([*snapshots])]
+            device.cv("snapshot", "--delete", "--", device.root, name)
+        listed = device.cv("snapshots", device.root, "--json")
+        assert sorted(os.fsencode(row["name"]) for row in listed) == sorted(snapshots), listed
+        time.sleep(2.1)  # mounts keep the list of moments for two seconds
+
+    def restore_a_version(self):
+        device, path = self._device(), self._file()
+        self.idle(SHORT_GAPS_S)
+        known = self._tree[path]
+        self._save(self._device(), path)
+        self._edit(device, Edit(os.chmod, (path,), (0o604,)))
+        versions = device.cv("history", device.path(path), "--json", zone=self._pick(ZONES))
+        assert len({row["version"] for row in versions}) == len(versions), f"equal names: {versions}"
+        newest = next(row for row in versions if row["size"] == len(known.data) and not row["is_current"])
+        for row in (self._pick([row for row in versions if row["size"] > 30]), newest):
+            with self._changing(device, by_product=True):
+                device.cv("restore", device.path(path), "--at", row["version"], zone=self._pick(ZONES))
+            node = self._tree[path]
+            assert (len(node.data), node.data in self._memory.saves) == (row["size"], True), f"{row}: {node}"
+        assert self._tree[path] == known, f"{self._tree[path]} is not {known}"
+
+    def restore_a_folder(self):
+        device = self._device()
+        name = self._pick(sorted(os.listdir(device.path(b".snapshots")))[-12:] + [*self._memory.snapshots])
+        print(f"  {device.name}: restore at {name}")
+        source, copy = scan(device.path(b".snapshots/" + name)), device.mountpoint / "copy"
+        device.cv("restore", device.root, b"--at=" + name, "--to", copy, zone=self._pick(ZONES))
+        expect_equal(scan(bytes(copy)), source, "restored to another folder")
+        remove(copy)
+        for path, node in source.items():
+            if self._tree.get(path, node).is_dir != node.is_dir:
+                self._edit(device, Edit(remove, (path,)))
+        self._save(device, self._file())
+        with self._changing(device, by_product=True) as before:
+            device.cv("restore", device.root, b"--at=" + name)
+        check_restored(before, source, self._tree)
+
+    def undo(self):
+        device, other = self._chance.sample(self._world.devices, 2)
+        self.idle()
+        wanted, since = self._tree, datetime.now(UTC).isoformat()
+        for _ in range(self._chance.randrange(1, 8)):
+            self._edit(device)
+            if self._chance.random() < 0.2:
+                self.idle(SHORT_GAPS_S[:3])
+        theirs = self._save(other, self._author.text()[:13])
+        with self._changing(other, by_product=True) as before:
+            print(other.cv("undo", other.root, "--since", since, "--device", device.name, "--yes"))
+        expect_equal(self._tree, wanted | {theirs: before[theirs]}, "after undo")
+
+    def use_the_trash(self):
+        device, path = self._device(), self._file()
+        device.cv("retention", f"trash={self._pick((7, 30))}d", "--path", device.root)
+        self.idle([130])
+        node = self._tree[path]
+        self._edit(self._device(), Edit(remove, (path,)))
+        self.idle([THINNING_S, 6 * DAY_S])
+        listed = [os.fsencode(row["path"]) for row in device.cv("trash", device.root, "--json")]
+        assert b"/life/" + path in listed, listed
+        with self._changing(device, by_product=True):
+            device.cv("restore", device.path(path))
+        assert self._tree[path] == node, f"{self._tree[path]} is not {node}"
+        if self._pick((True, False)):
+            print("  the app empties the trash")
+            self._check_the_app()
+            self._world.app.delete("/remote.php/dav/trashbin/ann/trash").raise_for_status()
+            self._memory.forgive()
+
+    def restore_with_a_tight_quota(self):
+        device = self._device()
+        path = self._save(device, size=4 * MIB)
+        source = self._tree[path]
+        self.idle([130])
+        self._save(device, path, size=4 * MIB)
+        self._memory.forgive()
+        self._set_quota(device, sum(len(node.data) for node in self._tree.values()) + 2 * MIB)
+        with self._changing(device, by_product=True):
+            device.cv("restore", device.path(path))
+        assert self._tree[path] == source, f"{self._tree[path]} is not {source}"
+        self.idle([THINNING_S])
+        self.idle([THINNING_S])
+        self.check()
+        self._set_quota(device, 1 << 30)
+        self._edit(device, Edit(remove, (path,)))
+        self._memory.forgive()  # reading these large files after each step would take most of the time
+
+    def _set_quota(self, device, size):
+        def is_known():
+            self._world.idle(20)
+            room = os.statvfs(device.root)
+            return abs(room.f_blocks * room.f_frsize - size) < MIB
+
+        (space,) = device.cv("space", "list", "--json")
+        device.cv("admin", "quota", "space", str(space["id"]), "--bytes", str(size))
+        wait_until(is_known, 5 * SETTLED_WITHIN_S, "the mount knows the quota")
