@@ -73,6 +73,7 @@ class LogLine(pydantic.BaseModel):
     path: str
     detail: str
     hash: str
+    path_hex: str = pydantic.Field("", description="the bytes of the path, if it is not UTF-8")
 
 
 class LogOut(pydantic.BaseModel):
@@ -228,36 +229,37 @@ class _Reading:
             if path is None and old is not None:
                 path, detail = old, "to elsewhere"
             else:
-                detail = f"from {old}" if old is not None else "from elsewhere"
+                detail = f"from {name_text(old)}" if old is not None else "from elsewhere"
         if path is None:
             if self.identity.root != ROOT_INODE:
                 return None
-            path = f"(inode {row['ino']})"
+            path = b"(inode %d)" % row["ino"]
         return LogLine(
             seq=row["n"],
             at=row["at"].timestamp(),
             user=row["user_name"] or (f"user {row['user_id']}" if row["user_id"] else ""),
             device=row["device_name"],
             action=row["action"],
-            path=path,
+            path=name_text(path),
+            path_hex="" if name_text(path).encode() == path else path.hex(),
             detail=detail,
             hash=bytes(row["hash"]).hex(),
         )
 
-    def _path(self, row: asyncpg.Record) -> str | None:
+    def _path(self, row: asyncpg.Record) -> bytes | None:
         """The path after the change."""
         if row["new_parent"] is not None:
             return self._path_of(row, row["new_parent"], row["new_name"])
         if row["name"] is not None:
             return self._path_of(row, row["parent"], row["name"])
         if row["ino"] == self.identity.root:
-            return ""
+            return b""
         named = self.where.named(Moment(row["ino"], row["n"]))
         return self._path_of(row, *named) if named else None
 
-    def _path_of(self, row: asyncpg.Record, folder: InodeId, name: bytes) -> str | None:
+    def _path_of(self, row: asyncpg.Record, folder: InodeId, name: bytes) -> bytes | None:
         names = self.where.path(Moment(folder, row["n"]), name, self.identity.root)
-        return None if names is None else "/".join(map(name_text, names))
+        return None if names is None else b"/".join(names)
 
     # --- the chain ------------------------------------------------------------------------------------
 

@@ -146,3 +146,9 @@ async def test_many_saves_of_one_file_cost_little_until_its_links_follow():
     began_s = time.process_time()
     assert gathering.successors(named={saves}) == dict.fromkeys(range(1, saves), saves)
     assert time.process_time() - began_s < 1
+
+
+async def test_a_path_that_is_not_utf8_comes_with_its_bytes(told, mount):
+    await mount.do(mount.create(1, b"\xe4"), mount.create(1, rb"\xe4"))
+    lines = (await told.page(mount.who)).entries
+    assert [(line.path, line.path_hex) for line in lines] == [(r"\xe4", ""), (r"\xe4", "e4")]
