@@ -6,6 +6,6 @@ Reading order:
 - the folders: statefolders, migration, unsent, copiedfolder;
 - status: runningmounts, controlsocket, controlclient, statusreport (collects all problems), stalls, pendingwork;
 - requests about earlier states: pastrequests;
-- events for programs that watch files: inotifyreplay, eventscenes, eventcalls;
+- events for programs that watch files: inotifyreplay, eventscenes, eventcalls, workingfolders;
 - after the user has lost access to the space: revoked, salvage.
 """

@@ -127,7 +127,9 @@ class MountProcess:
     async def _serve(self, nursery: trio.Nursery) -> None:
         chosen, space, vfs = self._config.options, self._space, self._space.vfs
         options = fuse_options(chosen, self._space_name, os.getuid() or os.geteuid())
-        kernel, reason = bindings.attach(vfs, self._config.mountpoint, chosen, options)
+        kernel, reason = bindings.attach(
+            vfs.successors.for_kernel(), self._config.mountpoint, chosen, options
+        )
         self._kernel = kernel
         _log.info("mounted", binding=kernel.binding, reason=reason)
         vfs.core.has_acls, vfs.core.kernel_forgets = kernel.has_acls, True

@@ -241,10 +241,11 @@ class OpenSpace:
             )
             return self.content
 
-        vfs = self.vfs = await open_vfs(cache, session, meta, make_content, use.owners)
+        vfs = self.vfs = await open_vfs(
+            cache, session, meta, make_content, use.owners, device_name=self._ticket.device_name or host
+        )
         if use.shows_past and not session.confined:
             vfs.show_past(lambda inos: meta.purge(Purge(space, session.session, inos)))
-        vfs.core.device_name = self._ticket.device_name or host
         vfs.core.is_strict = use.is_strict
         vfs.core.aside.save_files = partial(save_files, vfs, self.content)
         if not session.alone:

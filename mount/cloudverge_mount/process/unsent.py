@@ -50,6 +50,8 @@ def _finds_unsent(folder: Path) -> bool:
         verdicts.learn(found)
         if found.kind == records.HELD:
             waiting.add(decode(records.HeldRecord, found.payload).hold)
+        elif found.kind == records.ASIDE:
+            waiting.update(each.hold for each in decode(records.AsideRecord, found.payload).added)
         elif found.kind == records.RELEASED:
             waiting.discard(decode(records.ReleasedRecord, found.payload).hold)
     if waiting - verdicts.aside_holds or verdicts.torn(lambda _: False):  # all files that need the spill
