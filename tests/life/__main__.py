@@ -21,6 +21,7 @@ def live(clock, seed, rounds, names):
     from tests.life.world import World
 
     chance, count = random.Random(seed), 0
+    began_s = os.times().elapsed  # true time
     with contextlib.ExitStack() as stack:
         world = World(stack, clock, chance)
         life = Life(world, chance)
@@ -28,7 +29,7 @@ def live(clock, seed, rounds, names):
         plan = [step for _ in range(rounds) for step in chance.sample(steps, len(steps))]
         try:
             for count, step in enumerate([life.work, life.snapshot, *plan], 1):
-                print(f"step {count}: {step.__name__}")
+                print(f"step {count}: {step.__name__}, after {os.times().elapsed - began_s:.0f} s")
                 step()
                 life.check()
             life.check_from_a_new_device()

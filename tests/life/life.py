@@ -291,7 +291,7 @@ class Life:
 
     def restore_a_folder(self):
         device = self._device()
-        name = self._pick(sorted(os.listdir(device.path(b".snapshots")))[-12:] + [*self._memory.snapshots])
+        name = self._pick([*sorted(os.listdir(device.path(b".snapshots")))[-12:], *self._memory.snapshots])
         print(f"  {device.name}: restore at {name}")
         source, copy = scan(device.path(b".snapshots/" + name)), device.mountpoint / "copy"
         device.cv("restore", device.root, b"--at=" + name, "--to", copy, zone=self._pick(ZONES))

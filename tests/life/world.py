@@ -128,17 +128,21 @@ class World:
         os.mkdir(self.desktop.root)
         url = stack.enter_context(web_server(cluster))
         self.app = stack.enter_context(App(url, "ann", "life"))
-        with Visitor(url, "ann") as visitor:
+        self._sign_in_the_app()
+
+    def _sign_in_the_app(self):
+        with Visitor(str(self.app.base_url).rstrip("/"), "ann") as visitor:
             visitor.post("/sign-in", data={"user": "ann", "password": PASSWORD, "next": "/"})
-            self.app.auth = "ann", visitor.new_password("phone")
+            self.app.auth = "ann", visitor.new_password(f"phone {time.time():.0f}")
 
     def idle(self, seconds):
         """Let time pass. Thinning, cleaning, pruning and daily backups run when it makes them due."""
         self._clock.advance(seconds)
         time.sleep(JOBS_S)
-        if seconds > SIGN_IN_S:
+        if seconds > SIGN_IN_S:  # nobody could renew them during the jump
             for device in self.devices:
                 device.sign_in()
+            self._sign_in_the_app()
         for device in self.devices if self._cable.is_plugged else [self.desktop]:
             device.settle()
 
