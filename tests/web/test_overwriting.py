@@ -1,0 +1,58 @@
+"""Uploads over existing files, on a server in memory."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from cloudverge_protocol.errors import CloudVergeError, Code
+from cloudverge_protocol.operations import CloneRange, Setattr
+from cloudverge_web.contenttags import NO_SHORT_TAGS, ContentTags, Cutoff, Cutoffs
+from cloudverge_web.files import Files
+from cloudverge_web.upload import NewFile
+from tests.web import test_two_browsers
+
+pytestmark = pytest.mark.trio
+mounts = test_two_browsers.mounts
+
+
+@pytest.fixture
+def files(mounts):
+    return Files(SimpleNamespace(vfs=mounts.vfs), 1)
+
+
+async def save(files, data):
+    new = await NewFile.begin(files, await files.find(()))
+    try:
+        await new.write(data)
+        return await new.finish(b"f", 255)
+    finally:
+        await new.close()
+
+
+@pytest.mark.parametrize("refused", [Setattr, CloneRange])
+async def test_a_save_that_the_server_refuses_fails_and_leaves_the_file_whole(mounts, files, refused):
+    await save(files, b"the old text")
+    refusals = [(Code.QUOTA, "no")]
+    mounts.server.refuse = lambda entry: refusals.pop() if refusals and type(entry.op) is refused else None
+    with pytest.raises(CloudVergeError):
+        await save(files, b"new")
+    await mounts.settle()
+    async with files.opened(await files.find((b"f",))) as fh:
+        assert await files.fs.read(fh, 0, 100) == b"the old text"
+
+
+async def test_a_file_keeps_the_tag_of_an_older_version_until_it_changes(files):
+    old = await save(files, b"AAAA")
+    short, core = f"{old.ino:x}-ff-4", files.fs.core
+    tags = ContentTags(core, Cutoff(old.ctime_ns + 1, old.version))
+    assert tags.tag(old) == short
+    assert ContentTags(core, Cutoff(old.ctime_ns + 1, old.version - 1)).tag(old) != short  # a slow clock
+    assert tags.tag(await save(files, b"BBBB")) != short
+
+
+async def test_the_cutoff_for_old_tags_does_not_move_with_a_restart(tmp_path):
+    first = await Cutoffs(tmp_path / "old", was_used=True).of(1, 10)
+    assert first.seq == 10
+    assert await Cutoffs(tmp_path / "old", was_used=True).of(1, 20) == first
+    for was_used in (False, True):
+        assert await Cutoffs(tmp_path / "new", was_used=was_used).of(1, 10) == NO_SHORT_TAGS
