@@ -65,11 +65,11 @@ def new_replica(path: Path) -> Replica:
     return Replica(path, encode)
 
 
-def belongs(replica: Replica, rights: Rights, journal: Journal) -> bool:
+def belongs(replica: Replica, rights: Rights, journal: Journal, *, any_history: bool = False) -> bool:
     """Whether a database belongs to this space and history, and the journal contains its position."""
     same = (replica.state("cluster"), replica.state("history"), replica.state("space")) == (
         rights.cluster,
-        rights.history,
+        replica.state("history") if any_history else rights.history,
         rights.space,
     )
     position = replica.state("position")

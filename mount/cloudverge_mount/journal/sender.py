@@ -135,6 +135,8 @@ class Shipper:
             self._busy.acquire_nowait()  # usually free; an await would cost a scheduler turn
         except trio.WouldBlock:
             await self._busy.acquire()
+            if self.secure is not None and self._needs_lease():  # reconciling has made new entries meanwhile
+                return self._busy.release()
         try:
             items = self._next()
             if items:

@@ -7,7 +7,7 @@ kill or a lost network at any time before it changes nothing, and the next attem
 import os
 import stat
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -33,9 +33,9 @@ from cloudverge_mount.operations.context import Core
 from cloudverge_mount.operations.mergefacts import MergeFacts
 from cloudverge_mount.operations.nameless import freed
 from cloudverge_protocol.errors import Code, Refused, Unavailable
-from cloudverge_protocol.ids import REGION_BYTES, InodeId
+from cloudverge_protocol.ids import REGION_BYTES, ROOT_INODE, InodeId
 from cloudverge_protocol.messages import Load
-from cloudverge_protocol.operations import Operation, Rename
+from cloudverge_protocol.operations import Rename
 from cloudverge_protocol.touched import Touched
 
 ROUNDS_MAX: Final = 20  # of copying and comparing; only programs that keep writing cause more than a few
@@ -199,7 +199,7 @@ class Reconciling:
         core, others, placing = self._core, survey.others, plan.placing
         conflicts = self._listed(plan, survey)
         core.ledger.entries.restate -= plan.void
-        is_revised = revise(core.ledger, others, plan.fit, [self._added(op, plan) for op in plan.added])
+        is_revised = revise(core.ledger, others, plan.fit, list(self._added(plan)))
         if not is_revised and not must_rebuild:
             return False
         others.touched.include(survey.mine.inodes, survey.mine.after)
@@ -225,10 +225,15 @@ class Reconciling:
                 freed(core, ino)
         return True
 
-    def _added(self, op: Operation, plan: Plan) -> Added:
-        if isinstance(op, Rename) and op.parent != op.new_parent and plan.placing.chain(op.ino):
-            return Added(op, plan.moved_folders)  # the rules read the folders above its new place
-        return Added(op)
+    def _added(self, plan: Plan) -> Iterator[Added]:
+        """Moves of folders keep their order, because the rules read all folders above the new place."""
+        earlier = plan.moved_folders
+        for op in plan.added:
+            if isinstance(op, Rename) and op.parent != op.new_parent and plan.placing.chain(op.ino):
+                yield Added(op, (ROOT_INODE, *earlier))
+                earlier = ()
+            else:
+                yield Added(op)
 
     def _install(self, theirs: TheirRows) -> None:
         """Use the rows on which the decision rests: the network may be gone, and others may have gone on."""

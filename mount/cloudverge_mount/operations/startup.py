@@ -121,10 +121,13 @@ class _Start:
     async def _open_replica(self, catch_up: CatchUp) -> tuple[Replica, Others]:
         """The local database, and what others have done since then."""
         replica = self._replica = recovery.open_replica(self._path)
-        if recovery.belongs(replica, self._rights, self._journal):
+        if recovery.belongs(
+            replica, self._rights, self._journal, any_history=self._verdicts.may_have_unsent()
+        ):
             self._numbers = {int(k): v for k, v in json.loads(replica.state("numbers") or "{}").items()}
             self._seen = int(replica.state("seq") or 0)
-            found = await catch_up.foreign(self._seen, self._known())
+            is_restored = replica.state("history") != self._rights.history
+            found = None if is_restored else await catch_up.foreign(self._seen, self._known())
             if found is not None:
                 return replica, found
             if self._has_own_versions():

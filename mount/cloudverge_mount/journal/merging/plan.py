@@ -54,7 +54,7 @@ class Plan:
         self._overridden: set[int] = set()  # inodes whose attributes both sides have changed
         self._settle_attributes()
         self.added = [op for op in self.placing.ops if getattr(op, "ino", 0) not in self.void]
-        moves = [op for op in (*self._mine.name_changes, *self.added) if isinstance(op, Rename)]
+        moves = [op for op in self._mine.name_changes if isinstance(op, Rename)]
         moved = {ino for op in moves if op.parent != op.new_parent for ino in (op.ino, op.target)}
         self.moved_folders = tuple(filter(self._draft.is_folder, moved))
 
@@ -102,7 +102,9 @@ class Plan:
             if self._contest([op.ino for op in self._mine.name_changes if not self._try(op, draft)]):
                 continue
             places = {key for key in self._contested if isinstance(key, tuple)}
-            parked: dict[int, Place] = {ino: (op.parent, op.name) for ino, op in self._parked.items() if op.name}
+            parked: dict[int, Place] = {
+                ino: (op.parent, op.name) for ino, op in self._parked.items() if op.name
+            }
             parked |= {op.ino: (op.parent, op.new_name) for op in self._steps}
             placing = Placing(self._survey, draft, self._facts, places, parked)
             placing.run()
@@ -123,8 +125,12 @@ class Plan:
         try:
             apply(replace(op, like=InodeId(0)) if isinstance(op, Create) and op.like else op, draft)
         except Refused:
-            if isinstance(op, Create) and op.ino not in self._contested:  # so that what is in a folder still fits
-                apply(replace(op, parent=ROOT_INODE, name=op.name and PARKED % op.ino, like=InodeId(0)), draft)
+            if (
+                isinstance(op, Create) and op.ino not in self._contested
+            ):  # so that what is in a folder still fits
+                apply(
+                    replace(op, parent=ROOT_INODE, name=op.name and PARKED % op.ino, like=InodeId(0)), draft
+                )
             return False
         return True
 
@@ -142,7 +148,9 @@ class Plan:
         mine = self._mine
         needed = {op.src for op in mine.clones} | {folder for folder, _ in mine.after}
         needed.update(op.parent for op in mine.created.values())
-        ended = {ino for ino in self._parked if (row := self._draft.inode(InodeId(ino))) is None or not row.nlink}
+        ended = {
+            ino for ino in self._parked if (row := self._draft.inode(InodeId(ino))) is None or not row.nlink
+        }
         unused = {ino for ino in ended - needed if not self._facts.is_open(ino)}
         return unused | set(filter(self._survey.is_gone, mine.inodes))
 
