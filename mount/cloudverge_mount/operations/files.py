@@ -170,7 +170,13 @@ class Files:
         else:
             node = core.rows.node(ino)
             row = None if node is None else node.row
-            end = (await core.retry(core.row, ino) if row is None else row).size
+            try:
+                end = (await core.retry(core.row, ino) if row is None else row).size
+            except Refused:
+                handle = core.handles.file(fh)
+                if not (handle.is_fenced and handle.is_wal_index):
+                    raise
+                return (bytes(size),)  # an error in a memory map would kill the program; its next lock fails
         length = min(size, end - offset)
         if length <= 0:
             return ()

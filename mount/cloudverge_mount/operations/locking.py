@@ -9,12 +9,15 @@ Code that ends locks must never fail or wait. Otherwise, these locks would stay 
 """
 
 import fcntl
+from typing import Final
 
 from cloudverge_mount.operations.context import Core
 from cloudverge_mount.operations.filesystem import Lock
 from cloudverge_mount.operations.locktable import LockTable
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.lockrules import END_MAX, Claim, Key
+
+WAL_BYTE: Final = 128  # sqlite locks it in its shared memory
 
 
 class Locking:
@@ -67,6 +70,7 @@ class Locking:
         handle = self.core.handles.file(fh)
         handle.check_unfenced()
         handle.locks_ranges |= (claim.start, claim.end) != (0, END_MAX)
+        handle.is_wal_index |= claim.start == claim.end == WAL_BYTE
         self.lockers.setdefault(fh, set()).add((key, claim.owner))
         if wait:
             await self.locks.acquire(key, claim)

@@ -34,6 +34,7 @@ class FileHandle:
     ``attributes.may_keep_setgid``. ``is_written``: a program has written here, and has not closed a descriptor since.
     ``failure``: why changes of the file were lost, until an fsync has returned it here.
     ``locks_ranges``: the program has locked a part of the file, as databases do. ``is_fenced``: see ``Handles.fence``.
+    ``is_wal_index``: the file is the shared memory of sqlite.
     """
 
     __slots__ = (
@@ -42,6 +43,7 @@ class FileHandle:
         "failure",
         "ino",
         "is_fenced",
+        "is_wal_index",
         "is_written",
         "keeps_setgid",
         "locks_ranges",
@@ -54,7 +56,7 @@ class FileHandle:
         self.ino = ino
         self.uid = uid
         self.keeps_setgid = keeps_setgid
-        self.is_written = self.is_fenced = self.locks_ranges = False
+        self.is_written = self.is_fenced = self.locks_ranges = self.is_wal_index = False
         self.failure: CloudVergeError | None = None
         self.append = bool(flags & os.O_APPEND)
         self.direct = bool(flags & os.O_DIRECT) or only_appends(flags)
