@@ -8,7 +8,7 @@ Reading order:
 - defragment: rewrites files that consist of very many extents;
 - access control lists: acl, aclupdates;
 - file locks: locktable, sharedlocks, locking;
-- the past: pastfiles, restore, undo, trashfolder;
+- the past: pastfiles, restore, undoplan, undo, trashfolder;
 - for files that replace others: inheritance, keeping;
 - other devices: recalls, remotechanges, reconciling, mergefacts, conflictcopies, successors;
 - for programs that watch files: foreignevents, foreignchanges.

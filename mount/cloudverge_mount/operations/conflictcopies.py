@@ -11,6 +11,7 @@ import socket
 import stat
 import time
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -20,6 +21,7 @@ from msgspec.structs import replace
 from cloudverge_mount.journal.amend import Added, revise, uncommitted
 from cloudverge_mount.journal.merging.outcome import Outcome
 from cloudverge_mount.journal.merging.ownview import OwnView, is_stand_in
+from cloudverge_mount.journal.merging.packedrefs import PackedRef, loose_refs
 from cloudverge_mount.journal.merging.survey import FORKED, MISSING
 from cloudverge_mount.journal.reconcile import Others, Place, content_changed, contents_met
 from cloudverge_mount.metadata.database import EXTENTS
@@ -27,7 +29,7 @@ from cloudverge_mount.operations.attributes import truncate
 from cloudverge_mount.operations.context import IDS_AT_ONCE, Core
 from cloudverge_mount.operations.files import Files
 from cloudverge_mount.operations.inheritance import inherit_attributes
-from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE, DentryId, InodeId, region_of
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.moments import DELETED, at_moment
@@ -35,6 +37,7 @@ from cloudverge_protocol.operations import Create, Link, Rename, Setattr, Setxat
 
 STEP_BYTES: Final = 1024 * 1024
 NAMES_MAX: Final = 1000  # tried for one copy
+PACKED_BYTES_MAX: Final = 32 * 1024 * 1024
 DEVICE_MAX: Final = 40  # bytes
 WRITTEN_MEANWHILE: Final = "a program has written to a file that another device has changed"
 
@@ -125,6 +128,29 @@ class ConflictCopies:
             if not names[ino] and view.has_name(ino):
                 names[ino] = [(ROOT_INODE, b"file %d" % ino)]
         return names, mine.written
+
+    async def unpack(self, refs: Collection[PackedRef]) -> None:
+        """Give these branches of git their files again."""
+        core = self._core
+        for packed in {InodeId(ref.packed) for ref in refs}:
+            size = core.shown(await core.retry(core.row, packed)).size
+            texts = loose_refs(await self._read(packed, 0, min(size, PACKED_BYTES_MAX), []))
+            wanted = {
+                ref.place: texts[ref.name] for ref in refs if ref.packed == packed and ref.name in texts
+            }
+            for (folder, name), text in wanted.items():
+                _, new, dentry = await core.change(self._begin, packed)
+                fh = core.handles.open_file(new, 0, os.O_RDWR, True)
+                try:
+                    await self._files.write(fh, 0, text)
+                    await core.change(self._link, Link(new, InodeId(folder), name, dentry, core.clock_ns()))
+                finally:
+                    await self._files.release(fh)
+
+    def _link(self, op: Link) -> None:
+        self._core.content.save_locally(op.ino)
+        with suppress(Refused):  # the name is taken, and so the branch has a file
+            self._core.ledger.accept(op, sources=(op.ino,) if self._core.content.is_dirty(op.ino) else ())
 
     # --- copying -----------------------------------------------------------------------------------------
 

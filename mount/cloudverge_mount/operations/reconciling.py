@@ -17,6 +17,7 @@ from cloudverge_mount.journal.amend import Added, revise, uncommitted
 from cloudverge_mount.journal.conflictlist import Conflict, ConflictList
 from cloudverge_mount.journal.merging.outcome import Outcome
 from cloudverge_mount.journal.merging.ownview import Insisting, OwnView, stand_in
+from cloudverge_mount.journal.merging.packedrefs import PackedRef, hidden_refs
 from cloudverge_mount.journal.merging.plan import Plan
 from cloudverge_mount.journal.merging.programfiles import database_of
 from cloudverge_mount.journal.merging.survey import Survey
@@ -105,6 +106,7 @@ class Reconciling:
         core = self._core
         facts = MergeFacts(core, label_now(core.clock_ns(), core.device_name))
         tried: set[int] = set()  # a fork is impossible if the bytes of the file are gone
+        unpacked: set[PackedRef] = set()
         for _ in range(ROUNDS_MAX):
             async with core.gate.shut():
                 if core.ledger.unbuilt is not None:
@@ -113,13 +115,17 @@ class Reconciling:
                 survey = await self._survey(others)
                 forks = survey.forks() - (tried - survey.mine.written)
                 self._stop_programs(survey, forks)
-                if not forks:
+                refs = set(hidden_refs(survey)) - unpacked
+                if not forks and not refs:
                     plan = await self._plan(survey, facts)
                     if not facts.has_questions:
                         return await self._carry_out(plan, survey, bool(tried) or must_rebuild())
             if forks:
                 tried |= forks
                 await self._copies.fork(forks, others, set(filter(survey.is_gone, forks)))
+            elif refs:
+                unpacked |= refs
+                await self._copies.unpack(refs)
             else:
                 await facts.find_out()
         raise Unavailable(Code.UNAVAILABLE, WRITTEN_MEANWHILE)
@@ -129,7 +135,7 @@ class Reconciling:
         core = self._core
         facts = MergeFacts(core, label_now(core.clock_ns(), core.device_name))
         survey = await self._survey(others)
-        if survey.forks():
+        if survey.forks() or any(hidden_refs(survey)):
             return False
         plan = await self._plan(survey, facts)
         return not facts.has_questions and await self._carry_out(plan, survey, must_rebuild=True)
@@ -150,7 +156,7 @@ class Reconciling:
         await self._load(theirs, mine)
         while True:
             survey = Survey(mine, view, theirs, others, locked)
-            survey.forks()
+            survey.forks(), list(hidden_refs(survey))  # to learn which rows they need
             if not await self._load(theirs, mine):
                 return survey
 
@@ -159,7 +165,7 @@ class Reconciling:
             facts.begin()
             try:
                 plan = Plan(survey, facts)
-                self._listed(plan, survey)
+                self._listed(plan, survey)  # the paths need rows, too
             except Refused as error:
                 if not await self._load(survey.theirs, survey.mine):
                     raise NoPlan(error.message) from error

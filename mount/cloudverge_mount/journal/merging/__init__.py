@@ -3,5 +3,5 @@
 Reading order:
 
 - the two results: outcome, ownview, theirrows;
-- the decisions: programfiles, survey, placing, plan.
+- the decisions: programfiles, survey, packedrefs, placing, plan.
 """

@@ -37,7 +37,9 @@ class Survey:
     ) -> None:
         self.mine, self.view, self.theirs, self.others = mine, view, theirs, others
         self.originals: dict[int, int] = {  # of the forks that have no place yet
-            op.ino: op.target for op in mine.name_changes if isinstance(op, Rename) and op.name == FORKED % op.ino
+            op.ino: op.target
+            for op in mine.name_changes
+            if isinstance(op, Rename) and op.name == FORKED % op.ino
         }
         counts = {ino: view.xattrs(ino).get(MISSING, b"") for ino in self.originals}
         self.damaged = {ino: int(count) for ino, count in counts.items() if count.isdigit()}
@@ -98,10 +100,11 @@ class Survey:
             return
         files = [(place, self.view.row(ino)) for place in places if (ino := self.view.at(place))]
         files += [(place, self.theirs.inode(ino)) for place in places if (ino := self.theirs.at(place))]
-        if is_database(files) and any(map(self._differs_there, places)):
+        if is_database(files) and any(map(self.differs_there, places)):
             self.databases[database] = any(map(self._differs_here, places))
 
-    def _differs_there(self, place: Place) -> bool:
+    def differs_there(self, place: Place) -> bool:
+        """Whether others have changed this name, or its file."""
         ino = self.theirs.at(place)
         return ino != self._before(place) or self.is_changed(ino)
 

@@ -1,0 +1,60 @@
+"""Finds the branches that ``git gc`` on this device has packed, and that changes of others would hide. Pure.
+
+Git ignores a line of ``packed-refs`` if the branch also has a file, and it reads only one ``packed-refs``. The commits
+of such a branch would be deleted some weeks later. So it gets its file again, which is then placed like any other.
+"""
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from cloudverge_mount.journal.merging.survey import Survey
+from cloudverge_mount.journal.reconcile import Place
+from cloudverge_protocol.ids import NAME_MAX
+from cloudverge_protocol.operations import Rename, Rmdir
+
+PACKED: Final = b"packed-refs"
+DEPTH_MAX: Final = 32
+
+
+class PackedRef(NamedTuple):
+    """The file ``packed`` of this device may list the branch ``name``, whose file belongs at ``place``."""
+
+    packed: int
+    name: bytes
+    place: Place
+
+
+def hidden_refs(survey: Survey) -> Iterator[PackedRef]:
+    """All such branches."""
+    mine, view = survey.mine, survey.view
+    packed = {folder: ino for (folder, name), ino in mine.after.items() if name == PACKED and ino}
+    if not packed:
+        return
+    updated = {(op.new_parent, op.new_name) for op in mine.name_changes if isinstance(op, Rename)}
+    deleted: dict[int, Place] = {
+        op.ino: (op.parent, op.name) for op in mine.name_changes if isinstance(op, Rmdir)
+    }
+    for place in (place for place, ino in mine.after.items() if not ino):
+        (folder, name), target = place, place
+        while folder not in packed and name.count(b"/") < DEPTH_MAX:
+            above = deleted.get(folder) or next(iter(view.names(folder)), None)
+            if above is None:
+                break
+            if folder in deleted:  # git has removed the empty folder: "topic/one" becomes "topic-one"
+                target = above[0], (above[1] + b"-" + target[1])[:NAME_MAX]
+            folder, name = above[0], above[1] + b"/" + name
+        if folder not in packed or not name.startswith(b"refs/") or view.at(target):
+            continue
+        is_replaced = survey.differs_there((folder, PACKED))
+        if place in updated:
+            is_hidden = is_replaced or survey.differs_there(place)
+        else:
+            is_hidden = is_replaced and mine.before[place] > 0 and not survey.differs_there(place)
+        if is_hidden:
+            yield PackedRef(packed[folder], name, target)
+
+
+def loose_refs(text: bytes) -> dict[bytes, bytes]:
+    """The contents that the file of each branch in a ``packed-refs`` would have."""
+    lines = (line.partition(b" ") for line in text.splitlines())
+    return {name: commit + b"\n" for commit, _, name in lines if name.startswith(b"refs/")}
