@@ -63,7 +63,7 @@ class DeviceChanges:
         async with self._database.snapshot() as connection:
             authors = await authors_of(connection, space, identity.name)
             wanted = authors.called(message.device) if message.device else None
-            pruned, now_s, is_logged = await connection.fetchrow(_FEED, space, message.since_s) or ()
+            pruned, now_s, is_logged = (await connection.fetch(_FEED, space, message.since_s))[0]
             moments = await connection.fetch(_MOMENTS, space, message.since_s, pruned)
             has_base = bool(moments) and moments[0]["at_s"] <= message.since_s
             # A time before the space began is refused for all devices together: it would empty the space.

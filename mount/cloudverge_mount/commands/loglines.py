@@ -4,6 +4,7 @@ auth's log describes a change in words. A change to a grant or link is included 
 has the number of a grant that reaches the path, or it names the path, a folder above it, or something below it.
 """
 
+import os
 import re
 from collections.abc import Iterable, Sequence
 from typing import Final
@@ -69,7 +70,7 @@ def _line(log: str, entry: LogEntry) -> Line:
         entry.user,
         entry.device,
         entry.action,
-        entry.path,
+        os.fsdecode(bytes.fromhex(entry.path_hex)) or entry.path,
         entry.detail if isinstance(entry.detail, str) else msgspec.json.encode(entry.detail).decode(),
         entry.seq,
         entry.hash,

@@ -126,6 +126,8 @@ class Undo:
         for place, ino in before.items():
             if not ino or (named[place] is not None and place not in found):
                 continue
+            if moment := self._states.get(ino, (0,))[0]:  # loads all files of the folder with one request
+                await self._named(at_moment(place[0], moment), place[1])
             alive, then = await self._row(ino), await self._then(ino)
             is_elsewhere = ino not in movable and (ino in theirs or ino in moved or self._top is not None)
             if is_elsewhere and alive and then and not alive.is_dir and alive.nlink >= then.nlink:
