@@ -307,6 +307,16 @@ def test_undo_of_a_path_keeps_an_older_file_that_was_moved_there(mount):
     assert contents(mount.path) == old
 
 
+def test_undo_of_a_folder_covers_a_hard_link_to_a_file_outside(mount):
+    (mount / "in").mkdir()
+    (mount / "file").write_text("old")
+    os.link(mount / "file", mount / "in/link")
+    since = now(mount)
+    (mount / "in/link").write_text("new")
+    undo(mount, since, "in")
+    assert contents(mount.path) == {"file": b"old", "in/link": b"old"}
+
+
 def test_undo_tells_devices_of_one_name_apart_and_leaves_the_last_name_of_an_older_file(cluster):
     ann, bob = Sharer(cluster, "ann"), Sharer(cluster, "bob")
     space = ann.team(editor=bob)

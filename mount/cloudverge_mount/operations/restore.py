@@ -242,12 +242,17 @@ class Restoring:
     def _fits(self, row: Inode) -> bool:
         return self._core.ledger.quota.has_room(_stored(row))
 
-    async def _clear(self, row: Inode, twin: int | None, parent: int, name: bytes, there: Inode) -> None:
-        """Remove ``there`` with all that is in it, unless ``row`` would not fit even then."""
+    async def tree(self, parent: int, name: bytes, there: Inode) -> list[tuple[int, bytes, Inode]]:
+        """This name and all below it, each folder before its contents."""
         found = [(parent, name, there)]
         for _, _, inode in found:  # the list grows
             if inode.is_dir:
                 found.extend([(inode.ino, *each) async for each in self._listing.children(inode.ino)])
+        return found
+
+    async def _clear(self, row: Inode, twin: int | None, parent: int, name: bytes, there: Inode) -> None:
+        """Remove ``there`` with all that is in it, unless ``row`` would not fit even then."""
+        found = await self.tree(parent, name, there)
         if not twin:
             names = Counter(inode for _, _, inode in found)
             freed = [inode for inode, count in names.items() if inode.is_dir or count >= inode.nlink]

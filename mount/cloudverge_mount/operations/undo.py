@@ -85,6 +85,7 @@ class Undo:
         before = await self._meant({(parent, name): ino for parent, name, ino in changed.before})
         steps, staying = await self._name_steps(before, theirs, set(changed.moved))
         meant = {*before.values(), *[ino for ino in (*self._states, *theirs) if await self._is_below(ino)]}
+        meant |= await self._linked_below(meant)
         for ino, mtime_ns in changed.mtimes:
             if ino in meant:
                 await self._plan_mtime(ino, mtime_ns)
@@ -112,6 +113,14 @@ class Undo:
             if now is not None and now.is_dir and now.ino in inside:
                 meant[place] = 0
         return meant
+
+    async def _linked_below(self, meant: set[int]) -> set[int]:
+        """Other edited files with a name below the user's path. An inode knows only one of its folders."""
+        if self._top is None or (root := await self._named(*self._top)) is None:
+            return set()
+        others = {ino for ino, (_, is_edited) in self._states.items() if is_edited} - meant
+        below = await self._restoring.tree(*self._top, root) if others else []
+        return others.intersection(inode.ino for _, _, inode in below)
 
     async def _name_steps(
         self, before: dict[Place, int], theirs: set[int], moved: set[int]
