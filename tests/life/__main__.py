@@ -11,9 +11,13 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 from pathlib import Path
 
 from tests.fixtures.clock import VARIABLE, Clock
+
+# Local files get the true time from the kernel. In a life in the future, each would look old as soon as it is written.
+BIRTH_S = 1_262_304_000  # 2010
 
 
 def live(clock, seed, rounds, names):
@@ -21,6 +25,7 @@ def live(clock, seed, rounds, names):
     from tests.life.world import World
 
     chance, count = random.Random(seed), 0
+    clock.advance(BIRTH_S - int(time.time()), only_the_date=True)
     began_s = os.times().elapsed  # true time
     with contextlib.ExitStack() as stack:
         world = World(stack, clock, chance)
