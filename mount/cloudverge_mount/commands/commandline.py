@@ -82,7 +82,7 @@ CacheDir = Annotated[
     typer.Option(
         metavar="DIR",
         help="Keep the cache and unsent changes in this folder.",
-        show_default="a folder in ~/.cache/cloudverge",
+        show_default="~/.local/state/cloudverge, with the cache in ~/.cache/cloudverge",
     ),
 ]
 Foreground = Annotated[bool, typer.Option("--foreground", help="Stay in the foreground, and log to stderr.")]
@@ -131,8 +131,8 @@ def cvumount(
         bool,
         typer.Option(
             "--force", "--lazy", "-f", "-l",
-            help="Unmount now, even if programs use the mount. Changes that are not uploaded stay in the cache "
-            "folder; the next mount uploads them.",
+            help="Unmount now, even if programs use the mount. Changes that are not uploaded stay on this "
+            "device; the next mount uploads them.",
         ),
     ] = False,
 ) -> None:  # fmt: skip
