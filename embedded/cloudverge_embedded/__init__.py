@@ -10,7 +10,7 @@ Reading order:
 3. ``processes``, ``child``, ``children``, ``supervisor`` (the loop that keeps them running)
 4. ``postgres``, with ``binaries``, ``postgresuser``, ``database`` and ``owndatabase``
 5. ``updown`` (``cv up``, ``cv down``), ``launcher``, ``openmounts``, ``ports``, ``certificates``,
-   ``browsercertificate``, ``systemd``
+   ``browsercertificate``, ``systemd``, ``retentionchange``
 6. Storage nodes: ``addnode``, ``nodes``, ``storagenode``, ``operatorclient``
 7. ``fsck`` and the room ``backup``
 """

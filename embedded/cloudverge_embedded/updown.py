@@ -44,6 +44,10 @@ _Listen = Annotated[
         show_default="127.0.0.1",
     ),
 ]
+_Certificate = Annotated[
+    Path | None,
+    typer.Option(help="Certificate that browsers trust, for the page and links: the whole chain, in PEM."),
+]
 _Web = Annotated[
     bool | None,
     typer.Option(
@@ -83,12 +87,7 @@ def up(
         int | None,
         typer.Option(min=1, max=65_000, help="First port number.", show_default="7420, with --listen"),
     ] = None,
-    certificate: Annotated[
-        Path | None,
-        typer.Option(
-            help="Certificate that browsers trust, for the page and links: the whole chain, in PEM."
-        ),
-    ] = None,
+    certificate: _Certificate = None,
     key: Annotated[Path | None, typer.Option(help="The certificate's private key, in PEM.")] = None,
     links_url: Annotated[
         str | None,

@@ -114,6 +114,8 @@ def test_an_empty_or_foreign_external_database_is_refused_and_the_right_one_is_k
         assert "is empty" in refusal(cluster, "up", CLOUDVERGE_DSN=other)
         run_async(lambda: prepare_database(other))
         assert "belongs to cluster" in refusal(cluster, "up", CLOUDVERGE_DSN=other)
+        assert "belongs to cluster" in refusal(cluster, "new-history", CLOUDVERGE_DSN=other)
+        assert cv(cluster, "nodes").returncode == 0, "the cluster runs again"
         assert (cluster.home / "secrets" / "meta-dsn").read_text() == own
         assert cv(cluster, "backup").returncode == 0
         cluster.down()

@@ -1,6 +1,7 @@
 """``cv backup``, ``cv backups``, ``cv restore-backup``, ``cv new-history`` and ``cv upgrade-database``."""
 
 import asyncio
+import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -21,7 +22,7 @@ from cloudverge_embedded.launcher import bring_down, bring_up, settle_folder, st
 from cloudverge_embedded.operatorclient import ClusterFolder, RunningCluster
 from cloudverge_embedded.owndatabase import check_data_folder
 from cloudverge_embedded.postgresuser import postgres_account
-from cloudverge_embedded.secretfiles import external_dsn, read_dsn
+from cloudverge_embedded.secretfiles import EXTERNAL_DSN_VARIABLE, external_dsn, read_dsn
 from cloudverge_embedded.settings import Settings, Wish
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 
@@ -154,6 +155,7 @@ def _paused(cluster: Folder) -> Iterator[None]:
             yield
     except (CloudVergeError, OSError):
         if was_running:
+            os.environ.pop(EXTERNAL_DSN_VARIABLE, None)  # with the database that it had
             with suppress(CloudVergeError):  # the first error is the one to report
                 bring_up(cluster.root, Wish())
         raise
