@@ -223,11 +223,11 @@ def _filesystem_of(folder: Path) -> str:
     number = os.stat(folder).st_dev
     wanted = f"{os.major(number)}:{os.minor(number)}"
     try:
-        lines = Path("/proc/self/mountinfo").read_text().splitlines()
+        lines = Path("/proc/self/mountinfo").read_bytes().split(b"\n")[:-1]  # paths can have any bytes
     except OSError:
         return ""
     for line in lines:
-        fields, _, rest = line.partition(" - ")
-        if fields.split()[2] == wanted:
-            return rest.split()[0]
+        fields, _, rest = line.partition(b" - ")
+        if fields.split()[2] == wanted.encode():
+            return os.fsdecode(rest.split()[0])
     return ""

@@ -1,7 +1,9 @@
-"""Chunks as files, with different builds of Python."""
+"""Chunks as files, on different machines."""
 
 import os
+from pathlib import Path
 
+from cloudverge_chunkserver import posixdisk
 from cloudverge_chunkserver.disk import Part
 from cloudverge_chunkserver.posixdisk import PosixDisk
 
@@ -14,3 +16,11 @@ def test_a_python_without_nonblocking_reads_leaves_reading_to_a_thread(tmp_path,
     assert disk.read_at_once(1, Part.DATA, 0, 8) is None
     assert disk.read(1, Part.DATA, 0, 8) == b"contents"
     disk.close()
+
+
+def test_mountpoints_with_any_bytes_do_not_keep_a_chunkserver_from_starting(tmp_path, monkeypatch):
+    table, device = tmp_path / "mountinfo", tmp_path.stat().st_dev
+    own = b"2 1 %d:%d / /data rw - tmpfs none rw\n" % (os.major(device), os.minor(device))
+    table.write_bytes(b"1 1 999:9 / /caf\xe9\rx\ry rw - ext4 none rw\n" + own)
+    monkeypatch.setattr(posixdisk, "Path", lambda text: table if text.endswith("mountinfo") else Path(text))
+    assert PosixDisk(tmp_path).in_memory
