@@ -31,12 +31,13 @@ class Memory:
 
     def observe(self, tree, began_s, now_s, *, by_product=False):
         """Between these times, the present became ``tree``. What the product replaces is owed however young."""
-        present = contents(tree)
+        present, placed = contents(tree), {(path, tree[path].data) for path in files(tree)}
         for path in files(self.tree):
             data = self.tree[path].data
-            if data not in present and (by_product or began_s - self._since_s[data] > LASTING_S):
+            has_lasted = began_s - self._since_s[path, data] > LASTING_S
+            if (by_product and data not in present) or (has_lasted and (path, data) not in placed):
                 self._debts.append(Debt(path, data, began_s + DAY_S - MARGIN_S))
-        self._since_s = {data: self._since_s.get(data, now_s) for data in present}
+        self._since_s = {key: self._since_s.get(key, now_s) for key in placed}
         self.saves |= present
         self.tree = tree
 
