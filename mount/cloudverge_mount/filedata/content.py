@@ -78,7 +78,9 @@ class Content:
         self._files: dict[InodeId, DirtyFile] = {}
         self._budget = Budget(self._budgets.dirty_bytes)
         self._spill = Spill(cache_dir / "spill", self._budgets.spill_bytes, time.time_ns() // 1000)
-        self._disk = DiskCache(blocks or cache_dir / "blocks", self._budgets.disk_cache_bytes, is_tagged=True)
+        self._disk = DiskCache(
+            blocks or cache_dir / "blocks", self._budgets.disk_cache_bytes, is_tagged=blocks is not None
+        )
         self._tickets = TicketBook(meta, rights)
         self._seqs = itertools.count(1)
         self._seq = 0
