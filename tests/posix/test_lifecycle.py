@@ -146,7 +146,7 @@ def test_mount_and_fstab_find_the_helper(new_mount, cluster, helper):
          f"login={mount.user},cache-dir={mount.cache},noatime,{mount.options[1]}"],
         check=True, timeout=60,
     )  # fmt: skip
-    table = Path("/proc/self/mountinfo").read_text()
+    table = Path("/proc/self/mountinfo").read_text(errors="surrogateescape")
     line = next(line for line in table.splitlines() if f" {mount.path} " in line)
     assert f" - fuse.cloudverge {cluster.home} " in line
     (mount / "file").write_bytes(b"x")
