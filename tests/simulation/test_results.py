@@ -28,6 +28,8 @@ pytestmark = pytest.mark.trio
 
 NAMES = (b"a", b"b.txt", b"caf\xe9\n", b"\xff" * 255)
 NOW = 10**18
+SEEDS = range(*map(int, os.environ.get("CLOUDVERGE_SEEDS", "0:200").split(":")))
+RARE = (200, 202, 339, 469, 771, 804, 917)  # hard links, and rows of others in the view of a stopped mount
 
 
 class Laptop:
@@ -232,7 +234,7 @@ async def play(seed, monkeypatch):
             world.vfs.abandon()
 
 
-@pytest.mark.parametrize("seed", range(*map(int, os.environ.get("CLOUDVERGE_SEEDS", "0:200").split(":"))))
+@pytest.mark.parametrize("seed", sorted({*SEEDS, *RARE}))
 async def test_reconciling_compares_results(seed, monkeypatch) -> None:
     await play(seed, monkeypatch)
 

@@ -50,6 +50,7 @@ class Others:
         self.contents: set[int] = set()  # files whose bytes were changed or deleted, and deleted folders
         self.written: set[int] = set()  # files whose bytes were changed
         self.attributed: set[int] = set()  # inodes whose attributes were set
+        self.born: set[int] = set()
         self.folders: set[int] = set()  # deleted ones
         self.named: dict[int, Place] = {}  # inode -> the last name that it got
         self.since: int | None = None  # without the oplog: rows with a higher version may have any change
@@ -63,6 +64,8 @@ class Others:
         self.contents.update(content_changed(entry.op))
         op = entry.op
         self.written.update(content_changed(op))
+        if isinstance(op, Create):
+            self.born.add(op.ino)
         if isinstance(op, Unlink | Rmdir) or (isinstance(op, Rename) and not op.flags & RENAME_EXCHANGE):
             self.placed.discard((op.parent, op.name))
         if isinstance(op, Create | Link | Rename):

@@ -121,7 +121,7 @@ class ConflictCopies:
         """The names of these files, and all files with uncommitted bytes."""
         core = self._core
         mine = Outcome(uncommitted(core.ledger, others), core.pendings)
-        view = OwnView(core.rows, core.pendings, mine, others.removed)
+        view = OwnView(core.rows, core.pendings, mine, others)
         view.learn(inos)
         names = {ino: view.names(ino) for ino in inos}
         for ino in mine.written.intersection(inos):

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Final
 
+import trio
 from msgspec.structs import replace
 
 from cloudverge_mount.journal.amend import Added, revise, uncommitted
@@ -39,6 +40,7 @@ from cloudverge_protocol.messages import Load
 from cloudverge_protocol.operations import Rename
 from cloudverge_protocol.touched import Touched
 
+STEPS_AT_ONCE: Final = 500
 ROUNDS_MAX: Final = 20  # of copying and comparing; only programs that keep writing cause more than a few
 
 
@@ -56,7 +58,7 @@ class Reconciling:
         return Outcome(uncommitted(self._core.ledger, others), self._core.pendings)
 
     def _view(self, mine: Outcome, others: Others) -> OwnView:
-        view = OwnView(self._core.rows, self._core.pendings, mine, others.removed)
+        view = OwnView(self._core.rows, self._core.pendings, mine, others)
         view.learn(mine.inodes)
         return view
 
@@ -64,7 +66,7 @@ class Reconciling:
         """The committed files whose logs have uncommitted changes."""
         nobody = Others(0)
         mine = self._outcome(nobody)
-        view = OwnView(self._core.rows, self._core.pendings, mine, {})
+        view = OwnView(self._core.rows, self._core.pendings, mine, nobody)
         view.learn(mine.written)
         places = {*mine.after, *(place for ino in mine.written for place in view.names(ino))}
         databases = {database_of(place) for place in places if database_of(place) != place}
@@ -78,6 +80,9 @@ class Reconciling:
         view, theirs = self._view(mine, others), TheirRows(mine.created)
         old = mine.inodes - mine.created.keys()
         theirs.missing.inodes.update(old | rows.known_among(doubtful.inodes) - mine.created.keys())
+        # Only the names that others have left alone can be loaded again.
+        names = doubtful.names - others.touched.names if others.is_complete else set[Place]()
+        theirs.missing.names.update(names)
         await self._load(theirs, mine)
         taken = set(filter(Survey(Outcome((), ()), view, theirs, others, ()).is_taken, theirs.inodes))
         kept = {ino for ino in taken if view.row(ino) is not None and (ino in old or ino in others.contents)}
@@ -94,10 +99,10 @@ class Reconciling:
                 if row is not None and not row.is_dir and (ino in taken or ino in others.touched.inodes):
                     rows.put_inode(replace(row, nlink=links[ino] or min(row.nlink, 1)))
 
-        names = {place for place in doubtful.names if view.at(place) not in kept}
         await self._rebase.rebase(
             Touched(doubtful.inodes | old, names), Insisting(others, mine, rows), kept, prepare
         )
+        others.touched.include(*doubtful)
 
     # --- deciding ----------------------------------------------------------------------------------------
 
@@ -110,7 +115,6 @@ class Reconciling:
         for _ in range(ROUNDS_MAX):
             async with core.gate.shut():
                 if core.ledger.unbuilt is not None:
-                    others.touched.include(*core.ledger.unbuilt)
                     await self.restore_view(others, core.ledger.unbuilt)
                 survey = await self._survey(others)
                 forks = survey.forks() - (tried - survey.mine.written)
@@ -165,14 +169,16 @@ class Reconciling:
             facts.begin()
             try:
                 plan = Plan(survey, facts)
+                for step, _ in enumerate(plan.decide(), 1):
+                    if not step % STEPS_AT_ONCE:
+                        await trio.lowlevel.checkpoint()  # the session must be renewed meanwhile
                 self._listed(plan, survey)  # the paths need rows, too
             except Refused as error:
                 if not await self._load(survey.theirs, survey.mine):
                     raise NoPlan(error.message) from error
                 continue
-            if not await self._load(survey.theirs, survey.mine) and (
-                facts.has_questions or await facts.had_ids()
-            ):
+            had_ids = await facts.had_ids()
+            if not await self._load(survey.theirs, survey.mine) and had_ids:
                 return plan
 
     async def _load(self, theirs: TheirRows, mine: Outcome) -> bool:

@@ -36,12 +36,10 @@ def is_stand_in(row: Inode) -> bool:
 
 
 class OwnView:
-    """Valid until the rows change. ``removed``: see ``Others``; for names that the local database lacks."""
+    """Valid until the rows change."""
 
-    def __init__(
-        self, rows: Rows, pendings: Mapping[int, Pending], mine: Outcome, removed: Mapping[int, Place]
-    ) -> None:
-        self._rows, self._pendings, self._mine, self._removed = rows, pendings, mine, removed
+    def __init__(self, rows: Rows, pendings: Mapping[int, Pending], mine: Outcome, others: Others) -> None:
+        self._rows, self._pendings, self._mine, self._others = rows, pendings, mine, others
         self._untouched: dict[int, list[Place]] = {ino: [] for ino in (ROOT_INODE, *mine.created)}
         self._placed = defaultdict[int, list[Place]](list)
         for place, ino in mine.after.items():
@@ -65,7 +63,7 @@ class OwnView:
         if ino not in self._untouched:
             self.learn((ino,))
         found = [*self._placed.get(ino, ()), *self._untouched[ino]]
-        last = self._removed.get(ino)
+        last = self._others.removed.get(ino)  # if the local database lacks the name
         if found or last is None or last in self._mine.after or ino in self._mine.lost:
             return found
         return [last]
@@ -87,7 +85,16 @@ class OwnView:
         if place in self._mine.after:
             return self._mine.after[place]
         entry = self._rows.name(*place)
-        return entry.ino if isinstance(entry, Dentry) else None if entry is UNKNOWN else 0
+        if not isinstance(entry, Dentry):
+            return None if entry is UNKNOWN else 0
+        return None if self._is_theirs(entry) else entry.ino
+
+    def _is_theirs(self, entry: Dentry) -> bool:
+        """Whether this is a new file of others, which came with a listing that was loaded since."""
+        if entry.ino in self._mine.inodes or stat.S_ISDIR(entry.kind):
+            return False
+        row = self.row(entry.ino)
+        return entry.ino in self._others.born or (row is not None and self._others.is_newer(row))
 
     def row(self, ino: int) -> Inode | None:
         """The inode with its future attributes, if it is known and exists."""

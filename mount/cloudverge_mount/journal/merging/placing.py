@@ -8,7 +8,7 @@ whose place is not decided yet, is *parked* under a temporary name.
 import itertools
 import stat
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final, Protocol
 
 from cloudverge_mount.journal.merging.ownview import is_stand_in
@@ -79,17 +79,19 @@ class Placing:
                 elif not after and place in survey.databases:
                     self.kept.append(place)
 
-    def run(self) -> None:
-        """Fill ``ops``."""
+    def run(self) -> Iterator[None]:
+        """Fill ``ops``, in small steps."""
         self._spare()
         for ino in list(self._wanted):
             if ino in self._wanted:
                 for folder, _ in self._wanted[ino]:
                     self._folder(folder)
                 self._place_all(ino)
+                yield
         left = [(ino, place) for ino, places in self._leaving.items() for place in places]
         for ino, place in sorted(left, key=lambda each: -len(self.chain(each[1][0]))):
             self._remove(ino, place)
+            yield
 
     # --- what stays --------------------------------------------------------------------------------------
 

@@ -6,7 +6,7 @@ result in another way. So a temporary file leaves no trace, whatever others have
 """
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -33,8 +33,14 @@ def _keys(op: NameChange) -> list[Key]:
 class Plan:
     """``fit`` gives the new form of each operation, and ``added`` follows them. No file may need a fork any more.
 
-    Raises Refused if the rules do not allow the result.
+    ``decide`` sets the attributes below.
     """
+
+    placing: Placing
+    added: list[Operation]
+    void: set[int]  # inodes of which nothing is sent
+    moved_folders: tuple[int, ...]  # by the old operations, to another folder
+    _draft: Draft
 
     def __init__(self, survey: Survey, facts: Facts) -> None:
         self._survey, self._mine, self._facts = survey, survey.mine, facts
@@ -47,11 +53,14 @@ class Plan:
             self._deleted.update((op.target,) if isinstance(op, Rename) else ())
             for key in _keys(op):
                 self._ops_at[key].append(op)
-        self._contest(self._endangered())
-        self._draft, self.placing = self._place()
-        self.void = self._void()  # inodes of which nothing is sent
         self._given_up: set[int] = set()  # inodes whose changes of attributes are not sent
         self._overridden: set[int] = set()  # inodes whose attributes both sides have changed
+
+    def decide(self) -> Iterator[None]:
+        """Work in small steps. Raises Refused if the rules do not allow the result."""
+        self._contest(self._endangered())
+        yield from self._place()
+        self.void = self._void()
         self._settle_attributes()
         self.added = [op for op in self.placing.ops if getattr(op, "ino", 0) not in self.void]
         moves = [op for op in self._mine.name_changes if isinstance(op, Rename)]
@@ -95,21 +104,25 @@ class Plan:
                     todo.append(key[0])
         return len(self._contested) > count
 
-    def _place(self) -> tuple[Draft, Placing]:
+    def _place(self) -> Iterator[None]:
         while True:
             self._steps.clear()
-            draft = Draft(self._survey.theirs, self._survey.is_gone)
-            if self._contest([op.ino for op in self._mine.name_changes if not self._try(op, draft)]):
+            draft = self._draft = Draft(self._survey.theirs, self._survey.is_gone)
+            refused: list[int] = []
+            for op in self._mine.name_changes:
+                refused += [] if self._try(op, draft) else [op.ino]
+                yield
+            if self._contest(refused):
                 continue
             places = {key for key in self._contested if isinstance(key, tuple)}
             parked: dict[int, Place] = {
                 ino: (op.parent, op.name) for ino, op in self._parked.items() if op.name
             }
             parked |= {op.ino: (op.parent, op.new_name) for op in self._steps}
-            placing = Placing(self._survey, draft, self._facts, places, parked)
-            placing.run()
+            placing = self.placing = Placing(self._survey, draft, self._facts, places, parked)
+            yield from placing.run()
             if not self._contest(place for place in self._mine.after if place[0] in placing.united):
-                return draft, placing
+                return
 
     def _try(self, op: NameChange, draft: Draft) -> bool:
         """Apply an operation as it will be sent. Returns False if it is refused."""

@@ -147,6 +147,13 @@ class Survey:
             return True
         if not self.view.has_name(ino):  # deleted here, but others may have given it another name
             return ino in self.others.named
+        row, lost = self.theirs.inode(ino), self.mine.lost.get(ino, ())
+        if (
+            row is not None
+            and ino not in self.mine.gained
+            and 0 < row.nlink <= [*map(self.theirs.at, lost)].count(ino)
+        ):
+            return True  # each side has deleted the names that the other one has kept
         return any(self.theirs.at(place) not in (0, ino) for place in self._old_names(ino))
 
     def _old_names(self, ino: int) -> list[Place]:
