@@ -86,15 +86,19 @@ def join(
         )
     node = settle(place, Wanted(url.rstrip("/"), code, fingerprint, listen, rack))
     if background:
-        pid = _start(place, node)
-        typer.echo(f"joined cluster {node.cluster}: process {pid} at {node.host}, {place.log}")
-        typer.echo(f"to start it with this machine: cv autostart {place.root}")
-        if words := difference_in_words(_clock_ahead_s(place, node)):
-            typer.echo(f"the clock of this machine {words}", err=True)
+        _run_in_background(place, node)
         return
     typer.echo(f"joined cluster {node.cluster}: serving {place.data} at {node.host}", err=True)
     command = server_command(place, node)
     os.execv(command[0], command)  # noqa: S606  no shell is needed
+
+
+def _run_in_background(place: NodeFolder, node: Node) -> None:
+    pid = _start(place, node)
+    typer.echo(f"joined cluster {node.cluster}: process {pid} at {node.host}, {place.log}")
+    typer.echo(f"to start it with this machine: cv autostart {place.root}")
+    if words := difference_in_words(_clock_ahead_s(place, node)):
+        typer.echo(f"the clock of this machine {words}", err=True)
 
 
 def _clock_ahead_s(place: NodeFolder, node: Node) -> float:
