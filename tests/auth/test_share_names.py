@@ -34,3 +34,10 @@ async def test_the_name_of_a_share_fits_a_file_system(auth):
     ann, bob = await auth.sign_up("ann"), await auth.sign_up("bob")
     long, whole = await give(ann, "/" + "ä" * 127), await give(ann, "/")
     assert await names(bob) == {long: "ä" * 121 + " (ann)", whole: "ann (ann)"}
+
+
+async def test_a_name_does_not_depend_on_whether_it_was_asked_for_before_a_revocation(auth):
+    ann, bob = await auth.sign_up("ann"), await auth.sign_up("bob")
+    private, club = await give(ann, "/private/docs"), await give(ann, "/club/docs")
+    await ann.do("DELETE", f"/v1/grants/{private}")
+    assert await names(bob) == {club: "docs (ann) 2"}

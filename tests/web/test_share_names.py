@@ -90,7 +90,7 @@ def test_after_a_restore_of_the_server_a_client_keeps_its_newer_work_and_misplac
         os.utime(tmp_path / name, (1.7e9, 1.7e9 + len(text)))  # the client leaves young files for later
 
     with (
-        closing(Cluster(1, 1)) as cluster,
+        closing(Cluster(1, 1, {"CLOUDVERGE_WEB": "1"})) as cluster,
         Visitor(cluster.up()["web_url"]) as ann,
         App(ann.sign_up()) as app,
     ):

@@ -14,7 +14,8 @@ create table share_names (
 );
 
 -- Names the shares that have no name yet. The order is that in which older web servers numbered equal names: the first
--- 30 spaces, then the first 30 working grants. ``is_upgrade``: clients may know these names, also of ended grants.
+-- 30 spaces, then the first 30 working grants. ``is_upgrade``: clients may know these names.
+-- Ended grants take names, too: an older web server may have shown them, or a restore has lost their rows here.
 create function name_shares(who bigint, is_upgrade boolean) returns void language plpgsql as $$
 declare
     share record;
@@ -33,14 +34,14 @@ begin
             where m.user_id = who and s.deleted_at is null
             union all
             select 0, g.id, coalesce(substring(g.path from '([^/]+)/*$'), s.name), ' (' || b.name || ')',
-                w.id is null, row_number() over (order by w.id is null, g.id)
+                w.id is null, row_number() over (order by is_upgrade and w.id is null, g.id)
             from grants g join spaces s on s.id = g.space_id join users b on b.id = g.given_by
             left join working_grants w on w.id = g.id
-            where g.to_user = who and (is_upgrade or w.id is not null)
+            where g.to_user = who
         ) f
-        where place > 0 and not exists (
+        where place > 0 and not (has_ended and place > 300) and not exists (
             select from share_names n where (n.user_id, n.space_id, n.grant_id) = (who, f.space_id, f.grant_id))
-        order by has_ended, place > 30, grant_id > 0, place
+        order by is_upgrade and has_ended, place > 30, grant_id > 0, place
     loop
         stem := left(share.name, 180);
         while not is_upgrade and octet_length(stem || share.giver) > 248 loop  -- with a number, 255 bytes
