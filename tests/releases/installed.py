@@ -1,0 +1,128 @@
+"""The programs of a released commit or of this tree, and a user who runs them.
+
+A release is taken from the repository's history. It gets a virtual environment with its own packages, commands and
+metadata, and shares only the libraries of the environment that runs the tests.
+"""
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import sysconfig
+import tomllib
+import venv
+from pathlib import Path
+
+from cloudverge_mount.process.runningmounts import mount_at
+from tests.fixtures.cluster import detach, kill_process, try_program
+
+ROOT = Path(__file__).parents[2]
+CURRENT = Path(sys.executable).parent
+RELEASES = {
+    "0ffb782": "0ffb782ef4429093874fd51dfcb1ff7b607dc334",
+    "b9b78ce": "b9b78ce82a340ebad6db3d71f3913494107418dd",
+}
+FIRST, LATEST = next(iter(RELEASES)), [*RELEASES][-1]
+PASSWORD = "a password for the tests"
+OWN_STATUS = """
+import importlib, sys
+from cloudverge_cli.main import installed_verbs, run
+module = importlib.import_module(installed_verbs()["status"].module)
+own = [record for record in module.all_mounts() if record.mountpoint == sys.argv[1]]
+module.all_mounts = lambda: own
+run(["status", "--json"], installed_verbs())
+"""
+
+
+def install(release, folder):
+    """Install a release in an empty folder. Returns the folder of its programs."""
+    archive = subprocess.run(["git", "-C", ROOT, "archive", RELEASES[release]], stdout=subprocess.PIPE)
+    assert archive.returncode == 0, (
+        f"this test needs a clone with the commit {release}: run git fetch --unshallow"
+    )
+    subprocess.run(["tar", "-xC", folder], input=archive.stdout, check=True)
+    venv.create(folder / "venv", symlinks=True)
+    (site,) = folder.glob("venv/lib/python*/site-packages")
+    settings = tomllib.loads((folder / "pyproject.toml").read_text())
+    rooms = [str(folder / room) for room in settings["tool"]["hatch"]["build"]["dev-mode-dirs"]]
+    # Python does not read the .pth files of a folder that is named here, so this tree cannot be imported.
+    (site / "release.pth").write_text("\n".join([*rooms, sysconfig.get_path("purelib")]))
+    project = settings["project"]
+    metadata = site / f"cloudverge-{project.get('version', 0)}.dist-info"
+    metadata.mkdir()
+    (metadata / "METADATA").write_text(f"Name: cloudverge\nVersion: {project.get('version', 0)}\n")
+    verbs = [f"{name} = {target}" for name, target in project["entry-points"]["cloudverge.verbs"].items()]
+    (metadata / "entry_points.txt").write_text("\n".join(["[cloudverge.verbs]", *verbs]))
+    programs = folder / "venv" / "bin"
+    for name, target in project["scripts"].items():
+        module, _, function = target.partition(":")
+        (programs / name).write_text(f"#!{programs}/python\nfrom {module} import {function}\n{function}()\n")
+        (programs / name).chmod(0o755)
+    return programs
+
+
+class Device:
+    """A user's machine with default folders below ``home``. Assigning ``programs`` upgrades it."""
+
+    def __init__(self, home, programs):
+        self.home, self.programs, self.cloud = home, programs, home / "cloud"
+        self._env = {name: value for name, value in os.environ.items() if not name.startswith("CLOUDVERGE_")}
+        self._env |= {
+            f"XDG_{kind.upper()}_HOME": str(home / kind) for kind in ("config", "cache", "state", "data")
+        }
+        home.mkdir()
+
+    def attempt(self, program, *words, typed=""):
+        command = [self.programs / program, *map(str, words)]
+        # If this version loses a sign-in, it must fail, and not use the real cluster of this machine.
+        guard = {"CLOUDVERGE_DATA_DIR": f"{os.devnull}/none"} if self.programs == CURRENT else {}
+        if self.programs == CURRENT and program != "python" and not typed:  # this starts much faster
+            return try_program(program, *words, within_s=180, env=self._env | guard)
+        return subprocess.run(
+            command,
+            env=self._env | guard,
+            cwd=self.home,
+            input=typed,
+            capture_output=True,
+            text=True,
+            timeout=180,
+        )
+
+    def run(self, program, *words, typed=""):
+        done = self.attempt(program, *words, typed=typed)
+        assert done.returncode == 0, f"{done.args} ended with {done.returncode}:\n{done.stderr}{done.stdout}"
+        return done.stdout
+
+    def cv(self, *words):
+        return self.run("cv", *words)
+
+    def json(self, *words):
+        return json.loads(self.cv(*words, "--json"))
+
+    def status(self):
+        """``cv status --json`` for this device alone. The command itself also asks the mounts of other tests."""
+        return json.loads(self.attempt("python", "-c", OWN_STATUS, self.cloud).stdout)
+
+    def sign(self, verb, url, user):
+        self.run("cv", verb, "--server", url, "--user", user, "--password-stdin", typed=f"{PASSWORD}\n")
+
+    def mount(self, *options):
+        self.run("cvmount", *options, self.cloud)
+
+    def umount(self):
+        self.run("cvumount", self.cloud)
+
+    @contextlib.contextmanager
+    def mounted(self, *options):
+        self.mount(*options)
+        try:
+            yield self.cloud
+            self.umount()
+        finally:
+            self.crash()
+
+    def crash(self):
+        if record := mount_at(self.cloud):
+            kill_process(record.pid)
+        detach(self.cloud)

@@ -1,0 +1,129 @@
+"""What the released commits stored opens whole, and what was written against them keeps working.
+
+Each release fills one cluster. The tests share it, and the last one restores its backup.
+"""
+
+import contextlib
+import os
+import stat
+
+import httpx
+import pytest
+
+from tests.posix.test_beyond_pyfuse3 import AT_FDCWD, called, libc
+from tests.releases.household import QUOTA_BYTES, WITH_ACLS, Household, differences
+from tests.releases.installed import CURRENT, LATEST, RELEASES, install
+from tests.releases.interfaces import live_lines, static_lines, stored
+
+pytestmark = pytest.mark.timeout(900)
+RENAME_WHITEOUT = 4
+
+
+@pytest.fixture(scope="module")
+def upgraded(tmp_path_factory):
+    """Returns the household of a release after its upgrade."""
+    if os.geteuid() != 0 or not os.access("/dev/fuse", os.W_OK):
+        (pytest.fail if os.environ.get("CI") else pytest.skip)("needs root and /dev/fuse")
+    made = {}
+
+    def of(release):
+        if release not in made:
+            made[release] = None
+            household = Household(release, install(release, tmp_path_factory.mktemp(release)))
+            stack.callback(household.close)
+            household.fill()
+            household.upgrade()
+            household.laptop.mount()
+            household.laptop.umount()
+            made[release] = household
+        assert made[release], "the upgrade has failed, see the first error"
+        return made[release]
+
+    with contextlib.ExitStack() as stack:
+        yield of
+
+
+@pytest.fixture(params=RELEASES)
+def home(request, upgraded):
+    return upgraded(request.param)
+
+
+def test_released_commands_flags_options_frames_extras_and_modules_remain():
+    released = {line for release in RELEASES for line in stored(release, live=False)}
+    assert sorted(released - static_lines(CURRENT)) == []
+
+
+def test_released_json_keys_and_routes_remain(home):
+    with home.laptop.mounted() as cloud:
+        answers = home.create_rights(home.laptop, cloud / "thesis", "another")
+        assert sorted(stored(home.release, live=True) - live_lines(home, answers)) == []
+
+
+def test_files_and_unsent_changes_of_a_release_reach_a_new_device(home):
+    with home.new_device_of_ann().mounted() as cloud:
+        assert differences(home.changed, cloud / "files", "--no-times") == []
+        assert (cloud / "files" / "random").stat().st_mtime_ns == (home.stored / "random").stat().st_mtime_ns
+    assert "everything is right" in home.laptop.cv("fsck", *home.at)
+
+
+def test_sign_ins_and_rights_of_a_release_stay_as_they_were(home):
+    home.bob.programs = CURRENT
+    with home.bob.mounted("--grant", home.answers["grant"]["id"]) as cloud:
+        assert {path.name: path.read_text() for path in cloud.iterdir()} == {"text": "first shared"}
+    with home.device().mounted("--server", home.url, "--token-file", home.folder / "token") as cloud:
+        assert (cloud / "text").read_text() == "first shared"
+    assert "editor" in home.laptop.cv("member", "list", "team")
+    assert str(QUOTA_BYTES) in home.laptop.cv("admin", "user", "list", "--json")
+    with httpx.Client(trust_env=False, timeout=60) as http:
+        assert http.get(home.answers["link"]["url"] + "/file").text == "first shared"
+        assert http.get(home.revoked_link["url"] + "/file").is_client_error
+
+
+def test_a_released_client_reads_and_writes_on_the_new_servers(home):
+    """The desktop still has its cache, so it learns of the changes from the feed."""
+    with home.laptop.mounted() as cloud:
+        (cloud / "old name").write_text("new client")
+        called(
+            libc.renameat2(
+                AT_FDCWD, bytes(cloud / "old name"), AT_FDCWD, bytes(cloud / "new name"), RENAME_WHITEOUT
+            )
+        )
+    with home.desktop.mounted(*WITH_ACLS) as cloud:
+        assert differences(home.changed, cloud / "files", "--no-times") == []
+        assert (cloud / "old name").stat().st_mode == stat.S_IFCHR
+        with (cloud / "new name").open("a") as file:
+            file.write(", released client")
+        assert "bob" in home.desktop.cv("who", cloud / "shared")
+        assert "ann" in home.desktop.cv("log", cloud)
+    with home.laptop.mounted() as cloud:
+        assert (cloud / "new name").read_text() == "new client, released client"
+
+
+def test_the_history_of_a_release_is_restored_by_new_and_released_clients_together(upgraded):
+    home = upgraded(LATEST)
+    with home.laptop.mounted("-o", "relatime") as new, home.desktop.mounted() as old:
+        for device in (home.laptop, home.desktop):
+            assert (device.cloud / "thesis/.snapshots/draft/text").read_text() == "first thesis"
+            assert (device.cloud / "thesis/text").read_text() == "second thesis"
+            assert "notes" in device.cv("trash", device.cloud)
+        home.laptop.cv("restore", new / "thesis/text")
+        home.desktop.cv("restore", old / "thesis/notes")
+        assert (old / "thesis/text").read_text() == "first thesis"
+        assert (new / "thesis/notes").read_text() == "deleted later"
+
+
+def test_a_conflict_of_a_release_is_still_listed_with_both_versions(upgraded):
+    laptop = upgraded(LATEST).laptop
+    with laptop.mounted() as cloud:
+        assert "both" in laptop.cv("conflicts", cloud)
+        assert sorted(path.read_text() for path in cloud.glob("both*")) == ["desktop", "laptop"]
+
+
+def test_a_backup_of_a_release_is_restored_with_its_history(upgraded):
+    home = upgraded(LATEST)
+    (backup,) = (home.folder / "backups").iterdir()
+    home.laptop.cv("restore-backup", backup, *home.at, "--yes")
+    with home.new_device_of_ann().mounted() as cloud:
+        assert differences(home.stored, cloud / "files") == []
+        assert (cloud / "thesis/.snapshots/draft/notes").read_text() == "deleted later"
+    assert "everything is right" in home.laptop.cv("fsck", *home.at)
