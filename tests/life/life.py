@@ -21,6 +21,7 @@ SHORT_GAPS_S = (130, THINNING_S, 3 * 3600, 20 * 3600)
 LONG_GAPS_S = (3 * DAY_S, 9 * DAY_S, 40 * DAY_S, 120 * DAY_S)
 SNAPSHOTS_MAX = 2
 APP_KNOWS_WITHIN_S = 30
+MOMENTS_CACHED_S = 2.5  # a mount lists .snapshots anew after two seconds
 MIB = 1 << 20
 
 
@@ -86,7 +87,11 @@ class Life:
         for device in self._world.devices:
             expect_equal(scan(device.root), self._tree, f"the files on the {device.name}")
         self._check_the_app()
-        self._check_the_past(self._device())
+        try:
+            self._check_the_past(device := self._device())
+        except (AssertionError, FileNotFoundError):
+            time.sleep(MOMENTS_CACHED_S)
+            self._check_the_past(device)
 
     def check_from_a_new_device(self):
         """Caches could hide that cleaning has removed contents."""
@@ -271,7 +276,6 @@ class Life:
             device.cv("snapshot", "--delete", "--", device.root, name)
         listed = device.cv("snapshots", device.root, "--json")
         assert sorted(os.fsencode(row["name"]) for row in listed) == sorted(snapshots), listed
-        time.sleep(2.1)  # mounts keep the list of moments for two seconds
 
     def restore_a_version(self):
         device, path = self._device(), self._file()
@@ -290,6 +294,7 @@ class Life:
         assert self._tree[path] == known, f"{self._tree[path]} is not {known}"
 
     def restore_a_folder(self):
+        time.sleep(MOMENTS_CACHED_S)
         device = self._device()
         name = self._pick([*sorted(os.listdir(device.path(b".snapshots")))[-12:], *self._memory.snapshots])
         print(f"  {device.name}: restore at {name}")
