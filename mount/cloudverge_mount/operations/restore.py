@@ -153,6 +153,10 @@ class Restoring:
         """Returns the jobs below a folder."""
         core, (source, parent, name, path) = self._core, job
         row = await core.retry(core.row, source)
+        if parent in self._new_folders and row.nlink == 1 and not row.is_dir and source not in self._copies:
+            self._copies[source] = await self._make(source, parent, name)  # most files: nothing to compare
+            self._changed.add(parent)
+            return []
         there = await (core.retry(self._there, parent, name) if name else core.retry(core.row, parent))
         if there is not None and not self._manner.replaces and not (row.is_dir and there.is_dir):
             if not await core.retry(same_contents, core, row, there):
