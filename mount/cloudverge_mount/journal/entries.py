@@ -46,7 +46,7 @@ class Entries:
         self._rows = rows
         self._journal = journal
         self._rights = rights
-        self.quota = Quota(rights, self._is_settled)
+        self.quota = Quota(rights, self._is_settled, lambda: rights.contact.is_away)
         self.holding = Holding()
         self.outbox = Outbox(journal.scan)
         self.needs = Needs()

@@ -7,7 +7,7 @@ If several spaces share a quota, the metaserver *promises* each mount a part of 
 used space may reach. The mount does not accept more, because another space could use the rest before the commit. Each
 renewal of the lease *claims* a new level, and the mount stays below it until the answer arrives. ``Spent`` means that
 the mount should ask for more. It is also raised at the limit of the quota while entries are not committed, because
-they can be deletions.
+they can be deletions. A promise ends with the lease, so only the quota itself counts while the servers are away.
 """
 
 from collections.abc import Callable
@@ -29,8 +29,10 @@ class Spent(Exception):
 class Quota:
     """Calculates with the session's numbers and the growth that is not committed."""
 
-    def __init__(self, rights: Rights, is_settled: Callable[[], bool]) -> None:
-        self._rights = rights
+    def __init__(
+        self, rights: Rights, is_settled: Callable[[], bool], is_away: Callable[[], bool] = lambda: False
+    ) -> None:
+        self._rights, self._is_away = rights, is_away
         self._is_settled = is_settled  # whether all accepted operations are committed
         self.entered_bytes = 0  # growth in entries that are not committed
         self.entered_inodes = 0
@@ -78,7 +80,7 @@ class Quota:
             if not self._is_settled():
                 raise Spent
             raise NoRoom(Code.QUOTA, f"the quota of {limit} {kind} is used up")
-        if promised and level > promised:
+        if promised and level > promised and not self._is_away():
             raise Spent
 
     @property

@@ -202,7 +202,7 @@ class Core(LeaseChecks):
         else:  # give accepted operations time to be committed
             self.shipper.hurry()
             await trio.sleep(PROMISE_PAUSE_S)
-        await self.rights.ask_promise()
+        await self._patiently(self.rights.ask_promise)
         return give_up_at
 
     async def room(self) -> None:

@@ -23,6 +23,25 @@ def leave(mounts) -> None:
     mounts.rights.contact.lapsed(LOST)
 
 
+@pytest.mark.parametrize("has_noticed", [True, False])
+async def test_offline_only_the_quota_counts_and_not_the_promise(mounts, monkeypatch, has_noticed) -> None:
+    async def ask_promise():
+        leave(mounts)
+        raise LOST
+
+    vfs = await mounts.start()
+    await mounts.names(1)
+    await mounts.rights.ensure_ids(4)
+    mounts.rights.quota_bytes, mounts.rights.promised_bytes = 100, 1
+    monkeypatch.setattr(mounts.rights, "ask_promise", ask_promise)
+    if has_noticed:
+        leave(mounts)
+    saved = await mounts.file(1, b"fits", b"x" * 60)
+    assert (await vfs.getattr(saved.ino)).size == 60
+    with pytest.raises(NoRoom, match="quota"):
+        await mounts.file(1, b"too much", b"x" * 60)
+
+
 async def test_a_program_does_not_notice_that_the_database_restarts(mounts, clock, monkeypatch) -> None:
     vfs = await mounts.start()
     folder = (await vfs.mkdir(1, b"docs", 0o755, ROOT)).ino

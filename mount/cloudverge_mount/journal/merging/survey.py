@@ -134,7 +134,7 @@ class Survey:
             if self.is_gone(ino) or (is_replaced and self.is_changed(ino)):
                 found.add(ino)
         for place in self.members:
-            ino = mine.before.get(place, self.view.at(place))
+            ino = mine.before.get(place, self.view.at(place) or 0)
             is_needed = ino and self.databases.get(database_of(place)) and not place[1].endswith(INDEX)
             if ino and (ino in mine.written or (is_needed and self.view.names(ino))):
                 found.add(ino)
