@@ -3,10 +3,10 @@
 Reading order:
 
 1. ``devices`` (the signed-in browsers and apps), ``spaces`` (the open spaces), ``visits`` (what runs before each route)
-2. ``treeversions``, ``files`` (files by path), ``upload``, ``download``, ``zipstream``, ``thumbnails`` and
-   ``thumbnailer`` (a program of its own)
+2. ``statefile``, ``treeversions`` and ``contenttags`` (ETags), ``files`` (files by path), ``upload``, ``overwrite``,
+   ``utf8names``, ``download``, ``zipstream``, ``thumbnails`` and ``thumbnailer`` (a program of its own)
 3. ``views`` (pure: how files are shown), ``pages/``, ``templates/``, ``static/``, ``tus`` (uploads of the page), and
    ``uploadlinks``
-4. ``dav/`` (WebDAV), ``nextcloud/`` (the protocol of apps)
+4. ``sharenames``, ``dav/`` (WebDAV), ``nextcloud/`` (the protocol of apps)
 5. ``app``, ``connections`` and ``__main__``
 """

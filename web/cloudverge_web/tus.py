@@ -181,6 +181,16 @@ class Uploads:
                 upload.is_done = True
                 await upload.stack.aclose()
 
+    async def receive_first(self, request: Request, key: str, upload: Upload) -> None:
+        """The same for the request that begins an upload."""
+        is_answered = False
+        try:
+            await self.receive(request, key, upload, 0)
+            is_answered = not upload.is_cut
+        finally:
+            if not is_answered:  # the client does not know the address, and cannot go on
+                await self.end(key, upload)
+
     async def _finish(self, upload: Upload) -> None:
         if upload.folder is not None:
             files, path = upload.folder
@@ -243,13 +253,7 @@ def add_upload_routes(
         target = await target_of(request)
         key, upload = await uploads.begin(request.headers, target)
         if request.headers.get("content-type") == BODY_TYPE or not upload.length:
-            is_answered = False
-            try:
-                await uploads.receive(request, key, upload, 0)
-                is_answered = not upload.is_cut
-            finally:
-                if not is_answered:  # the client does not know the address, and cannot go on
-                    await uploads.end(key, upload)
+            await uploads.receive_first(request, key, upload)
         headers = {"location": f"{target.base}/uploads/{key}", "upload-offset": str(upload.file.size)}
         return Response(status_code=201, headers=VERSION | headers)
 

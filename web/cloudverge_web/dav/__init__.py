@@ -1,5 +1,5 @@
 """WebDAV, for programs and for the apps of Nextcloud. WsgiDAV speaks the protocol, and CloudVerge stores the files.
 
-Reading order: tree (the files of a user as one tree), resources and provider (what WsgiDAV asks for), server
-(one request).
+Reading order: tree (the files of a user as one tree), conditions and announced (what a request demands and states),
+resources and provider (what WsgiDAV asks for), server (one request).
 """

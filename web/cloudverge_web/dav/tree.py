@@ -159,7 +159,7 @@ class Tree:
         copies of what is missing in it.
         """
         if self._opened is None:
-            opened = []
+            opened: list[tuple[bytes, Files, Inode]] = []
             for name, place in (await self.others()).items():
                 try:
                     if len(opened) < OTHERS_MAX:
