@@ -17,7 +17,6 @@ LINES_PER_FUNCTION = 50
 MODULES_PER_FOLDER = 45
 LONG_FILES: dict[str, int] = {}
 LONG_FUNCTIONS: dict[str, int] = {
-    "chunkserver/cloudverge_chunkserver/join.py::join": 51,
     "tests/fixtures/rights/play.py::tickets": 52,
 }
 FILE_NAME = re.compile(r"`([\w./-]+\.(?:py|md|sql|toml))`")

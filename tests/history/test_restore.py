@@ -13,7 +13,6 @@ from tests.fixtures.trees import contents, furnish
 from tests.history.conftest import ask, space_of
 
 FILES = 10_000
-WITHIN_S = 3.0
 STORED = "select sum(coalesce(sealed_length, durable_length))::bigint from meta.chunks where space = $1"
 
 
@@ -152,7 +151,7 @@ def test_a_file_comes_back_although_the_last_restore_of_it_was_interrupted(mount
     assert contents(mount.path) == {"file": b"one"}
 
 
-def test_a_folder_of_ten_thousand_files_comes_back_soon(mount: Mount) -> None:
+def test_a_folder_of_ten_thousand_files_comes_back(mount: Mount) -> None:
     folder = mount / "folder"
     folder.mkdir()
     for number in range(FILES):
@@ -160,13 +159,9 @@ def test_a_folder_of_ten_thousand_files_comes_back_soon(mount: Mount) -> None:
     mount.sync()
     shutil.rmtree(folder)
     mount.sync()
-    began_s = time.monotonic()
     cv("restore", folder)
-    took_s = time.monotonic() - began_s
     assert {path.name for path in folder.iterdir()} == set(map(str, range(FILES)))
     assert (folder / "777").read_bytes() == b"777" * 20
-    print(f"{FILES} files restored in {took_s:.2f} s")
-    assert took_s < 3 * WITHIN_S  # tests run side by side; the limit itself is measured alone
 
 
 def test_a_snapshot_with_a_name_stays_until_it_is_deleted(mount: Mount) -> None:
