@@ -5,6 +5,7 @@ A story is a generator. It yields when the laptop is to leave, and when it is to
 
 import fcntl
 import os
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -13,8 +14,9 @@ from functools import partial
 
 import pytest
 
-from tests.devices.test_offline import OFFLINE_WITHIN_S, SETTLED_WITHIN_S, reconnect, travelling
-from tests.fixtures.cluster import wait_until
+from tests.devices.test_offline import OFFLINE_WITHIN_S, SETTLED_WITHIN_S, go_offline, reconnect, travelling
+from tests.fixtures.cluster import detach, wait_until
+from tests.fixtures.sharing import Sharer
 
 __all__ = ["travelling"]
 
@@ -191,6 +193,22 @@ def shell_in_a_folder_of_both(here, there):
         assert ask("echo * $(cat late)") == "desktop laptop late new text"
 
 
+def deleted_folder_and_equal_files(here, there):
+    (here / "book/one").mkdir(parents=True)
+    for name in ("book/one/text", "book/keep", "same"):
+        (here / name).write_text("old")
+    yield
+    with (here / "book/one/text").open("a") as text:
+        text.write(" more")
+    (here / "book/keep").rename(here / "rescued")
+    shutil.rmtree(there / "book")
+    for folder in (here, there):
+        (folder / "same").write_text("equal")
+    yield
+    found = {str(path.relative_to(there)): path.read_text() for path in there.rglob("*") if path.is_file()}
+    assert found == {"book/one/text": "old more", "rescued": "old", "same": "equal"}
+
+
 def tell(stories, ann, bob, laptop):
     def go_on():
         for story in running:
@@ -226,10 +244,33 @@ def test_databases_repositories_and_shells_survive_the_return_of_a_laptop(travel
     stories = [
         *(partial(open_on_the_laptop, mode) for mode in ("wal", "delete")),
         open_on_the_desktop, locked_on_the_desktop, in_a_transaction, only_on_the_laptop, lock_taken_over,
-        shell_in_a_folder_of_both,
+        shell_in_a_folder_of_both, deleted_folder_and_equal_files,
         *(partial(commits, packers) for packers in ("", "desktop", "laptop", "laptop desktop")),
     ]  # fmt: skip
     tell(stories, *travelling, laptop)
+
+
+@pytest.mark.faults
+@pytest.mark.timeout(600)
+def test_a_guest_who_was_switched_off_offline_is_reconciled_in_the_same_way(cluster):
+    owner, guest = Sharer(cluster, "owner"), Sharer(cluster, "guest")
+    desktop = owner.mount()
+    (desktop / "given").mkdir()
+    desktop.sync()
+    away = guest.mount("--grant", owner.give(desktop, "given", guest, rw=True))
+    story = deleted_folder_and_equal_files(away.path, desktop / "given")
+    next(story)
+    away.sync()
+    assert [path.read_text() for path in desktop.path.rglob("*") if path.is_file()] == ["old"] * 3
+    go_offline(cluster, away, desktop)
+    next(story)
+    away.kill()
+    detach(away.path)
+    cluster.up()
+    wait_until(lambda: not desktop.status()["is_away"], SETTLED_WITHIN_S, "the desktop finds the servers")
+    desktop.sync()
+    cluster.mount_again(away).sync()
+    next(story, None)
 
 
 def test_a_working_directory_follows_a_folder_that_another_device_has_moved(mixed_pair):
