@@ -70,6 +70,7 @@ class RemoteChanges:
         self._catch_up, self._copies, self.conflicts = catch_up, copies, conflicts
         self.reconciling = Reconciling(core, rebase, copies, conflicts)
         self._acknowledged = seq  # this mount has the replies for all its changes up to it
+        self._told = seq  # the space has reached it
         self._lock = trio.Lock()
         self._behind = trio.Event()
         self._noted: dict[int, Change] = {}  # by their first seq
@@ -99,7 +100,10 @@ class RemoteChanges:
             self._behind = trio.Event()
             try:
                 async with self._lock:
+                    before, told = self.seq, self._told
                     await self._take_in(0)
+                if before < self.seq < told:  # not all changes were noted: the next look reads the oplog
+                    self._behind.set()
             except CloudVergeError as error:
                 _log.warning("the oplog could not be read", reason=error.message)
                 await trio.sleep(RETRY_S)
@@ -110,6 +114,7 @@ class RemoteChanges:
     def seq_is(self, seq: int, changes: Sequence[Change] = ()) -> None:
         """The space is at ``seq``."""
         self._note(changes)
+        self._told = max(self._told, seq)
         if seq > self.seq:
             self._behind.set()
 
@@ -119,8 +124,8 @@ class RemoteChanges:
         self._acknowledged = seq
         if seq == self.seq + len(fresh) and len(fresh) == len(seqs):
             self.seq = seq
-        elif seq > self.seq:
-            self._behind.set()
+        else:
+            self.seq_is(seq)
 
     def reopened(self) -> None:
         """The session has been opened again."""
@@ -342,7 +347,8 @@ class RemoteChanges:
             put = await core.loader.fetch_again(wanted, ())
         for each in self._listeners():
             each.note(touched)
-        await core.writer.drop(known, names, lambda: self._check(touched))
+        # A folder that has been loaded meanwhile would count as complete without the dropped names.
+        await core.writer.drop(known | changed.keys(), names, lambda: self._check(touched))
         core.loader.generation += 1
         core.drop_in_kernel(known, names if core.rights.read_only else ())
         put()
