@@ -73,6 +73,7 @@ class DeviceChanges:
                 )
             log = await _read(connection, message, moments[0]["seq"] if has_base else pruned, wanted)
             shown = [*{parent for parent, _ in log.before}, *filter(log.is_edited, log.spans)]
+            shown += {*log.theirs, *log.moved, *log.before.values()} - {0, *shown}  # they may have to stay
             places = await places_of(connection, space, shown[:PLACES_MAX])
         reply = ChangedByReply(moments[0]["number"], moments[0]["at_s"], (), (), tuple(log.theirs), places)
         if not message.exact:

@@ -126,12 +126,12 @@ def restore(
     """
     arguments = _state(at, "at") if at else {}
     if to is not None:
-        record, below = _located(to)
-        if record != _located(path)[0]:
+        record = _located(path)[0]
+        if not resolve(to).is_relative_to(record.mountpoint) or _located(to)[0] != record:
             raise Refused(
                 Code.CROSS_SPACE, f"{to} is not in the same mount as {path}: copy it from .snapshots"
             )
-        arguments["to"] = below
+        arguments["to"] = _located(to)[1]
     answer = _ask(path, "restore", **arguments)
     paths = answer["paths"]
     what = clean(paths[0]) if len(paths) == 1 else f"{len(paths)} files and folders"
@@ -141,7 +141,8 @@ def restore(
     if len(stayed) > SHOWN:
         say("and more")
     if answer["restored"] or stayed:
-        typer.echo(f"{what}: {answer['restored']} restored{version}")
+        where = "" if to is None else f" to {clean(str(to))}"
+        typer.echo(f"{what}: {answer['restored']} restored{version}{where}")
     else:
         typer.echo(clean(f"nothing to restore: {path} is as it was then{version}"))
 
@@ -218,6 +219,8 @@ def undo(
         typer.echo(
             f"{plan['theirs']} files stay, because others have changed them or taken their names later"
         )
+    for each in plan.get("staying", [])[:SHOWN]:
+        typer.echo(f"{'stays':8}{clean(each)}")
     if not plan["count"]:
         _fail_if_left(plan.get("failed", []))
         typer.echo("there is nothing to undo")

@@ -81,6 +81,11 @@ def _in_words(mount: dict[str, Any], verbose: bool) -> str:
         *(f"shared     with {device}" for device in mount.get("shared_with", [])),
         *(f"waits      for {device}" for device in mount.get("waits_for", [])),
         *(f"conflict   {conflict}" for conflict in mount.get("conflicts", [])[-CONFLICTS_MAX:]),
+        *(
+            ["conflict   and more: cv conflicts lists all"]
+            if mount.get("conflicts", [])[CONFLICTS_MAX:]
+            else ()
+        ),
         *(f"problem    {problem}" for problem in problems_of(mount)),
         *(_details(mount) if verbose else ()),
     ]

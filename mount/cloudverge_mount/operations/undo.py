@@ -50,7 +50,7 @@ DEPTH_MAX: Final = 2_048
 class Undo:
     """``is_below``: whether the user means this inode. ``top``: the name that the user gave.
 
-    After ``plan``, ``staying`` counts what stays because of others, and ``impossible`` says what is not kept.
+    After ``plan``, ``staying`` names what stays because of others, and ``impossible`` says what is not kept.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class Undo:
     ) -> None:
         self._core, self._names, self._restoring, self._is_below = core, names, restoring, is_below
         self._top = top
-        self.staying = 0
+        self.staying: list[str] = []
         self.impossible: list[str] = []
         self._states: dict[int, tuple[int, bool]] = {}
         self._created: set[int] = set()
@@ -91,7 +91,7 @@ class Undo:
                 await self._plan_mtime(ino, mtime_ns)
         edited = [ino for ino, (_, is_edited) in self._states.items() if is_edited and ino in meant]
         rewrites = [step for ino in edited if ino not in theirs and (step := await self._rewrite(ino))]
-        self.staying = len(staying | theirs.intersection(edited))
+        self.staying = sorted(self._path(ino, b"") for ino in staying | theirs.intersection(edited))
         # Rewrites come first: after a rename, the history would need another moment to keep the file.
         return rewrites + [step._replace(path=self._path(step.parent, step.name)) for step in steps]
 

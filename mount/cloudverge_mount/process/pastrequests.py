@@ -251,7 +251,8 @@ class PastRequests:
         steps = await undo.plan(changed)
         answer: Answer = {
             "moment_at": changed.at_s,
-            "theirs": undo.staying,
+            "theirs": len(undo.staying),
+            "staying": undo.staying[:SHOWN_MAX],
             "count": len(steps),
             "began": exact_time(changed.now_s),
             "caller": changed.caller,
