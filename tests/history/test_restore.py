@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import subprocess
 import time
 from pathlib import Path
 
@@ -213,3 +214,18 @@ def test_old_contents_take_space_until_the_history_expires(cluster: Cluster, mou
 @pytest.fixture(autouse=True)
 def _away(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "save", ["printf last >file", "sed -i s/fir/la/ file", "mv file file~; printf last >file"]
+)
+def test_a_file_that_is_deleted_right_after_a_save_comes_back_with_that_save(cluster, save):
+    mount = cluster.mount()
+    (mount / "file").write_text("first")
+    space = space_of(mount)
+    mount.umount()
+    cluster.sql("update meta.inodes set btime_ns = btime_ns - 3600e9::bigint where space = $1", space)
+    mount = cluster.mount_again(mount, cold=True)
+    subprocess.run(f"{save}; rm file", shell=True, cwd=mount.path, check=True)
+    cv("restore", mount / "file")
+    assert (mount / "file").read_text() == "last"

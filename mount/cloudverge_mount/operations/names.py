@@ -11,7 +11,7 @@ from cloudverge_mount.metadata.workingset import NotLoaded
 from cloudverge_mount.operations.aclupdates import OWNER_ONLY, Inherited, bequeath, inherit
 from cloudverge_mount.operations.context import Core
 from cloudverge_mount.operations.filesystem import Caller
-from cloudverge_mount.operations.keeping import check_stored
+from cloudverge_mount.operations.keeping import LastSaves, check_stored
 from cloudverge_mount.operations.nameless import must_outlive_name, pin_nameless, reap
 from cloudverge_mount.operations.openfiles import KNOWN
 from cloudverge_protocol.errors import Code, Refused
@@ -36,6 +36,7 @@ class Names:
 
     def __init__(self, core: Core) -> None:
         self.core = core
+        self._last_saves = LastSaves(core)
 
     async def lookup(self, parent: int, name: bytes) -> Inode:
         """The inode of a name."""
@@ -170,9 +171,10 @@ class Names:
 
     async def unlink(self, parent: int, name: bytes, *, trashed: bool = False) -> None:
         """Delete a name, except that of a folder. ``trashed``: see ``operations.Unlink``."""
-        return await self.core.change(self._unlink, parent, name, trashed)
+        is_saved = not trashed and await self._last_saves.store(parent, name)
+        return await self.core.change(self._unlink, parent, name, trashed, is_saved)
 
-    def _unlink(self, parent: int, name: bytes, trashed: bool) -> None:
+    def _unlink(self, parent: int, name: bytes, trashed: bool, is_saved: bool = False) -> None:
         core = self.core
         core.check_writable(parent)
         ino = self._entry(parent, name).ino
@@ -180,7 +182,7 @@ class Names:
         if trashed:
             check_stored(core, ino)
         keep = must_outlive_name(core, ino)
-        core.ledger.accept(Unlink(InodeId(parent), name, ino, keep, core.clock_ns(), trashed))
+        core.ledger.accept(Unlink(InodeId(parent), name, ino, keep, core.clock_ns(), trashed or is_saved))
         pin_nameless(core, ino)
 
     async def rmdir(self, parent: int, name: bytes, *, trashed: bool = False) -> None:
@@ -283,6 +285,8 @@ class Names:
             return
         if trashed and target:
             check_stored(core, target)
+        self._last_saves.renaming(parent, name)
+        self._last_saves.renaming(new_parent, new_name)
         exchange = bool(flags & RENAME_EXCHANGE)
         op = Rename(
             InodeId(parent),
