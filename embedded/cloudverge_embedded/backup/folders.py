@@ -36,7 +36,9 @@ def load_info(backup: Path) -> Info:
             return msgspec.json.decode(content, type=Info)
     except (OSError, msgspec.DecodeError):
         pass
-    raise ProtocolFault(Code.INVALID, f"{backup} is not a complete backup of a CloudVerge cluster")
+    inside = max(backup.glob(f"[0-9]*/{INFO}"), default=None)
+    advice = f": name one of the backups in it, such as {inside.parent}" if inside else ""
+    raise ProtocolFault(Code.INVALID, f"{backup} is not a complete backup of a CloudVerge cluster{advice}")
 
 
 def backups_in(place: Path, cluster: str) -> dict[Path, Info]:
