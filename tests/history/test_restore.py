@@ -229,3 +229,13 @@ def test_a_file_that_is_deleted_right_after_a_save_comes_back_with_that_save(clu
     subprocess.run(f"{save}; rm file", shell=True, cwd=mount.path, check=True)
     cv("restore", mount / "file")
     assert (mount / "file").read_text() == "last"
+
+
+def test_what_a_program_writes_after_a_restore_of_its_open_file_is_kept(mount):
+    for text in ("one", "two"):
+        (mount / "log").write_text(text)
+        mount.sync()
+    with (mount / "log").open("a") as log:
+        cv("restore", mount / "log")
+        log.write(" more")
+    assert (mount / "log").read_text() == "one more"

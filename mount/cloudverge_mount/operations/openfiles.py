@@ -107,6 +107,10 @@ class Handles:
         """The files that programs are writing."""
         return {handle.ino for handle in self._files.values() if handle.is_written}
 
+    def has_writer(self, ino: int) -> bool:
+        """Whether a program has this file open for writing."""
+        return ino in self._opens and any(each.ino == ino and each.writable for each in self._files.values())
+
     def keeps(self, ino: int) -> bool:
         """Whether this inode must stay when it loses its last name."""
         return ino in self._opens

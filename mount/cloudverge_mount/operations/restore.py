@@ -235,13 +235,17 @@ class Restoring:
             return True
         if there.nlink > 1:  # its other names change, too, which is wrong for links that were made since
             is_better = is_itself and there.nlink <= row.nlink and self._manner.relinks
-        elif row.is_file and there.is_file and (not self._fits(row) or self._manner.in_place):
+        elif row.is_file and there.is_file and self._needs_same_inode(row, there):
             is_better = True
         else:
             is_better = await core.retry(same_contents, core, row, there)
         if is_better:
             await self.rewrite(row.ino, there.ino)
         return is_better
+
+    def _needs_same_inode(self, row: Inode, there: Inode) -> bool:
+        # After a rename, a program that has the file open would save into one without a name.
+        return self._manner.in_place or not self._fits(row) or self._core.handles.has_writer(there.ino)
 
     def _fits(self, row: Inode) -> bool:
         return self._core.ledger.quota.has_room(_stored(row))
