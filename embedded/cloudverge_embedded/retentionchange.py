@@ -17,12 +17,21 @@ from cloudverge_protocol.retention import DEFAULT, POLICY, may_keep_less, merged
 COUNT_WITHIN_S: Final = 600.0
 
 
+def with_all_rules(root: Path, wish: Wish) -> Wish:
+    """The wish, with the rules of the cluster that it does not name."""
+    if wish.retention is None or wish.retention == DEFAULT:
+        return wish
+    settings = Settings.load(Folder(root))
+    old = settings.retention if settings else ""
+    return msgspec.structs.replace(wish, retention=merged(old or POLICY, wish.retention))
+
+
 def confirm_retention(root: Path, wish: Wish) -> None:
     """Raises typer.Abort if the user declines. To count, it starts the cluster with its old rules."""
     if wish.retention is None or (settings := Settings.load(Folder(root))) is None:
         return
     old = settings.retention or POLICY
-    new = POLICY if wish.retention == DEFAULT else merged(old, wish.retention)
+    new = POLICY if wish.retention == DEFAULT else wish.retention
     if not may_keep_less(retention_of(old), retention_of(new)):
         return
     bring_up(root, msgspec.structs.replace(wish, retention=None))

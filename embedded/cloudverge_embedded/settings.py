@@ -15,7 +15,7 @@ import msgspec
 from cloudverge_embedded.atomicfile import read_optional, write_json
 from cloudverge_embedded.folder import Folder
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
-from cloudverge_protocol.retention import DEFAULT, POLICY, merged
+from cloudverge_protocol.retention import DEFAULT, checked
 
 DEFAULT_CHUNKSERVERS = 3
 DEFAULT_REPLICAS = 2
@@ -131,8 +131,7 @@ def settle(old: Settings | None, wish: Wish, cluster: str, external_database: bo
         )
     if wish.retention is not None:
         new = msgspec.structs.replace(
-            new,
-            retention="" if wish.retention == DEFAULT else merged(new.retention or POLICY, wish.retention),
+            new, retention="" if wish.retention == DEFAULT else checked(wish.retention)
         )
     new = _with_network(new, wish)
     if new.replicas > new.chunkservers:

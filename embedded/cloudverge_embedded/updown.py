@@ -14,7 +14,7 @@ from cloudverge_embedded.folder import Folder, default_root
 from cloudverge_embedded.launcher import bring_down, bring_up
 from cloudverge_embedded.openmounts import check_unused
 from cloudverge_embedded.operatorclient import ask
-from cloudverge_embedded.retentionchange import confirm_retention
+from cloudverge_embedded.retentionchange import confirm_retention, with_all_rules
 from cloudverge_embedded.settings import LINKS, LOOPBACK, Restart, Settings, Wish
 from cloudverge_embedded.storagenode import load_node, stop_node
 from cloudverge_protocol.errors import CloudVergeError
@@ -112,7 +112,7 @@ def up(
     wish = Wish(
         chunkservers, replicas, restart, tls, listen, port, backups=saved, retention=retention, web=web
     )
-    wish = with_links(wish, certificate, key, links_url)
+    wish = with_all_rules(root, with_links(wish, certificate, key, links_url))
     confirm_retention(root, wish)
     report = bring_up(root, wish)
     if as_json:
