@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Sequence
+from itertools import pairwise
 from typing import Final
 
 from cloudverge_mount.journal.reconcile import Place, conflict_name
@@ -12,6 +13,7 @@ INDEX: Final = b"-shm"  # sqlite builds it again from the log
 LOGS: Final = (b"-wal", JOURNAL, INDEX, b".wal")  # the last one is that of DuckDB
 PAGE_BYTES_MIN: Final = 512  # of sqlite
 _LOCK: Final = b".lock"
+_WITH_REFS: Final = (b"logs", b"worktrees", b"modules")
 _REF_KINDS: Final = (b"heads", b"tags", b"remotes", b"notes")
 
 
@@ -38,10 +40,18 @@ def refs_start(folders: Sequence[bytes]) -> int | None:
     return None
 
 
+def _has_ref_names(folders: Sequence[bytes]) -> bool:
+    """Whether git may take the names in this folder for those of refs."""
+    if refs_start(folders) is not None:
+        return True
+    is_below = any(above.endswith(b".git") and name in _WITH_REFS for above, name in pairwise(folders))
+    return is_below and b"objects" not in folders[-2:-1]
+
+
 def copy_name(folders: Sequence[bytes], name: bytes, label: bytes, number: int) -> bytes:
     """The conflict name for ``name``, which the program that owns the folder with this path accepts."""
     end = b"-conflict-" + b"-".join(re.findall(rb"\w+", label)) + (b"-%d" % number if number > 1 else b"")
-    if refs_start(folders) is not None:  # a branch of its own; git must be able to lock it
+    if _has_ref_names(folders):  # git must also be able to lock it
         stem = name.removesuffix(_LOCK)
         return stem[: NAME_MAX - len(end + _LOCK)] + end + name[len(stem) :]
     if re.fullmatch(rb"objects/[0-9a-f]{2}/[0-9a-f]{38,62}", b"/".join((*folders[-2:], name))):
