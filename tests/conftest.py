@@ -25,6 +25,11 @@ from tests.fixtures.postgres import database, postgres
 
 __all__ = ["anyio_backend", "database", "postgres"]
 
+# So that a failed check shows its values. It must precede each import, and tests of other folders import these, too.
+pytest.register_assert_rewrite(
+    "tests.simulation.crashworld", "tests.simulation.crashsteps", "tests.simulation.resultsoracle"
+)
+
 KILLING = ("faults", "operating")
 
 _calm = (HealthCheck.too_slow, HealthCheck.data_too_large)

@@ -6,11 +6,6 @@ from cloudverge_mount.journal import outbox, rebuild, recovery, sender
 from cloudverge_mount.metadata import manyrows
 from cloudverge_mount.operations import remotechanges
 
-# so that a failed check shows its values
-pytest.register_assert_rewrite(
-    "tests.simulation.crashworld", "tests.simulation.crashsteps", "tests.simulation.resultsoracle"
-)
-
 TINY = (
     (outbox, "ITEMS_MAX", 4),
     (rebuild, "SLICE", 2),
