@@ -255,7 +255,7 @@ def test_the_log_names_who_did_it_and_a_path_is_found(cluster, space):
         "folder/film.bin",
         space.owner.name,
     )
-    assert newest["device"] == "desk"
+    assert newest["device"] == f"laptop of {space.owner.name}"  # as in cv devices
     bob = sign_up(cluster, "bob")
     body = {"user": bob.name, "role": "reader"}
     space.ask(space.owner, "POST", f"/v1/spaces/{space.id}/members", body)
