@@ -39,6 +39,16 @@ def test_a_tag_changes_with_the_contents_but_not_with_the_name_or_mode(cluster, 
     assert app.get("/b", headers={"range": "bytes=2-", "if-range": known}).content == b"BBBB"
 
 
+@pytest.mark.parametrize(
+    "client", [{"user-agent": "Mozilla/5.0 (Linux) mirall/3.7.3 (Nextcloud)"}, {"oc-conflict": "1"}]
+)
+def test_a_file_that_a_desktop_client_takes_for_new_replaces_nothing(app, client):
+    tag = app.put("/copy", content=b"of the laptop", headers=client).headers["etag"]
+    assert app.put("/copy", content=b"of the desktop", headers=client).status_code == 412
+    assert app.get("/copy").content == b"of the laptop"
+    assert app.put("/copy", content=b"edited", headers=client | {"if-match": tag}).status_code == 204
+
+
 def test_only_one_of_several_conditional_changes_succeeds(ann, app):
     with App(ann, "second") as second, ThreadPoolExecutor(4) as pool:
 

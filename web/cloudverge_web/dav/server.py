@@ -8,7 +8,7 @@ import io
 import re
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Final
 from urllib.parse import quote, urlsplit
@@ -156,6 +156,8 @@ class Dav:
                 del environ["HTTP_IF"]
             if request.headers.get("overwrite", "").upper() == "F":
                 environ["HTTP_IF_NONE_MATCH"] = "*"
+        if "HTTP_IF_MATCH" not in environ and _names_what_it_replaces(request.headers):
+            environ["HTTP_IF_NONE_MATCH"] = "*"
         await new.store()  # this takes long, so folders and locks are looked up after it
         return await self._run(prefix, environ, tree)
 
@@ -197,6 +199,16 @@ async def begun(tree: Tree, path: Path) -> AsyncIterator[NewFile]:
         yield new
     finally:
         await new.close()
+
+
+def _names_what_it_replaces(headers: Mapping[str, str]) -> bool:
+    """Whether this is the sync engine of the desktop clients, which sends a tag unless it takes the file for new.
+
+    Two devices can make the same new name, above all for their conflict copies. On macOS, the File Provider extension
+    can have the same user agent, and saves without a tag.
+    """
+    agent = headers.get("user-agent", "")
+    return "oc-conflict" in headers or (" mirall/" in agent and "Macintosh" not in agent)
 
 
 def _make_app(prefix: str, *, is_for_apps: bool) -> WsgiDAVApp:
