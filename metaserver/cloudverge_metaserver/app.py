@@ -195,6 +195,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         revocations.on_raised.append(leasing.revoked)
         routes.committed = continuity.committed
         _add_handlers(routes, database, settings, sealer, suspicions)
+        routes.add(FrameType.PURGE, Purging(database, leasing.logged).purge)
         contents = Contents(database, links, desk, suspicions.suspect)
         gateway = _gateway(settings, authority, contents, signing, revocations, audit)
         people = ForPeople(gateway, Paths(database), audit, health)
@@ -235,7 +236,6 @@ def _add_handlers(
     snapshots = Snapshots(database, settings.retention)
     routes.add(FrameType.SNAPSHOT, snapshots.change)
     routes.add(FrameType.RETENTION, snapshots.retention)
-    routes.add(FrameType.PURGE, Purging(database).purge)
 
 
 @dataclass(frozen=True)

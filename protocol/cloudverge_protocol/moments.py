@@ -10,7 +10,8 @@ then contains what was deleted shortly before it.
 
 from typing import Final
 
-from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.ids import ID_MAX, ChunkId, InodeId
+from cloudverge_protocol.operations import ChunkDone
 
 SHIFT: Final = 44  # inode numbers of the present are smaller than 2^44
 PRESENT_END: Final = 1 << SHIFT
@@ -18,6 +19,8 @@ MOMENT_MAX: Final = (1 << (63 - SHIFT)) - 3  # moments have the numbers 1, 2, ..
 DELETED: Final = MOMENT_MAX + 1
 VIRTUAL: Final = DELETED + 1  # for folders that a mount makes by itself; the metaserver does not know them
 VIRTUAL_START: Final = VIRTUAL << SHIFT
+# In the oplog after a purge: mounts forget what they know of the past. Earlier releases skip this operation.
+PURGED: Final = ChunkDone(ChunkId(ID_MAX))
 
 
 def moment_of(ino: int) -> int:

@@ -181,7 +181,7 @@ def test_the_snapshot_of_a_deleted_folder_can_be_deleted(mount: Mount) -> None:
     cv("snapshot", mount / "folder", "release")
     (mount / "folder").rmdir()
     mount.sync()
-    assert "cv snapshots" in try_program("cv", "snapshot", mount / "folder", "release", "--delete").stderr
+    assert "cv snapshots" in try_program("cv", "snapshot", mount / "other", "release", "--delete").stderr
     (told,) = ask(mount, "snapshot", path="")["snapshots"]
     cv("snapshot", f"{mount.path}{told['path']}", "release", "--delete")
     assert ask(mount, "snapshot", path="")["snapshots"] == []

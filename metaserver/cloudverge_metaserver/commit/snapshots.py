@@ -8,7 +8,7 @@ from cloudverge_metaserver.access.admission import check_past
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.keptstates import Losses, follow_policy, losses, snapshots_size
 from cloudverge_metaserver.database.past import moment_now, size_and_limit
-from cloudverge_metaserver.database.places import places_of
+from cloudverge_metaserver.database.places import deleted_with_snapshots, places_of
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
 from cloudverge_protocol.ids import SpaceId
@@ -89,6 +89,7 @@ class Snapshots:
                 await self._add(connection, identity, message)
             rows = await connection.fetch(_ALL, message.space)
             folders = await places_of(connection, message.space, list({row["folder"] for row in rows}))
+            folders += tuple((await deleted_with_snapshots(connection, message.space)).items())
         return SnapshotsReply(tuple(Named(*row) for row in rows), folders, warning)
 
     async def _add(self, connection: Connection, identity: Identity, message: Snapshot) -> None:

@@ -16,6 +16,31 @@ _PLACES: Final = """
     )
     select ino, names from up where at = $3
 """
+# The last name of a deleted folder that the history has, and so on up to the root.
+_OF_SNAPSHOTS: Final = """
+    with recursive up(ino, at, names) as (
+        select distinct folder, folder, '{}'::bytea[] from meta.snapshots s where space = $1
+            and not exists (select from meta.inodes where space = $1 and ino = s.folder and nlink > 0)
+        union all
+        select u.ino, d.parent, d.name || u.names from up u cross join lateral (
+            (select parent, name from meta.dentries where space + 0 = $1 and ino + 0 = u.at limit 1)
+            union all (
+                select n.parent, n.name from (
+                    select parent from meta.past_inodes where space = $1 and ino = u.at order by until desc
+                ) i cross join lateral (
+                    select parent, name from meta.past_dentries
+                    where space = $1 and parent = i.parent and ino = u.at order by until desc limit 1
+                ) n limit 1
+            ) limit 1
+        ) d where u.at <> 1 and cardinality(u.names) < 1024
+    )
+    select ino, names from up where at = 1
+"""
+
+
+async def deleted_with_snapshots(connection: Connection, space: SpaceId) -> dict[InodeId, bytes]:
+    """The last paths of deleted folders that have snapshots. A restore gives such a folder another number."""
+    return {row["ino"]: b"/".join(row["names"]) for row in await connection.fetch(_OF_SNAPSHOTS, space)}
 
 
 async def names_above(

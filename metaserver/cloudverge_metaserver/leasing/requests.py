@@ -125,6 +125,11 @@ class Leasing:
         if leases is not None:
             leases.end(session)
 
+    def logged(self, space: SpaceId, seq: Seq) -> None:
+        """The oplog has grown without a batch: mounts shall read it."""
+        if space in self._spaces:
+            self._spaces[space].committed(seq)
+
     async def revoked(self, raised: dict[SpaceId, Epoch]) -> None:
         """Rights to these spaces have ended: all their mounts must show a newer ticket."""
         for space, epoch in raised.items():

@@ -15,8 +15,9 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.past import record_moment
-from cloudverge_metaserver.database.rows import INODE, inode_of
-from cloudverge_protocol.ids import InodeId
+from cloudverge_metaserver.database.places import deleted_with_snapshots, places_of
+from cloudverge_metaserver.database.rows import INODE, Connection, inode_of
+from cloudverge_protocol.ids import InodeId, SpaceId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.messages import (
     Folder,
@@ -66,7 +67,21 @@ class History:
             if len(rows) == MOMENTS_MAX:  # snapshots with a name can be older
                 named = await connection.fetch(_NAMED, message.space, present(message.ino))
                 rows += [row for row in named if row["seq"] < rows[-1]["seq"]]
-        return MomentsReply(tuple(_moment(row) for row in reversed(rows)))
+            rows += await _inherited(connection, message.space, present(message.ino), rows)
+        return MomentsReply(tuple(_moment(row) for row in sorted(reversed(rows), key=lambda row: row["seq"])))
+
+
+async def _inherited(
+    connection: Connection, space: SpaceId, folder: InodeId, own: list[asyncpg.Record]
+) -> list[asyncpg.Record]:
+    """The snapshots of deleted folders that had the path of this one, as far as their names are free."""
+    deleted = await deleted_with_snapshots(connection, space)
+    paths = dict(await places_of(connection, space, [folder])) if deleted else {}
+    rows: dict[bytes, asyncpg.Record] = {}
+    for earlier in sorted(ino for ino, path in deleted.items() if path == paths.get(folder)):
+        rows |= {row["snapshot"]: row for row in await connection.fetch(_NAMED, space, earlier)}
+    taken = {row["snapshot"] for row in own}
+    return [row for name, row in rows.items() if name not in taken]
 
 
 def _moment(row: asyncpg.Record) -> Moment:

@@ -88,7 +88,10 @@ _TRASH: Final = f"""
     with found as (
         select * from meta.past_dentries d where {{}} and {_WAS_LAST.format("d")}
             and exists (select from meta.inodes f where f.space = $1 and f.ino = d.parent and f.nlink > 0)
-            and not exists (select from meta.dentries n where n.space = $1 and n.parent = d.parent and n.name = d.name)
+            and not exists (
+                select from meta.dentries n where n.space = $1 and n.parent = d.parent and n.name = d.name
+                    and (n.kind = 16384 or d.kind <> 16384)  -- a file is no newer version of a folder
+            )
             and not exists (
                 select from meta.past_dentries n
                 where n.space = $1 and n.parent = d.parent and n.name = d.name and n.until > d.until

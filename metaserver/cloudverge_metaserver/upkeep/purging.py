@@ -6,7 +6,7 @@ The log of changes names the purge.
 Emptying the trash is a purge that leaves moments with a name as they are, and other items of the trash, too.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from cloudverge_auth.tokens import Identity
@@ -16,10 +16,10 @@ from cloudverge_metaserver.database.keptstates import IN_SNAPSHOT
 from cloudverge_metaserver.database.rows import pack_operation
 from cloudverge_metaserver.upkeep.thinning import TABLES, remove, take_out
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault
-from cloudverge_protocol.ids import InodeId, SessionId, SpaceId
+from cloudverge_protocol.ids import Seq, SessionId, SpaceId
 from cloudverge_protocol.messages import Empty, Purge
-from cloudverge_protocol.moments import present
-from cloudverge_protocol.operations import Forget
+from cloudverge_protocol.moments import PURGED, present
+from cloudverge_protocol.operations import Forget, Operation
 
 AT_ONCE: Final = 1_000
 FILES_MAX: Final = 200_000
@@ -61,15 +61,17 @@ _LOG: Final = """
         insert into meta.oplog (space, seq, session, incarnation, number, op)
         select space, seq + k.n, $2, 0, 0, k.op from meta.spaces, unnest($3::bytea[]) with ordinality k(op, n)
         where space = $1
-    ) update meta.spaces set seq = seq + cardinality($3::bytea[]) where space = $1
+    ) update meta.spaces set seq = seq + cardinality($3::bytea[]) where space = $1 returning seq
 """
 
 
 class Purging:
-    """The handler."""
+    """The handler. ``logged`` tells mounts the new seq of a space."""
 
-    def __init__(self, database: Database) -> None:
-        self._database = database
+    def __init__(
+        self, database: Database, logged: Callable[[SpaceId, Seq], None] = lambda space, seq: None
+    ) -> None:
+        self._database, self._logged = database, logged
 
     async def purge(self, identity: Identity, message: Purge) -> Empty:
         """Raises Denied(FORBIDDEN) for editors, and Refused(NOT_FOUND) for callers who may not see the past."""
@@ -96,7 +98,7 @@ class Purging:
                     row["ino"] for row in await connection.fetch(_NAMED_ELSEWHERE, message.space, found)
                 }
             found = list(set(found) - shared | set(roots))
-        await self._log(message.space, message.session, roots)
+        await self._log(message.space, message.session, [Forget(ino) for ino in roots])
         for start in range(0, len(found), AT_ONCE):
             for table in TABLES:
                 which = _IN if table == "dentries" else _OF
@@ -108,6 +110,8 @@ class Purging:
         for folder in folders:
             which = f"{_IN} and ino = any($3::bigint[])"
             await self._remove("dentries", which, message.space, [folder], roots, snapshots=snapshots)
+        if snapshots:
+            await self._log(message.space, message.session, [PURGED])
         return Empty()
 
     async def _remove(self, table: str, which: str, space: SpaceId, *keys: object, snapshots: bool) -> None:
@@ -116,7 +120,8 @@ class Purging:
             which = f"{which} and not {IN_SNAPSHOT}"
         await remove(self._database, table, which, space, *keys)
 
-    async def _log(self, space: SpaceId, session: SessionId, roots: Sequence[InodeId]) -> None:
-        operations = [pack_operation(Forget(ino)) for ino in roots]
+    async def _log(self, space: SpaceId, session: SessionId, done: Sequence[Operation]) -> None:
+        operations = [pack_operation(op) for op in done]
         async with self._database.on_space(space) as connection:
-            await connection.execute(_LOG, space, session, operations)
+            seq = await connection.fetchval(_LOG, space, session, operations)
+        self._logged(space, seq)

@@ -140,7 +140,9 @@ def restore(
         say(f"{each} was created since, and stays: cv history lists its earlier versions")
     if len(stayed) > SHOWN:
         say("and more")
-    if answer["restored"] or stayed:
+    if stayed and not answer["restored"]:
+        raise Refused(Code.EXISTS, "nothing was restored, because the names are in use: add --to PATH")
+    if answer["restored"]:
         where = "" if to is None else f" to {clean(str(to))}"
         typer.echo(f"{what}: {answer['restored']} restored{version}{where}")
     else:

@@ -31,6 +31,7 @@ from cloudverge_protocol.codec import encode
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.ids import RESTORE_JUMP, InodeId, Seq
 from cloudverge_protocol.messages import Feed, FeedReply, Load, LoadReply
+from cloudverge_protocol.moments import PURGED
 from cloudverge_protocol.touched import inodes_met
 
 FOREIGN_MAX: Final = 20_000  # operations of others; for more, a new database is cheaper
@@ -101,6 +102,7 @@ class CatchUp:
                 raise
             for entry in reply.entries:
                 others.seq = entry.seq
+                others.has_purge |= entry.op == PURGED
                 if entry.session == self._rights.session:
                     others.add_own(entry)
                     if known is not None and entry.number > known.get(entry.incarnation, 0):

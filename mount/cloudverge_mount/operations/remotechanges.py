@@ -34,6 +34,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Ref
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Dentry
 from cloudverge_protocol.messages import Change
+from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
 from cloudverge_protocol.operations import Operation
 from cloudverge_protocol.touched import Touched, inodes_met, names_met, nothing_touched
 
@@ -293,9 +294,23 @@ class RemoteChanges:
         self._noted = {first: change for first, change in self._noted.items() if first > last}
         return touched, last
 
+    async def forget_past(self) -> None:
+        """Rows of the past never change, so they are cached for good. A purge is the exception."""
+        core = self.core
+        await core.writer.write()
+        known, places = core.rows.everything()
+        inodes = {ino for ino in known if PRESENT_END <= ino < VIRTUAL_START}
+        names = {place for place in places if PRESENT_END <= place[0] < VIRTUAL_START}
+        core.loader.generation += 1
+        await core.writer.drop(inodes, names)
+        core.loader.generation += 1
+        core.drop_in_kernel(inodes, names)
+
     async def _read_oplog(self) -> Others:
         found = await self._catch_up.foreign(min(self.seq, self._acknowledged), seen=self.seq)
         if found is not None:
+            if found.has_purge:
+                await self.forget_past()
             return found
         _log.warning("the oplog does not contain all changes by others: reading everything again")
         others, self._has_all_names = Others(self.core.rights.seq_now, is_complete=False), False

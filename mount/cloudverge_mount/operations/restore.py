@@ -18,6 +18,8 @@ from typing import Final, NamedTuple
 import trio
 from msgspec.structs import replace
 
+from cloudverge_mount.journal.merging.programfiles import LOGS, PAGE_BYTES_MIN, database_of, logs_of
+from cloudverge_mount.journal.reconcile import Place
 from cloudverge_mount.metadata.cache import UNKNOWN
 from cloudverge_mount.metadata.workingset import NotLoaded
 from cloudverge_mount.operations.attributes import truncate, with_folder
@@ -78,6 +80,7 @@ class Restoring:
         self._copies: dict[int, InodeId] = {}  # of each source, for its other names
         self._reused: set[int] = set()  # existing files among these copies
         self._links: dict[int, dict[bytes, InodeId]] = {}  # of deleted folders, to files that exist
+        self._logs: set[Place] = set()  # names of logs that are restored, too
 
     def note(self, parent: int, name: bytes) -> None:
         """This name has changed."""
@@ -113,6 +116,7 @@ class Restoring:
     async def run(self, jobs: Iterable[Job]) -> list[tuple[Job, CloudVergeError]]:
         """Do as much as possible. Returns what is left."""
         waiting, left = list(jobs), list[tuple[Job, CloudVergeError]]()
+        self._note_logs(waiting)
         try:
             incomplete = [job for job in waiting if not await self._load_links(job.source)]
             while waiting:
@@ -163,6 +167,9 @@ class Restoring:
                 self.stayed.append(path)
             return []
         if not row.is_dir:
+            await self._check_closed(job)
+            if may_be_database(row) and (there is not None or moment_of(source) != DELETED):
+                await self._remove_other_logs(job)
             await self.put_file(row, parent, name)
             return []
         below = {each: inode.ino async for each, inode in self._listing.children(source)}
@@ -177,9 +184,31 @@ class Restoring:
                 self.count += 1
         if self._manner.replaces or folder in self._new_folders:
             self._folders[folder] = job
-        return [
+        jobs = [
             Job(ino, folder, each, f"{path.rstrip('/')}/{os.fsdecode(each)}") for each, ino in below.items()
         ]
+        self._note_logs(jobs)
+        return jobs
+
+    def _note_logs(self, jobs: Iterable[Job]) -> None:
+        self._logs.update((job.parent, job.name) for job in jobs if job.name.endswith(LOGS))
+
+    async def _remove_other_logs(self, job: Job) -> None:
+        """sqlite would apply a newer log to the restored database. The history keeps it with its own one."""
+        for place in logs_of((job.parent, job.name)):
+            log = await self._core.retry(self._there, *place)
+            if log is not None and log.is_file and place not in self._logs:
+                await self.remove(*place, log)
+                self.count += 1
+
+    async def _check_closed(self, job: Job) -> None:
+        """A program that has a database and its log open would mix their old and restored pages."""
+        core, database = self._core, database_of((job.parent, job.name))
+        there = await core.retry(self._there, *database)
+        if there is not None and may_be_database(there) and core.handles.has_writer(there.ino):
+            for place in logs_of(database):
+                if await core.retry(self._there, *place) is not None:
+                    raise Refused(Code.BUSY, f"a program has the database {os.fsdecode(database[1])} open")
 
     def _there(self, parent: int, name: bytes) -> Inode | None:
         self._core.check_readable(parent)
@@ -370,6 +399,11 @@ class Restoring:
         for op in ops:
             core.ledger.accept(op)
             self._changed.add(ino)
+
+
+def may_be_database(row: Inode) -> bool:
+    """Whether a file consists of whole pages."""
+    return row.is_file and row.size > 0 and not row.size % PAGE_BYTES_MIN
 
 
 def _stored(row: Inode) -> int:

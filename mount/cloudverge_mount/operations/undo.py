@@ -91,7 +91,8 @@ class Undo:
                 await self._plan_mtime(ino, mtime_ns)
         edited = [ino for ino, (_, is_edited) in self._states.items() if is_edited and ino in meant]
         rewrites = [step for ino in edited if ino not in theirs and (step := await self._rewrite(ino))]
-        self.staying = sorted(self._path(ino, b"") for ino in staying | theirs.intersection(edited))
+        places = {ino: (ino, b"") for ino in theirs.intersection(edited)} | staying
+        self.staying = sorted(self._path(*place) for place in places.values())
         # Rewrites come first: after a rename, the history would need another moment to keep the file.
         return rewrites + [step._replace(path=self._path(step.parent, step.name)) for step in steps]
 
@@ -124,8 +125,8 @@ class Undo:
 
     async def _name_steps(
         self, before: dict[Place, int], theirs: set[int], moved: set[int]
-    ) -> tuple[list[Step], set[int]]:
-        """Also returns the inodes that stay because of others."""
+    ) -> tuple[list[Step], dict[int, Place]]:
+        """Also returns the inodes that stay because of others, each with its place for ``_path``."""
         folders = {parent for parent, _ in before}
         gone = {folder for folder in folders if await self._row(folder) is None}
         named = {place: None if place[0] in gone else await self._named(*place) for place in before}
@@ -150,8 +151,8 @@ class Undo:
                 then = replace(root_inode(0, 0o700), ino=InodeId(ino))  # what was in it needs a folder
             wanted[place] = Wanted(ino, alive, then)
         plan = NamePlan(wanted, found, leaving, self._created, gone)
-        staying = {each.ino for place, each in wanted.items() if place not in plan.wanted}
-        staying |= {now.ino for at, now in found.items() if at not in plan.leaving and at not in wanted}
+        staying = {each.ino: (each.ino, b"") for place, each in wanted.items() if place not in plan.wanted}
+        staying |= {now.ino: at for at, now in found.items() if at not in plan.leaving and at not in wanted}
         return plan.steps(), staying
 
     async def _plan_mtime(self, ino: int, mtime_ns: int | None) -> None:

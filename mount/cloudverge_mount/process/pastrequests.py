@@ -7,16 +7,18 @@ UTF-8 are escaped as in Python file names. Each answer is one JSON object.
 
 import os
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from msgspec.structs import asdict
 
+from cloudverge_mount.journal.merging.programfiles import LOGS
 from cloudverge_mount.metadata.momentnames import exact_time, just_before
 from cloudverge_mount.metadata.virtualfolders import path_of, snapshots_in
 from cloudverge_mount.operations.filesystem import Caller
 from cloudverge_mount.operations.keeping import keep_state
 from cloudverge_mount.operations.pastfiles import PastFiles, Source, shown
-from cloudverge_mount.operations.restore import PLAIN, Job, Manner, Restoring
+from cloudverge_mount.operations.restore import PLAIN, Job, Manner, Restoring, may_be_database
 from cloudverge_mount.operations.undo import Undo
 from cloudverge_mount.operations.vfs import Vfs
 from cloudverge_mount.servers.metaserver import MetaClient
@@ -174,6 +176,19 @@ class PastRequests:
             moment = moment_of(source.inode.ino) if to is None else 0
             folder = await self._folder(restoring, place[:-1], moment)
             jobs.append(Job(source.inode.ino, folder, place[-1] if place else b"", shown(place)))
+            if place:
+                jobs += await self._logs(source, jobs[-1])
+        return list(dict.fromkeys(jobs))
+
+    async def _logs(self, source: Source, job: Job) -> list[Job]:
+        """The jobs for the logs that a database had in the same moment: they have a part of its rows."""
+        if not may_be_database(source.inode) or moment_of(source.inode.ino) == DELETED:
+            return []
+        jobs = []
+        for end in LOGS:
+            with suppress(Refused):  # no such name, or one that is too long
+                log = await self._vfs.names.lookup(source.inode.parent, source.path[-1] + end)
+                jobs.append(Job(log.ino, job.parent, job.name + end, job.path + end.decode()))
         return jobs
 
     async def _commit(
@@ -298,12 +313,13 @@ class PastRequests:
         name = os.fsencode(request.get("name", ""))
         if name:
             check_name(name)
-        folder = await self._snapshot_folder(_names(request["path"]) if name else (), may_be_gone=remove)
+        path = _names(request["path"]) if name else ()
+        folder = await self._snapshot_folder(path, name if remove else b"")
         reply = await self._meta.snapshot(Snapshot(self._space, folder, name, remove=remove))
         folders = dict(reply.folders)
-        if name:  # the name may have meant another state
-            self._core.loader.virtual.outdated(snapshots_in(folder))
-            self._core.drop_in_kernel([snapshots_in(folder)], [(snapshots_in(folder), name)])
+        if name and (now := await self._files.now(path)):  # the name may have meant another state
+            self._core.loader.virtual.outdated(snapshots_in(now.ino))
+            self._core.drop_in_kernel([snapshots_in(now.ino)], [(snapshots_in(now.ino), name)])
         return {
             "warning": reply.warning,
             "snapshots": [
@@ -317,22 +333,20 @@ class PastRequests:
             ],
         }
 
-    async def _snapshot_folder(self, path: tuple[bytes, ...], *, may_be_gone: bool) -> InodeId:
-        """The folder at this path. If it was deleted, its snapshots are listed with its number as the path."""
+    async def _snapshot_folder(self, path: tuple[bytes, ...], removed: bytes) -> InodeId:
+        """The folder at this path. The snapshot to be ``removed`` can belong to a deleted one that had this path."""
+        if removed:
+            reply = await self._meta.snapshot(Snapshot(self._space))
+            folders = dict(reply.folders)
+            for each in reply.snapshots:
+                paths = path_of(folders, each.folder, b""), path_of({}, each.folder, b"")
+                if each.name == removed and shown(path) in paths:
+                    return each.folder
         found = await self._files.now(path)
-        if found is not None and found.is_dir:
-            return found.ino
-        if not may_be_gone:
-            raise Refused(Code.NOT_FOUND, f"there is no folder {shown(path)}")
-        reply = await self._meta.snapshot(Snapshot(self._space))
-        folders = dict(reply.folders)
-        for each in reply.snapshots:
-            if path_of(folders, each.folder, b"") == shown(path):
-                return each.folder
-        raise Refused(
-            Code.NOT_FOUND,
-            f"there is no folder {shown(path)}: if it was deleted, name it as cv snapshots does",
-        )
+        if found is None or not found.is_dir:
+            advice = ": if it was deleted, name it as cv snapshots does" if removed else ""
+            raise Refused(Code.NOT_FOUND, f"there is no folder {shown(path)}{advice}")
+        return found.ino
 
     async def _retention(self, request: Answer) -> Answer:
         reply = await self._meta.retention(
@@ -354,6 +368,7 @@ class PastRequests:
         inos = tuple(found)
         for start in range(0, len(inos), PURGED_AT_ONCE):
             await self._purge_some(inos[start : start + PURGED_AT_ONCE], snapshots=not items)
+        await self._vfs.changes.forget_past()
         return {"purged": len(found)}
 
     async def _purge_some(self, inos: tuple[InodeId, ...], *, snapshots: bool) -> None:
