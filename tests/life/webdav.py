@@ -51,10 +51,12 @@ class App(httpx.Client):
         found = [(_portable(name.decode().encode().rstrip(b"/")), data) for name, data in names]
         missing = []
         for path, node in tree.items():
+            if not (node.is_file or node.is_dir):  # it could take the entry of a folder with a similar name
+                continue
             wanted = _portable(path), node.data if node.is_file else None
             if wanted in found:
                 found.remove(wanted)
-            elif node.is_file or node.is_dir:
+            else:
                 missing.append(wanted)
         both = {"has": found, "lacks": missing}
         return [(word, path, data and data[:14]) for word in both for path, data in both[word]]
