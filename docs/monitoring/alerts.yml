@@ -51,6 +51,14 @@ groups:
         annotations:
           summary: "the newest backup of the metadata is more than two days old"
 
+      # The metric is 0 without any complete backup, so this fires then, too.
+      - alert: CompleteBackupTooOld
+        expr: time() - cloudverge_complete_backup_timestamp_seconds > 2 * 86400
+        for: 1h
+        labels: {severity: page}
+        annotations:
+          summary: "there is no complete backup of the last two days: see cv offsite list on the server"
+
       - alert: RequestsFail
         expr: |
           sum by (job) (rate(cloudverge_requests_total{outcome="failed"}[5m]))

@@ -81,11 +81,12 @@ def test_prometheus_raises_the_alerts_of_a_dead_server(make_cluster, tmp_path):
     mount.sync()
     process = prometheus(cluster, tmp_path)
     try:
-        wait_until(lambda: firing() == {"BackupTooOld"}, 30, "only the backup is missing")
+        no_backups = {"BackupTooOld", "CompleteBackupTooOld"}
+        wait_until(lambda: firing() == no_backups, 30, "only the backups are missing")
         cluster.kill("chunkserver-1")
         dead = {"ServerDown", "ChunksUnavailable", "ChunksIncomplete", "StorageServerSilent"}
         wait_until(lambda: dead <= firing(), 120, "the alerts of a dead server", every_s=1)
-        assert firing() == dead | {"BackupTooOld"}
+        assert firing() == dead | no_backups
     finally:
         process.kill()
         process.wait()

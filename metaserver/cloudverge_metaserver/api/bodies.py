@@ -117,7 +117,29 @@ class ServerOut(pydantic.BaseModel):
     clock_ahead_s: float = pydantic.Field(0.0, description="against the metaserver; negative: behind")
 
 
-class ServersOut(pydantic.BaseModel):
+class BackupOut(pydantic.BaseModel):
+    """The complete backups of ``cv offsite``, without their target and without the reason for a failure."""
+
+    is_set_up: bool
+    set_up_for_s: float = pydantic.Field(description="since the target was chosen")
+    complete_at_s: float | None = pydantic.Field(description="Unix time of the newest one; null: none")
+    age_s: float | None = pydantic.Field(description="of the newest one; null: none")
+    is_paused: bool = pydantic.Field(description="the database has begun a new history since the setup")
+    is_failing: bool = pydantic.Field(description="the last run has failed or died")
+    is_running: bool
+    is_same_disk: bool = pydantic.Field(description="the target is on a disk of the cluster")
+    sent_bytes: int = pydantic.Field(description="by the last run")
+    wanted_bytes: int = pydantic.Field(description="what the last run has to send in all")
+
+
+class ProtectionOut(pydantic.BaseModel):
+    """What protects the files from the loss of a disk."""
+
+    backup: BackupOut
+    is_on_one_disk: bool | None = pydantic.Field(description="all chunkservers share one; null: not known")
+
+
+class ServersOut(ProtectionOut):
     """All chunkservers."""
 
     servers: list[ServerOut]
@@ -156,7 +178,7 @@ class ChunkCount(pydantic.BaseModel):
     live_bytes: int
 
 
-class StatusOut(pydantic.BaseModel):
+class StatusOut(ProtectionOut):
     """The state of the whole cluster."""
 
     cluster: str

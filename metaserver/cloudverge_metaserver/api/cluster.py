@@ -17,7 +17,7 @@ from cloudverge_metaserver.chunks.servers import HEARTBEAT_S, Servers
 from cloudverge_metaserver.database.continuity import Continuity
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.sharedquery import SharedQuery
-from cloudverge_metaserver.upkeep.backups import newest_backup_s
+from cloudverge_metaserver.upkeep.backups import complete_backups, newest_backup_s
 from cloudverge_metaserver.upkeep.consistency import Consistency
 from cloudverge_protocol.ids import ChunkId, Epoch, ServerId, SpaceId
 from cloudverge_wire.clusterid import ClusterIds
@@ -108,11 +108,17 @@ class Cluster:
             "When the newest backup was taken; 0: never",
             registry=registry,
         )
+        complete = Gauge(
+            "cloudverge_complete_backup_timestamp_seconds",
+            "The time of the newest complete backup, with contents; 0: there is none",
+            registry=registry,
+        )
         counts = await self.counts.get()
         unavailable.set(counts.unavailable)
         incomplete.set(counts.incomplete)
         missing.set(counts.missing_bytes)
         backup.set(await newest_backup_s(self.database))
+        complete.set((await complete_backups(self.database)).complete_at_s or 0)
         for state, number in counts.chunks.items():
             chunks.labels(state).set(number)
             live.labels(state).set(counts.live_bytes[state])

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import asdict
 from typing import Annotated, Any, Final
 from urllib.parse import parse_qsl
 
@@ -13,6 +14,7 @@ from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.audit.reader import LIMIT_MAX, Asked, AuditLog, LogOut
 from cloudverge_metaserver.chunks.servers import ServerRow
 from cloudverge_metaserver.namespace.paths import PathOut, Paths
+from cloudverge_metaserver.upkeep.backups import complete_backups, is_on_one_disk
 from cloudverge_metaserver.upkeep.filehealth import FileHealth, HealthOut
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
@@ -43,6 +45,7 @@ def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
     async def servers(request: Request) -> dict[str, object]:
         rows, claims = await cluster.servers.all(), request.state.claims
         shown: dict[str, object] = {"servers": [_shown(row) for row in rows], "is_known": False}
+        shown |= await _protection(cluster, rows)
         with suppress(TimeoutError):
             counts = await asyncio.wait_for(cluster.counts.get(), COUNTED_WITHIN_S)
             spaces = counts.unreadable_spaces
@@ -70,7 +73,13 @@ def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
             "incomplete_chunks": counts.incomplete,
             "missing_bytes": counts.missing_bytes,
             "is_known": counts.is_known,
+            **await _protection(cluster, rows),
         }
+
+
+async def _protection(cluster: Cluster, rows: list[ServerRow]) -> dict[str, object]:
+    backup = await complete_backups(cluster.database)
+    return {"backup": asdict(backup), "is_on_one_disk": is_on_one_disk(rows)}
 
 
 def _add_space(router: APIRouter, paths: Paths, log: AuditLog) -> None:

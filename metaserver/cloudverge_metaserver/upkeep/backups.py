@@ -5,11 +5,16 @@ reads the database, so everything that was in use then is kept from the start.
 
 If the chunkservers get full, the daily backups stop to keep contents, the oldest first. They can still be restored, but
 without the contents of files that were deleted since.
+
+Complete backups, with contents, are made by ``cv offsite``. This module only reads their state, and tells whether the
+loss of one disk would take all copies.
 """
 
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
-from cloudverge_metaserver.chunks.servers import Servers
+from cloudverge_metaserver.chunks.servers import ServerRow, Servers
 from cloudverge_metaserver.database.database import Database
 
 _GIVE_WAY: Final = """
@@ -20,6 +25,35 @@ _GIVE_WAY: Final = """
 _NEWEST: Final = """
     select coalesce(extract(epoch from max(taken_at)), 0)::float8 from meta.backups where finished_at > taken_at
 """
+# The target and the text of the trouble may contain paths, and a ticket does not say who is an administrator. So they
+# are not even read. A run that was killed leaves no trouble, only a ``running_at`` that it does not renew.
+_COMPLETE: Final = """
+    select true as is_set_up,
+        extract(epoch from now() - o.set_at)::float8 as set_up_for_s,
+        extract(epoch from o.complete_at)::float8 as complete_at_s,
+        extract(epoch from now() - o.complete_at)::float8 as age_s,
+        o.history <> c.history as is_paused,
+        o.trouble <> '' or coalesce(o.running_at < now() - interval '1 min', false) as is_failing,
+        coalesce(o.running_at >= now() - interval '1 min', false) as is_running,
+        o.is_same_disk, o.sent_bytes, o.wanted_bytes
+    from meta.offsite o cross join public.cluster c
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class CompleteBackups:
+    """What every user may know about the backups of ``cv offsite``."""
+
+    is_set_up: bool = False
+    set_up_for_s: float = 0.0
+    complete_at_s: float | None = None
+    age_s: float | None = None
+    is_paused: bool = False
+    is_failing: bool = False
+    is_running: bool = False
+    is_same_disk: bool = False
+    sent_bytes: int = 0
+    wanted_bytes: int = 0
 
 
 def needed_since(unused_at: str) -> str:
@@ -44,3 +78,22 @@ async def newest_backup_s(database: Database) -> float:
     """When the newest complete backup was taken, in seconds since 1970; 0: never."""
     async with database.connection() as connection:
         return float(await connection.fetchval(_NEWEST))
+
+
+async def complete_backups(database: Database) -> CompleteBackups:
+    """The state of the backups of ``cv offsite``. Ages go by the database's clock, which has written the times."""
+    async with database.connection() as connection:
+        row = await connection.fetchrow(_COMPLETE)
+    return CompleteBackups(**dict(row)) if row else CompleteBackups()
+
+
+def is_on_one_disk(rows: Sequence[ServerRow]) -> bool | None:
+    """Whether all chunkservers share one disk; None: not known.
+
+    The name of a disk changes with each boot, so an old name that differs from the others proves no second disk.
+    """
+    disks = {row.state.disk for row in rows}
+    if len(disks) == 1 and all(disks):
+        return True
+    current = {row.state.disk for row in rows if row.state.disk and row.is_known and not row.state.silent}
+    return False if len(current) > 1 else None
