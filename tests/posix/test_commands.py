@@ -122,7 +122,9 @@ def test_cvmount_starts_the_cluster_of_the_data_folder_by_default(tmp_path):
     try:
         said = program("cvmount", path, env=settings, within_s=120)
         assert re.match(
-            rf"{path} is mounted, with [0-9.]+ .iB free.* in {folder}/cluster.\n.*umount {path}\n$", said
+            rf"{path} is mounted, with [0-9.]+ .iB free.* in {folder}/cluster.\n"
+            rf"All copies of your files are on one disk.\n.*\n.*umount {path}\n$",
+            said,
         )
         (path / "file").write_bytes(b"content")
         program("cvumount", path, env=settings)
@@ -131,7 +133,7 @@ def test_cvmount_starts_the_cluster_of_the_data_folder_by_default(tmp_path):
         secrets = list((folder / "cluster" / "secrets").glob("user-*.json"))
         assert len(secrets) == 1
         assert secrets[0].stat().st_mode & 0o077 == 0
-        program("cvmount", path, env=settings)
+        assert "one disk" not in program("cvmount", path, env=settings)
         assert (path / "file").read_bytes() == b"content"
         refused = try_program("cv", "down", env=settings)
         assert re.search(f"(?s)in use:.*{path} of .*cvumount.*--force", refused.stderr)

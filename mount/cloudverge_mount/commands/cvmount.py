@@ -4,6 +4,7 @@ It prepares the mountpoint, starts the cluster of this machine if necessary, and
 returns 0 when the space is mounted.
 """
 
+import contextlib
 import getpass
 import os
 import shutil
@@ -25,6 +26,8 @@ from cloudverge_mount.account.profiles import Profiles
 from cloudverge_mount.account.prompts import at_terminal, secret_in
 from cloudverge_mount.account.trust import trusted_ca
 from cloudverge_mount.commands.commandline import MountRequest
+from cloudverge_mount.commands.protection import disk_warning
+from cloudverge_mount.commands.status import status_of
 from cloudverge_mount.kernel.mountoptions import MountOptions, parse_options
 from cloudverge_mount.kernel.mounttable import prepare, resolve
 from cloudverge_mount.process import logs
@@ -39,6 +42,7 @@ from cloudverge_mount.process.statefolders import unsafe_place
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 
 CLUSTER_START_S: Final = 180.0
+FIRST_MOUNT_DONE: Final = "first-mount-done"  # an empty file in the cluster's folder
 
 T = TypeVar("T")
 
@@ -203,8 +207,22 @@ def summary(config: MountConfig) -> str:
     place = config.server_url or f"this machine, in {config.cluster_folder}"
     return (
         f"{config.mountpoint} is mounted, with {free} free. Your files are stored on {place}.\n"
-        f"To unmount: {_unmount_command()} {config.mountpoint}"
+        f"{_first_warning(config)}To unmount: {_unmount_command()} {config.mountpoint}"
     )
+
+
+def _first_warning(config: MountConfig) -> str:
+    """Lines about the disks of this machine's cluster, once. Who cannot write to its folder cannot change them."""
+    folder = config.cluster_folder
+    if folder is None or not os.access(folder, os.W_OK) or os.path.lexists(folder / FIRST_MOUNT_DONE):
+        return ""
+    record = mount_at(config.mountpoint)
+    status = status_of(record) if record else {}
+    if status.get("is_on_one_disk") is None:  # the next mount asks again
+        return ""
+    with contextlib.suppress(OSError):
+        (folder / FIRST_MOUNT_DONE).touch(exist_ok=False)
+    return "".join(f"{line[0].upper()}{line[1:]}.\n" for line in disk_warning(status))
 
 
 def _unmount_command() -> str:

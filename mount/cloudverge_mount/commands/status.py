@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from cloudverge_mount.commands.protection import backup_state, disk_warning
 from cloudverge_mount.commands.terminal import clean, show
 from cloudverge_mount.commands.verdict import name_of, problems_of, verdict
 from cloudverge_mount.kernel.mounttable import resolve
@@ -74,10 +75,12 @@ def status_of(record: MountRecord) -> dict[str, Any]:
 def _in_words(mount: dict[str, Any], verbose: bool) -> str:
     used, quota = mount.get("used_bytes"), mount.get("quota_bytes")
     room = "" if used is None else f", {size_in_words(used)} used"
+    backup = backup_state(mount)
     lines = [
         str(mount["mountpoint"]),
         f"space      {mount['space']}{room}{f' of {size_in_words(quota)}' if quota else ''}",
         f"to upload  {pending_in_words(mount) or ('not known' if mount.get('is_silent') else 'nothing')}",
+        *([f"backup     {backup.text}"] if backup.text and not backup.is_problem else ()),
         *(f"shared     with {device}" for device in mount.get("shared_with", [])),
         *(f"waits      for {device}" for device in mount.get("waits_for", [])),
         *(f"conflict   {conflict}" for conflict in mount.get("conflicts", [])[-CONFLICTS_MAX:]),
@@ -98,6 +101,9 @@ def _details(mount: dict[str, Any]) -> Iterator[str]:
     for server in mount.get("servers", []):
         used, free = (size_in_words(server.get(key) or 0) for key in ("stored_bytes", "free_bytes"))
         yield f"server     {name_of(server)}: {server.get('state')}, {used} used, {free} free"
+    if warning := disk_warning(mount):
+        yield f"disks      {warning[0]}:"
+        yield f"           {warning[1]}"
     if fuse := mount.get("fuse"):
         lacks = f"; this kernel lacks {', '.join(fuse['missing'])}" if fuse["missing"] else ""
         reason = fuse.get("reason", "mounted by an older version")

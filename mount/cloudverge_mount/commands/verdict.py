@@ -6,6 +6,7 @@ It reads only the status that the mounts report (``process/statusreport.py``, an
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
+from cloudverge_mount.commands.protection import backup_state
 from cloudverge_mount.process.pendingwork import pending_in_words, size_in_words
 
 ALMOST_FULL: Final = 0.95
@@ -44,6 +45,8 @@ def problems_of(mount: Status) -> list[str]:
     found = [mount.get("right_ended", ""), *(rule(mount) for rule in rules), *mount["degraded"]]
     if mount.get("unknown") and not mount.get("right_ended"):
         found.append(f"it is not known yet whether your files can be read: {mount['unknown']}")
+    if (backup := backup_state(mount)).is_problem:  # last, because the files themselves are well
+        found.append(f"{backup.text}, or ask your administrator")
     return [problem for problem in dict.fromkeys(found) if problem]
 
 

@@ -112,6 +112,7 @@ class ServerList:
             self.health = {
                 "unknown": "" if told.get("is_known", True) else "not all storage servers have reported yet",
                 "has_unreadable_files": told.get("has_unreadable_files", False),
+                **{key: told[key] for key in ("backup", "is_on_one_disk") if key in told},
             }
         except (httpx.HTTPError, CloudVergeError, ValueError, KeyError, TypeError):
             self._known, self.health = [], {"unknown": "the metaserver did not answer"}

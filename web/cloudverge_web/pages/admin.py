@@ -1,4 +1,4 @@
-"""The page for administrators: accounts and quotas, invitations, and the servers with their disks."""
+"""The page for administrators: accounts and quotas, invitations, the backup, and the servers with their disks."""
 
 from typing import Any, Final
 
@@ -7,6 +7,7 @@ from starlette.responses import Response
 
 from cloudverge_mount.account.answers import NewInvite, UserAccount
 from cloudverge_mount.account.serverapi import People
+from cloudverge_mount.commands.protection import backup_state, disk_warning
 from cloudverge_mount.commands.units import parse_size, quota_in_words
 from cloudverge_mount.process.pendingwork import size_in_words
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
@@ -91,7 +92,7 @@ def _shown(account: UserAccount) -> dict[str, Any]:
 
 
 async def _cluster(visit: Visit) -> dict[str, Any]:
-    """The servers and the state of the copies. Empty if the metaserver does not answer."""
+    """The servers, and the state of the copies and of the backup. Empty if the metaserver does not answer."""
     try:
         place = (await visit.places())[0][0]
         found = await visit.device.people.cluster(await visit.device.people.ticket(place.space))
@@ -108,4 +109,10 @@ async def _cluster(visit: Visit) -> dict[str, Any]:
         for each in found["servers"]
     ]
     missing = size_in_words(found["missing_bytes"]) if found["incomplete_chunks"] else ""
-    return {"servers": servers, "lost": found["unavailable_chunks"], "missing": missing}
+    return {
+        "servers": servers,
+        "lost": found["unavailable_chunks"],
+        "missing": missing,
+        "backup": backup_state(found),
+        "disks": ": ".join(disk_warning(found)),
+    }
