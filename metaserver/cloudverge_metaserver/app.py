@@ -48,7 +48,7 @@ from cloudverge_metaserver.publiclinks.cookie import LinkCookies
 from cloudverge_metaserver.publiclinks.filereader import Contents
 from cloudverge_metaserver.publiclinks.gateway import LinkGateway
 from cloudverge_metaserver.settings import MetaSettings
-from cloudverge_metaserver.upkeep import inventory
+from cloudverge_metaserver.upkeep import copycount, inventory
 from cloudverge_metaserver.upkeep.cleaning import Cleaning
 from cloudverge_metaserver.upkeep.consistency import Consistency
 from cloudverge_metaserver.upkeep.damagereports import Suspicions
@@ -184,7 +184,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         await _first_revocations(revocations)
         sealer = Sealer(database, links, desk)
         suspicions = Suspicions(database, links, desk, sealer)
-        health = FileHealth(database, links, desk, Paths(database))
+        health = FileHealth(database, links, desk, Paths(database), servers)
         cluster = Cluster(
             ids, database, keys, ring, desk, servers, join_token, settings.replicas, suspicions.suspect,
             Consistency(database, Inventory(database, links, desk), audit.check, servers, health), revocations.lately,
@@ -283,6 +283,19 @@ def _jobs(settings: MetaSettings, cluster: Cluster, links: Links, sealer: Sealer
     cleaning = Cleaning(database, servers, links, desk, settings.delete_grace_s)
     repairer = Repairer(database, servers, links, desk, sealer, settings.settle_s)
     cluster.repaired_bytes_per_s = repairer.bytes_per_s
+    repair = Job("repair", repairer.run, 5.0, database)
+
+    def look_at_all_chunks() -> None:
+        repairer.spreading.begin()
+        repair.kick()
+
+    copies = Job("copies", copycount.CopyCount(database, look_at_all_chunks).run, copycount.EVERY_S)
+
+    def copies_changed() -> None:
+        copies.kick()
+        look_at_all_chunks()
+
+    servers.copies_changed = copies_changed
     return _Jobs(
         (
             Job("seal", Abandoned(database, sealer).run, 2.0),
@@ -290,7 +303,8 @@ def _jobs(settings: MetaSettings, cluster: Cluster, links: Links, sealer: Sealer
             Job("delete", deletion.run, 3.0, database),
             Job("clean", cleaning.run, CLEAN_EVERY_S, database),
             Job("thin", Thinning(database, servers, settings.retention).run, 10.0, database),
-            Job("repair", repairer.run, 5.0, database),
+            repair,
+            copies,
             Job("inventory", Inventory(database, links, desk).run, inventory.EVERY_S, database),
             Job("audit", audit.auditor.run, 1.0),
             Job("lost chunks", LostChunks(database, servers, links, desk).run, 3600.0, database),

@@ -2,5 +2,5 @@
 
 Reading order: ``frameport`` (requests of mounts); ``routes`` (the HTTP application and its token check), with one
 module for each kind of caller: ``publicroutes``, ``peopleroutes``, ``serverroutes``, ``operatorroutes``; ``bodies``
-(their JSON); ``cluster`` (the objects that they share).
+and ``copybodies`` (their JSON); ``cluster`` (the objects that they share).
 """

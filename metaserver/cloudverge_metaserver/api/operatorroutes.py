@@ -17,8 +17,10 @@ from cloudverge_metaserver.api.bodies import (
     RepairsOut,
 )
 from cloudverge_metaserver.api.cluster import Cluster
+from cloudverge_metaserver.api.copybodies import AllCopiesOut, CopiesBody, SpaceCopiesOut
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.consistency import Progress
+from cloudverge_metaserver.upkeep.copycount import list_copies, set_copies
 from cloudverge_metaserver.upkeep.serverremoval import Removal
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ServerId
@@ -28,6 +30,7 @@ MOUNTS: Final = "/v1/mounts"
 METRICS: Final = "/metrics"
 REPAIRS: Final = "/v1/repairs"
 CHECK: Final = "/v1/check"
+COPIES: Final = "/v1/servers/copies"
 
 _ACTIVE: Final = """
     select s.user_name as user, s.device_name as device, s.mountpoint from meta.sessions s
@@ -92,12 +95,33 @@ def make_operator_routes(cluster: Cluster) -> APIRouter:
         await removal.keep(ServerId(server))
 
     _add_check(router, cluster)
+    _add_copies(router, cluster)
 
     @router.get(METRICS, response_class=Response, responses={200: text("Prometheus' text format")})
     async def metrics() -> Response:
         return Response(await cluster.metrics(), media_type=CONTENT_TYPE_LATEST)
 
     return router
+
+
+def _add_copies(router: APIRouter, cluster: Cluster) -> None:
+    """The routes of ``cv copies``."""
+
+    @router.get(COPIES)
+    async def copies() -> AllCopiesOut:
+        """The number of copies that each space keeps."""
+        running = [row.state for row in await cluster.servers.all() if not row.state.silent]
+        return AllCopiesOut(
+            spaces=[SpaceCopiesOut(**asdict(each)) for each in await list_copies(cluster.database)],
+            default=cluster.replicas,
+            disks=len({server.on_disk for server in running}),
+        )
+
+    @router.put(COPIES, responses=problems(404))
+    async def change_copies(body: CopiesBody) -> AllCopiesOut:
+        """Change the number of copies of spaces. Copies are made and removed in the background."""
+        await set_copies(cluster.database, cluster.servers, set(body.spaces), body.copies)
+        return await copies()
 
 
 def _add_check(router: APIRouter, cluster: Cluster) -> None:

@@ -32,6 +32,12 @@ class ServerState:
     draining: bool = False
     silent: bool = False
     disk: str = ""  # the same for servers that share one; "": unknown
+    is_disk_stale: bool = False  # ``disk`` may be from before a reboot, which changes it
+
+    @property
+    def on_disk(self) -> tuple[str, str]:
+        """Equal for servers on one disk. Those of a machine whose disks are unknown count as sharing one."""
+        return self.host, self.disk
 
     @property
     def place(self) -> Place:

@@ -11,7 +11,7 @@ Only the time counts during which the metaserver and its database could have hea
 
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import astuple, dataclass
 from typing import Final
 
@@ -155,6 +155,8 @@ class Servers:
         self._full_since_s: float | None = None
         self._receipt_keys: dict[ServerId, bytes] = {}  # they never change
         self._clocks: dict[ServerId, float] = {}  # of those that have reported to this process
+        self._beating: set[ServerId] = set()  # have sent this process a heartbeat since they registered
+        self.copies_changed: Callable[[], None] = lambda: None  # called when a space keeps another number
 
     def admit(self, server: ServerId, clock_ahead_s: float = 0.0) -> None:
         """A server has reported, and this database is its own."""
@@ -211,6 +213,7 @@ class Servers:
             raise Denied(
                 Code.FORBIDDEN, "a chunkserver with this uuid is registered under another receipt key"
             )
+        self._beating.discard(server)
         return ServerId(server)
 
     async def check_heartbeat(self, server: ServerId, body: bytes, proof: str) -> None:
@@ -234,6 +237,7 @@ class Servers:
             known = await connection.fetchval(_BEAT, server, *astuple(said))
         if known is None:
             raise Refused(Code.NOT_FOUND, _NOT_REGISTERED)
+        self._beating.add(server)
 
     async def all(self) -> list[ServerRow]:
         """Every server."""
@@ -256,7 +260,7 @@ class Servers:
         return len(rows) - full < await self.most_copies()
 
     async def most_copies(self) -> int:
-        """The most copies that a space keeps. This number is fixed when the space is created."""
+        """The most copies that a space keeps."""
         async with self._database.connection() as connection:
             return max(self.copies, await connection.fetchval("select max(replicas) from meta.spaces") or 0)
 
@@ -290,6 +294,7 @@ class Servers:
 
     def _row(self, record: asyncpg.Record, steady_s: float, free_bytes: int) -> ServerRow:
         unheard_s = record["unheard_s"]
+        silent = is_silent(unheard_s, steady_s)
         state = ServerState(
             ServerId(record["server"]),
             record["host"],
@@ -299,8 +304,9 @@ class Servers:
             record["open_chunks"],
             record["full"],
             record["draining"],
-            is_silent(unheard_s, steady_s),
+            silent,
             record["disk"],
+            bool(record["disk"]) and (silent or record["server"] not in self._beating),
         )
         lost = is_lost(unheard_s, steady_s, self._lost_after_s)
         return ServerRow(

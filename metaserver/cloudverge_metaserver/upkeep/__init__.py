@@ -3,5 +3,5 @@
 Reading order: ``jobs`` (runs the others; seals abandoned chunks); ``repairplan`` (decides, pure), ``repair`` (acts),
 ``spreading``, ``damagereports``, ``inventory``, ``movedcopies``; ``deadchunks``, ``cleaning``, ``allextents``,
 ``backups``; ``thinning``, ``purging``; ``orphans``, ``deletedspaces``, ``oplogpruning``, ``revokedtickets``;
-``serverremoval``; ``filehealth`` (``cv doctor``), ``consistency`` (``cv fsck``).
+``serverremoval``, ``copycount``; ``filehealth`` (``cv doctor``), ``consistency`` (``cv fsck``).
 """

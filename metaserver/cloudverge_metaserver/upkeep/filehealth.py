@@ -23,10 +23,12 @@ import pydantic
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import unpack_extents
 from cloudverge_metaserver.namespace.paths import PathOut, Paths, real_ino, shown_ino
 from cloudverge_metaserver.upkeep.allextents import all_extents
+from cloudverge_metaserver.upkeep.movedcopies import MovedCopies
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, ChunkId, InodeId, ServerId, SpaceId
 from cloudverge_protocol.inodes import Extent, Extents
@@ -130,7 +132,10 @@ class Chunk(NamedTuple):
 class FileHealth:
     """Answers one question at a time, because each can read a lot."""
 
-    def __init__(self, database: Database, links: Links, desk: TicketDesk, paths: Paths) -> None:
+    def __init__(
+        self, database: Database, links: Links, desk: TicketDesk, paths: Paths, servers: Servers
+    ) -> None:
+        self._servers = servers
         self._database, self._links, self._desk, self._paths = database, links, desk, paths
         self._turn = asyncio.Lock()
 
@@ -152,7 +157,13 @@ class FileHealth:
         while True:
             async with self._database.connection() as connection:
                 numbers = [row["chunk"] for row in await connection.fetch(_IN_USE, space, last, ASKED_MAX)]
-            affected = await self._affected(space, 0, await self._copies_of(numbers, away))
+            chunks = await self._copies_of(numbers, away)
+            # cv restore-backup asks this before repair had the time to find copies that have moved.
+            hopeless = [number for number, each in chunks.items() if not any(c.is_good for c in each.copies)]
+            if hopeless:
+                await MovedCopies(self._database, self._servers, self._links, self._desk).find(hopeless)
+                chunks |= await self._copies_of(hopeless, away)
+            affected = await self._affected(space, 0, chunks)
             found.update(ino for ino, size_bytes in affected.items() if size_bytes)
             if len(numbers) < ASKED_MAX:
                 return found

@@ -3,14 +3,10 @@
 Replicas disappear, for example, when a file system is repaired or a disk returns to an older snapshot. A round asks
 each chunkserver for all replicas that the database lists as GOOD there. Those that it does not have completely are
 marked BAD, and ``repair`` replaces them.
-
-A server that was away for long can return after its replicas were replaced. Then a chunk has too many. Those that are
-not needed are marked STALE, and ``repair`` removes them.
 """
 
 import time
 from collections import defaultdict
-from collections.abc import Collection
 from typing import Final
 
 import asyncpg
@@ -41,28 +37,6 @@ _BAD: Final = """
     update meta.replicas set state = 4, changed_at = clock_timestamp()
     where server = $1 and chunk = any($2::bigint[]) and state = 2 and changed_at < $3
 """
-_TOO_MANY: Final = """
-    select c.space, array_agg(c.chunk) as chunks from unnest($1::bigint[]) k(chunk)
-    join meta.chunks c on c.chunk = k.chunk and c.state = 2 and c.wanted_replicas < (
-        select count(*) from meta.replicas r where r.chunk = c.chunk and r.state = 2)
-    group by c.space
-"""
-# The replicas that stay are on as many hosts as possible, then on the servers with the most free space.
-_LEAVE_OUT: Final = """
-    with answering as (
-        select r.chunk, r.server, c.wanted_replicas, s.free_bytes,
-            row_number() over (partition by r.chunk, s.host order by s.free_bytes desc, s.server) as on_host
-        from unnest($1::bigint[]) k(chunk) join meta.chunks c on c.chunk = k.chunk and c.state = 2
-        join meta.replicas r on r.chunk = c.chunk and r.state = 2
-        join meta.servers s on s.server = r.server and s.removed_at is null and not s.draining
-            and s.last_seen > clock_timestamp() - interval '1 min'
-    ), ranked as (
-        select *, row_number() over (partition by chunk order by on_host, free_bytes desc, server) as place
-        from answering
-    )
-    update meta.replicas r set state = 5, changed_at = clock_timestamp() from ranked k
-    where r.chunk = k.chunk and r.server = k.server and k.place > k.wanted_replicas
-"""
 
 
 class Inventory:
@@ -81,7 +55,6 @@ class Inventory:
             by_server[Place(ServerId(row["server"]), row["host"], row["frame_port"])].append(row)
         for place, listed in by_server.items():
             await self._compare(place, listed)
-        await self._leave_out({row["chunk"] for row in rows})
         goes_on = len(rows) == AT_ONCE
         self._after = (rows[-1]["chunk"], rows[-1]["server"]) if goes_on else (0, 0)
         return goes_on
@@ -102,10 +75,3 @@ class Inventory:
             _log.warning("replicas are missing", server=place.server, space=space, chunks=len(chunks))
             async with self._database.on_space(space) as connection:
                 await connection.execute(_BAD, place.server, chunks, listed[0]["at"])
-
-    async def _leave_out(self, chunks: Collection[int]) -> None:
-        async with self._database.connection() as connection:
-            rows = await connection.fetch(_TOO_MANY, list(chunks))
-        for row in rows:
-            async with self._database.on_space(SpaceId(row["space"])) as connection:
-                await connection.execute(_LEAVE_OUT, row["chunks"])

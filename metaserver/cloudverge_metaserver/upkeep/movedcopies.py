@@ -1,16 +1,17 @@
 """Differences between a restored database and the chunkservers.
 
-*Moved copies*: repair or an operator may have moved copies since the backup. If no listed copy of a chunk is good, all
-chunkservers are asked for others.
+*Moved copies*: repair or an operator may have moved copies since the backup. If no running server has a good listed
+copy of a chunk, all chunkservers are asked for others. A chunk that was still written at the backup is sealed there.
 
 *Lost chunks*: chunks that were made after the backup are in no list, but use disk space. They are deleted a week after
 the restore. Until then, a newer backup can still be restored.
 """
 
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
+import asyncpg
 import structlog
 
 from cloudverge_metaserver.access.tickets import TicketDesk
@@ -19,7 +20,6 @@ from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.seal import confirms
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.upkeep.repairplan import SealedChunk
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ChunkId, ServerId
 from cloudverge_protocol.messages import Empty, FrameType, ReplicaDelete, ReplicaStat, ReplicaStates
@@ -27,11 +27,24 @@ from cloudverge_protocol.messages import Empty, FrameType, ReplicaDelete, Replic
 _log = structlog.get_logger("cloudverge.metaserver")
 
 AGAIN_AFTER_S: Final = 3600.0
-KNOWN_MAX: Final = 100_000
+FAILED_AGAIN_AFTER_S: Final = 30.0
+KNOWN_MAX: Final = 500_000
 LOST_AFTER_S: Final = 7 * 24 * 3600.0
 AT_ONCE: Final = 1000
 GAP_MAX: Final = 20  # requests without an answer: then there are no more lost chunks
 
+_SOUGHT: Final = """
+    select chunk, space, coalesce(sealed_length, greatest(durable_length, committed_end)) as length
+    from meta.chunks where chunk = any($1::bigint[]) and state <> 4
+"""
+# An unsealed chunk gets another member, which its seal then asks.
+_FOUND: Final = """
+    insert into meta.replicas as r (chunk, server, state, position)
+    select chunk, $2, case when state = 2 then 2 else 1 end, 100 from meta.chunks
+    where chunk = $1 and state <> 4 and coalesce(sealed_length, greatest(durable_length, committed_end)) <= $3
+    on conflict (chunk, server) do update set state = excluded.state, changed_at = clock_timestamp()
+        where r.state in (4, 5)
+"""
 _LOST: Final = """
     select first from meta.lost_chunks where since < clock_timestamp() - $1::float8 * interval '1 s' order by first
 """
@@ -49,35 +62,46 @@ async def _held(
 
 
 class MovedCopies:
-    """Finds complete copies on servers that the database does not list. Asks for each chunk once an hour at most."""
+    """Finds complete copies on servers that the database does not list, and lists them.
 
-    def __init__(self, links: Links, desk: TicketDesk) -> None:
-        self._links, self._desk = links, desk
-        self._asked: dict[ChunkId, float] = {}
+    It remembers its questions for each server, because after a restore, the server with the copy may register late.
+    """
 
-    async def find(
-        self, chunks: Collection[SealedChunk], servers: Mapping[ServerId, ServerState]
-    ) -> list[tuple[SealedChunk, ServerId]]:
-        """Copies of these chunks, none of which has a good one."""
-        now_s = time.monotonic()
-        due = [
-            each for each in chunks if self._asked.get(each.chunk, -AGAIN_AFTER_S) + AGAIN_AFTER_S <= now_s
-        ]
-        if not due:
-            return []
-        if len(self._asked) > KNOWN_MAX:
-            self._asked.clear()
-        self._asked.update((each.chunk, now_s) for each in due)
-        found = []
-        for server in servers.values():
-            held = None if server.silent else await self._ask(server, due)
-            for chunk, state in zip(due, held.states if held else (), strict=False):
-                if confirms(state, chunk.length):
-                    found.append((chunk, server.server))
+    def __init__(self, database: Database, servers: Servers, links: Links, desk: TicketDesk) -> None:
+        self._database, self._servers, self._links, self._desk = database, servers, links, desk
+        self._due_s: dict[tuple[ServerId, ChunkId], float] = {}
+
+    async def find(self, chunks: Collection[ChunkId]) -> set[ChunkId]:
+        """Those of the chunks for which a copy was found. Asks a server for each chunk once an hour at most."""
+        found = set[ChunkId]()
+        if not chunks:
+            return found
+        if len(self._due_s) > KNOWN_MAX:
+            self._due_s.clear()
+        async with self._database.connection() as connection:
+            rows = [row for row in await connection.fetch(_SOUGHT, list(chunks)) if row["length"]]
+        for server in [row.state for row in await self._servers.all() if not row.state.silent]:
+            now_s = time.monotonic()
+            due = [row for row in rows if self._due_s.get((server.server, row["chunk"]), now_s) <= now_s]
+            for at in range(0, len(due), AT_ONCE):
+                if not await self._ask(server, due[at : at + AT_ONCE], found):
+                    break
         return found
 
-    async def _ask(self, server: ServerState, chunks: Sequence[SealedChunk]) -> ReplicaStates | None:
-        return await _held(self._links, self._desk, server, [each.chunk for each in chunks])
+    async def _ask(self, server: ServerState, rows: Sequence[asyncpg.Record], found: set[ChunkId]) -> bool:
+        """Whether the server has answered."""
+        held = await _held(self._links, self._desk, server, [row["chunk"] for row in rows])
+        for row, state in zip(rows, held.states if held else (), strict=False):
+            if confirms(state, row["length"]):
+                async with self._database.on_space(row["space"]) as connection:
+                    if (
+                        await connection.execute(_FOUND, row["chunk"], server.server, state.length)
+                        != "INSERT 0 0"
+                    ):
+                        found.add(row["chunk"])
+        due_s = time.monotonic() + (AGAIN_AFTER_S if held else FAILED_AGAIN_AFTER_S)
+        self._due_s.update(((server.server, row["chunk"]), due_s) for row in rows)
+        return held is not None
 
 
 class LostChunks:

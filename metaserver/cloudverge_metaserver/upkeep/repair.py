@@ -5,14 +5,14 @@ answer gets no more work in the same pass.
 
 Replicas that were not told the final length are told now. Then the job carries out the decisions of ``repairplan``. A
 replica is removed only after R others have been verified completely (REPLICA_VERIFY). With nothing else to do, it
-copies chunks to further machines (``spreading``).
+takes the chunks that ``spreading`` finds.
 """
 
 import asyncio
 import random
 import time
 from collections import Counter, defaultdict, deque
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Final, TypeVar
 
@@ -37,7 +37,7 @@ from cloudverge_metaserver.upkeep.repairplan import (
 from cloudverge_metaserver.upkeep.spreading import Spreading
 from cloudverge_protocol import messages
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
-from cloudverge_protocol.ids import ServerId
+from cloudverge_protocol.ids import ChunkId, ServerId
 from cloudverge_protocol.messages import (
     FrameType,
     Message,
@@ -56,6 +56,7 @@ COPY_WITHIN_S: Final = 120.0
 COMPLETE_AGAIN_S: Final = 300.0  # for chunks that only wait for the return of a server
 SPEED_OVER_S: Final = 60.0
 FAILURES_MAX: Final = 2  # of one chunkserver in a pass
+DAMAGED_MAX: Final = 10_000
 WRITES_AT_ONCE: Final = 3  # so that repair leaves database connections for others
 
 _UNTOLD: Final = """
@@ -84,12 +85,15 @@ _UNWELL: Final = """
 """
 _CHUNKS: Final = """
     select c.chunk, c.space, c.epoch, c.sealed_length, c.wanted_replicas, c.kept_bytes is not null as cleaned,
-        array_agg(r.server) as servers, array_agg(r.state) as states
+        r.servers, r.states
     from unnest($1::bigint[]) k(chunk)
     join meta.chunks c on c.chunk = k.chunk and c.state = 2
-    join meta.replicas r on r.chunk = c.chunk and r.state <> 6
-    group by c.chunk
+    cross join lateral (
+        select coalesce(array_agg(server), '{}') as servers, coalesce(array_agg(state), '{}') as states
+        from meta.replicas where chunk = c.chunk and state <> 6
+    ) r
 """
+_DAMAGED: Final = "select chunk from meta.chunks where state in (1, 3) and state = 3 limit $1"
 _TRIED: Final = """
     update meta.chunks set tried_at = clock_timestamp() + $2::float8 * interval '1 s' where chunk = any($1::bigint[])
 """
@@ -131,8 +135,8 @@ class Repairer:
         self._settle_s = settle_s  # a server that was only restarted is back by then
         self._alone_with: defaultdict[ServerId, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._failures: Counter[ServerId] = Counter()  # in this pass; a time-out may be the fault of a source
-        self._moved = MovedCopies(links, desk)
-        self._spreading = Spreading(database)
+        self._moved = MovedCopies(database, servers, links, desk)
+        self.spreading = Spreading(database, sealer)
         self._writing = asyncio.Semaphore(WRITES_AT_ONCE)
         self._round_began_at: datetime | None = None  # by the clock of the database; None: now
         self._copied: deque[tuple[float, int]] = deque(maxlen=10_000)  # when, and how many bytes
@@ -148,24 +152,53 @@ class Repairer:
         servers = {row.state.server: row.state for row in rows}
         leaving = {row.state.server for row in rows if row.lost or row.state.draining}
         await self._tell_untold([s.server for s in servers.values() if not s.silent])
-        chunks = await self._unwell(leaving)
-        if not chunks:
-            chunks = await self._chunks(await self._spreading.next(servers.values()))
-        hopeless = [chunk for chunk in chunks if WELL.isdisjoint(chunk.replicas.values())]
-        for chunk, server in await self._moved.find(hopeless, servers):
-            await self._note(chunk, server, ReplicaState.GOOD)
-        plans = [
-            plan_repair(chunk, servers, lambda s: s in leaving or s not in servers, random.random)
-            for chunk in chunks
-        ]
-        idle = [plan for plan in plans if is_idle(plan)]
+        async with self._database.connection() as connection:
+            damaged = [row["chunk"] for row in await connection.fetch(_DAMAGED, DAMAGED_MAX)]
+        if await self._moved.find(damaged):
+            self.spreading.retry()  # when they are sealed
+        unwell = await self._plans(await self._unwell(leaving), servers, leaving)
+        idle = [plan for plan in unwell if is_idle(plan)]
         await self._note_tried([plan.chunk for plan in idle if plan.copies < plan.chunk.wanted])
         complete = [plan.chunk for plan in idle if plan.copies >= plan.chunk.wanted]
         await self._note_tried(complete, COMPLETE_AGAIN_S)
+        if len(idle) < len(unwell):
+            await self._carry_out(unwell)
+            return True
+        misplaced = await self._plans(
+            await self._chunks(await self.spreading.next(servers)), servers, leaving
+        )
+        lacks_room = any(is_idle(p) and p.sources and p.copies < p.chunk.wanted for p in misplaced)
+        if not await self._carry_out(misplaced) or lacks_room:
+            self.spreading.retry()
+        return bool(unwell) or self.spreading.goes_on
+
+    async def _plans(
+        self, chunks: Sequence[SealedChunk], servers: Mapping[ServerId, ServerState], leaving: set[ServerId]
+    ) -> list[RepairPlan]:
+        answering = {server.server for server in servers.values() if not server.silent}
+        hopeless = [
+            chunk.chunk
+            for chunk in chunks
+            if not any(state in WELL and server in answering for server, state in chunk.replicas.items())
+        ]
+        if found := await self._moved.find(hopeless):
+            chunks = [*(chunk for chunk in chunks if chunk.chunk not in found), *await self._chunks(found)]
+        return [
+            plan_repair(chunk, servers, lambda s: s in leaving or s not in servers, random.random)
+            for chunk in chunks
+        ]
+
+    async def _carry_out(self, plans: Sequence[RepairPlan]) -> bool:
+        """Whether each plan had an effect."""
         plans = by_urgency([plan for plan in plans if not is_idle(plan)])
         self._failures.clear()
-        await asyncio.gather(*(self._try(plan) for plan in plans))
-        return bool(chunks) or self._spreading.goes_on
+        worked = await asyncio.gather(*(self._try(plan) for plan in plans))
+        copied: list[ChunkId] = [
+            p.chunk.chunk for p, did in zip(plans, worked, strict=True) if did and not p.surplus
+        ]
+        if copied:
+            self.spreading.follow_up(copied)
+        return all(worked)
 
     async def _tell_untold(self, answering: list[ServerId]) -> None:
         async with self._database.connection() as connection:
@@ -203,11 +236,12 @@ class Repairer:
             async with self._writing, self._database.connection() as connection:
                 await connection.execute(_TRIED, [chunk.chunk for chunk in chunks], rest_s)
 
-    async def _try(self, plan: RepairPlan) -> None:
+    async def _try(self, plan: RepairPlan) -> bool:
         try:
-            await self._repair(plan)
+            return await self._repair(plan)
         except CloudVergeError as error:
             _log.info("repair put off", chunk=plan.chunk.chunk, reason=error.message)
+            return False
 
     async def _work(
         self, server: ServerState, kind: FrameType, message: Callable[[], Awaitable[Message]], reply: type[R]
@@ -226,19 +260,21 @@ class Repairer:
                 self._failures[server.server] += FAILURES_MAX if error.code == Code.UNREACHABLE else 1
                 raise
 
-    async def _repair(self, plan: RepairPlan) -> None:
+    async def _repair(self, plan: RepairPlan) -> bool:
+        """Whether a replica was made good, or the surplus was removed."""
         chunk = plan.chunk
         await self._note_tried([chunk])
-        missing = max(chunk.wanted - plan.copies, len(plan.copy_to))
+        if plan.surplus:
+            return await self._drop_surplus(plan)
+        missing = before = max(chunk.wanted - plan.copies, len(plan.copy_to))
         for server in plan.mend:
             missing -= await self._fetch(chunk, server, plan.sources)
         for server in plan.take_back:
             if missing > 0:
                 missing -= await self._take_back(chunk, server)
         for server in plan.copy_to[: max(0, missing)]:
-            await self._fetch(chunk, server, plan.sources)
-        if plan.surplus:
-            await self._drop_surplus(plan)
+            missing -= await self._fetch(chunk, server, plan.sources)
+        return missing < before
 
     async def _take_back(self, chunk: SealedChunk, server: ServerState) -> bool:
         """Whether a stale replica has the whole chunk after all."""
@@ -291,8 +327,8 @@ class Repairer:
             await connection.execute(_WHOLE, chunk.chunk)
         return bool(done == "INSERT 0 1")
 
-    async def _drop_surplus(self, plan: RepairPlan) -> None:
-        """Remove surplus replicas if R others are complete."""
+    async def _drop_surplus(self, plan: RepairPlan) -> bool:
+        """Remove surplus replicas if R others are complete; returns whether they are."""
         chunk = plan.chunk
         whole: list[ServerId] = []
         for server in plan.sources:
@@ -303,7 +339,7 @@ class Repairer:
             ):
                 whole.append(server.server)
         async with self._writing, self._database.on_space(chunk.space) as connection:
-            await connection.execute(_DOOM, chunk.chunk, list(plan.surplus), whole)
+            return bool(await connection.execute(_DOOM, chunk.chunk, list(plan.surplus), whole) != "UPDATE 0")
 
     async def is_whole(self, chunk: SealedChunk, server: ServerState) -> bool:
         """Whether every block of the replica is correct now. Otherwise the replica is marked BAD."""

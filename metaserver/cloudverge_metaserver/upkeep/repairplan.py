@@ -5,15 +5,16 @@ A good replica counts if its server is not lost (silent for a long time, or abou
 If there are too few: replicas with damaged blocks are repaired in place, replicas that missed the seal are used again
 if they are complete, and the rest is copied to new servers. If there are enough: stale and surplus replicas may be
 removed after the others have been verified. A machine that is away may return, so it keeps its replica if the others
-are on fewer machines than they should be.
+are on fewer machines than they should be. The same holds for a disk.
 
-Replicas on one machine are lost together. So if they are on fewer machines than possible, another machine gets one.
-``inventory`` later removes one of the others.
+Replicas on one machine are lost together, and so are those on one disk. So if they are on fewer machines or disks than
+possible, another one gets a replica, and the next plan removes one of the others. Nothing is decided by the name of a
+disk that may be stale.
 """
 
-from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from cloudverge_metaserver.chunks.durability import ReplicaState
 from cloudverge_metaserver.chunks.placement import ServerState, choose
@@ -67,17 +68,38 @@ def plan_repair(
     beside = [servers[s] for s in good if s in servers]
     roomy = [s for s in servers.values() if s.takes_more and s.free_bytes >= chunk.length + BLOCK_BYTES]
     if missing <= 0:
-        hosts = {s.host for s in beside}
-        apart = [s for s in roomy if s.host not in hosts]
-        if well and apart and len(hosts) < chunk.wanted:
-            further = choose(apart, chunk.wanted - len(hosts), beside, random)
-            return RepairPlan(chunk, well, (), (), tuple(further), (), len(good))
+        if well and (further := _further(beside, roomy, chunk.wanted, random)):
+            return RepairPlan(chunk, well, (), (), further, (), len(good))
         return RepairPlan(chunk, well, (), (), (), _surplus(chunk, well, servers, lost), len(good))
     fresh = [s for s in roomy if s.server not in chunk.replicas]
     chosen = choose(fresh, missing, beside, random)
     sources = (*well, *bad, *stale)
     copy_to = tuple([*chosen, *stale][:missing]) if sources else ()
     return RepairPlan(chunk, sources, bad, stale, copy_to, (), len(good))
+
+
+def further_places(
+    held: Sequence[ServerState], roomy: Sequence[ServerState], wanted: int
+) -> list[ServerState]:
+    """The servers of ``roomy`` with which replicas on ``held`` would be on more machines, or else on more disks."""
+    hosts, disks = {s.host for s in held}, {s.on_disk for s in held}
+    if len(hosts) < wanted and (apart := [s for s in roomy if s.host not in hosts]):
+        return apart
+    if len(disks) >= wanted:
+        return []
+    unsure = {s.host for s in held if s.is_disk_stale or not s.disk}
+    return [
+        s for s in roomy if s.disk and not s.is_disk_stale and s.host not in unsure and s.on_disk not in disks
+    ]
+
+
+def _further(
+    held: Sequence[ServerState], roomy: Sequence[ServerState], wanted: int, random: Callable[[], float]
+) -> tuple[ServerState, ...]:
+    chosen: list[ServerState] = []
+    while places := further_places([*held, *chosen], roomy, wanted):
+        chosen += choose(places, 1, [*held, *chosen], random)
+    return tuple(chosen)
 
 
 def _surplus(
@@ -88,22 +110,34 @@ def _surplus(
 ) -> tuple[ServerId, ...]:
     """Replicas that are bad, stale or on a lost server, and good ones beyond R.
 
-    Those that stay are on as many hosts as possible, then on the servers with the most free space.
+    Those that stay are on as many hosts as possible, then on as many disks, then on the servers with the most free
+    space.
     """
     staying = [s for s in well if not lost(s.server)]
-    hosts = {s.host for s in staying}
+    hosts, disks = {s.host for s in staying}, {s.on_disk for s in staying}
 
     def is_apart(server: ServerId) -> bool:
         away = servers.get(server)
-        return away is not None and not away.draining and away.host not in hosts and len(hosts) < chunk.wanted
+        if away is None or away.draining:
+            return False
+        if away.host not in hosts and len(hosts) < chunk.wanted:
+            return True
+        return away.on_disk not in disks and len(disks) < chunk.wanted  # in doubt after a reboot, it stays
 
     useless = [s for s, state in chunk.replicas.items() if state not in WELL or (lost(s) and not is_apart(s))]
-    ranked: list[tuple[int, int, ServerId]] = []
-    on_host = Counter[str]()
-    for server in sorted(staying, key=lambda s: (-s.free_bytes, s.server)):
-        ranked.append((on_host[server.host], len(ranked), server.server))
-        on_host[server.host] += 1
-    return (*useless, *(server for _, _, server in sorted(ranked)[chunk.wanted :]))
+    if any(s.is_disk_stale for s in staying):
+        return tuple(useless)
+    for count in range(min(chunk.wanted, len(staying))):
+        kept = staying[:count]
+        staying[count:] = sorted(staying[count:], key=partial(_rank, kept))
+    return (*useless, *(s.server for s in staying[chunk.wanted :]))
+
+
+def _rank(kept: Sequence[ServerState], server: ServerState) -> tuple[int, int, int, ServerId]:
+    """Lower for a server that adds more to those that are kept."""
+    on_host = sum(s.host == server.host for s in kept)
+    on_disk = sum(s.on_disk == server.on_disk for s in kept)
+    return on_disk, on_host, -server.free_bytes, server.server
 
 
 def is_idle(plan: RepairPlan) -> bool:

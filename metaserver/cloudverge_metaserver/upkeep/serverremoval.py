@@ -21,6 +21,8 @@ _log = structlog.get_logger("cloudverge.metaserver")
 PLACED_WITHIN_S: Final = 1.0  # a chunk that is being placed may still land on the server
 
 _DRAIN: Final = "update meta.servers set draining = $2 where server = $1"
+# Storage nodes come back with new credentials instead.
+_TAKE_BACK: Final = "update meta.servers set removed_at = null where server = $1 and node = ''"
 _LEFT: Final = """
     select count(*) as chunks, count(*) filter (where c.state = 1) as open_chunks,
         coalesce(sum(coalesce(c.sealed_length, c.durable_length)), 0)::bigint as size_bytes,
@@ -57,7 +59,9 @@ class Removal:
         self._database, self._servers = database, servers
 
     async def keep(self, server: ServerId) -> None:
-        """Cancel the removal of a server."""
+        """Cancel the removal of a server. One of the cluster's own is taken back even after its removal."""
+        async with self._database.connection() as connection:
+            await connection.execute(_TAKE_BACK, server)
         await self._find(server)
         async with self._database.connection() as connection:
             await connection.execute(_DRAIN, server, False)
@@ -72,7 +76,7 @@ class Removal:
             raise Refused(
                 Code.INVALID,
                 f"the cluster keeps {copies} copies of some files, but only {len(others)} other storage servers can "
-                "take them: add one first with cv add-node",
+                "take them: add one first with cv add-node or cv add-disk",
             )
         if row.state.silent:
             raise Refused(

@@ -6,7 +6,6 @@ from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.counts import count_chunks
 from cloudverge_metaserver.chunks.durability import ReplicaState as ReplicaStatus
 from cloudverge_metaserver.upkeep import repair, spreading
-from cloudverge_metaserver.upkeep.inventory import Inventory
 from cloudverge_metaserver.upkeep.repair import Repairer
 from cloudverge_metaserver.upkeep.repairplan import RepairPlan, SealedChunk
 from cloudverge_metaserver.upkeep.serverremoval import Removal
@@ -175,7 +174,6 @@ async def test_copies_that_were_made_while_a_server_was_away_are_removed_after_i
     await repairer.run()
     assert await world.value("select count(*) from meta.replicas where state = 2") == 9
     await world.sql("update meta.servers set last_seen = clock_timestamp()")
-    await Inventory(world.database, Whole(), desk).run()
     await repairer.run()
     assert await world.value("select count(*) from meta.replicas where state = 6") == 3
     assert await world.value("select count(*) from meta.replicas where state = 2 and server = $1", away) == 3
@@ -187,10 +185,7 @@ async def test_files_from_the_time_with_one_machine_get_a_copy_on_the_second_one
     one, two = [await world.add_server("10.0.0.1") for _ in range(2)]
     await seal(world, 3, one, two)
     desk = TicketDesk(world.chunks._desk.key, "c" * 32)
-    repairer, inventory = (
-        Repairer(world.database, world.servers, Whole(), desk, None, 0.0),
-        Inventory(world.database, Whole(), desk),
-    )
+    repairer = Repairer(world.database, world.servers, Whole(), desk, None, 0.0)
     while await repairer.run():
         pass
     assert await world.value("select count(*) from meta.replicas") == 6
@@ -198,12 +193,9 @@ async def test_files_from_the_time_with_one_machine_get_a_copy_on_the_second_one
     while await repairer.run():
         pass
     good = "select count(*) from meta.replicas where state = 2"
-    assert (await world.value(good), await world.value(f"{good} and server = $1", new)) == (9, 3)
-    await inventory.run()
-    await repairer.run()
     assert (await world.value(good), await world.value(f"{good} and server = $1", new)) == (6, 3)
     assert await world.value("select count(*) from meta.replicas where state = 6") == 3
-    await seal(world, 1, one, two)  # it was still written before
+    await seal(world, 1, one, two)  # the new machine had just failed its writer
     assert not await repairer.run()
     monkeypatch.setattr(spreading, "EVERY_S", 0.0)  # a day later
     await repairer.run()

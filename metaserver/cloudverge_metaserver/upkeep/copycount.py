@@ -1,0 +1,118 @@
+"""Changes the number of copies that spaces keep (``cv copies``).
+
+The number of the space counts. Its chunks follow it: most at once, those of a very large space in a job, which also
+finishes after a crash. ``repair`` then makes the missing copies, and removes others after it has verified the rest.
+"""
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from typing import Final
+
+from cloudverge_metaserver.chunks.servers import Servers
+from cloudverge_metaserver.database.database import Database
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.ids import SpaceId
+
+AT_ONCE: Final = 10_000
+EVERY_S: Final = 3600.0  # for a pass that has failed
+
+_SPACES: Final = """
+    select s.space, s.replicas as copies, coalesce(c.size_bytes, 0)::bigint as size_bytes
+    from meta.spaces s left join (
+        select space, sum(coalesce(kept_bytes, sealed_length, durable_length)) as size_bytes
+        from meta.chunks where state <> 4 group by space
+    ) c on c.space = s.space order by s.space
+"""
+_SET: Final = "update meta.spaces set replicas = $2 where space = $1"
+# With a lower number, a chunk can be complete at once. Commits that wait for this would otherwise wait for ever.
+_FOLLOW: Final = """
+    update meta.chunks c set wanted_replicas = s.replicas, durable_length = case
+        when c.state = 2 and s.replicas <= (
+            select count(*) from meta.replicas r where r.chunk = c.chunk and r.state in (2, 3)
+        ) then c.sealed_length else c.durable_length end
+    from meta.spaces s where s.space = $1 and c.wanted_replicas <> s.replicas and c.chunk = any(array(
+        select chunk from meta.chunks where space + 0 = $1 and state <> 4 and chunk > $2 order by chunk limit $3
+    ))
+"""
+_BEHIND: Final = """
+    select max(c.chunk) as last, count(*) as chunks,
+        array_agg(distinct c.space) filter (where c.state <> 4 and c.wanted_replicas <> s.replicas) as spaces
+    from (select * from meta.chunks where chunk > $1 order by chunk limit $2) c
+    left join meta.spaces s on s.space = c.space
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class SpaceCopies:
+    """``size_bytes``: of one copy, with the earlier states."""
+
+    space: SpaceId
+    copies: int
+    size_bytes: int
+
+
+async def list_copies(database: Database) -> list[SpaceCopies]:
+    """All spaces that have been opened."""
+    async with database.connection() as connection:
+        return [SpaceCopies(**row) for row in await connection.fetch(_SPACES)]
+
+
+async def set_copies(database: Database, servers: Servers, spaces: Collection[int], copies: int) -> None:
+    """Raises Refused if a space is unknown, or if the servers cannot take more copies."""
+    chosen = [each for each in await list_copies(database) if each.space in spaces]
+    if unknown := set(spaces) - {each.space for each in chosen}:
+        raise Refused(Code.NOT_FOUND, f"there is no space {min(unknown)}, or it has never been opened")
+    if raised := [each for each in chosen if each.copies < copies]:
+        await _check_room(servers, copies, sum(each.size_bytes * (copies - each.copies) for each in raised))
+    try:
+        for each in chosen:
+            async with database.on_space(each.space) as connection:
+                await connection.execute(_SET, each.space, copies)
+                await connection.execute(_FOLLOW, each.space, 0, AT_ONCE)
+    finally:
+        servers.copies_changed()
+
+
+async def _check_room(servers: Servers, copies: int, more_bytes: int) -> None:
+    """Otherwise nothing could be written to these spaces any more."""
+    able = [row.state for row in await servers.all() if row.state.takes_more]
+    advice = "add one with cv add-disk or cv add-node"
+    if len(able) < copies:
+        raise Refused(
+            Code.INVALID,
+            f"{copies} copies need {copies} storage servers that run and have room, and the cluster has {len(able)}: "
+            f"{advice}",
+        )
+    if more_bytes > (free_bytes := sum(server.free_bytes for server in able)):
+        raise Refused(
+            Code.INVALID,
+            f"the further copies need {more_bytes / 1e9:.1f} GB, and the storage servers have "
+            f"{free_bytes / 1e9:.1f} GB free: {advice}",
+        )
+
+
+class CopyCount:
+    """Gives chunks the number of their space. ``changed`` is called when ``repair`` may have new work."""
+
+    def __init__(self, database: Database, changed: Callable[[], None]) -> None:
+        self._database, self._changed = database, changed
+        self._has_news = False
+
+    async def run(self) -> bool:
+        """Look at all chunks, in steps that leave time for other work."""
+        after = 0
+        while True:
+            async with self._database.connection() as connection:
+                row = await connection.fetchrow(_BEHIND, after, AT_ONCE)
+            assert row is not None
+            for space in row["spaces"] or ():
+                async with self._database.on_space(space) as connection:
+                    await connection.execute(_FOLLOW, space, after, AT_ONCE)
+                self._has_news = True
+            if row["chunks"] < AT_ONCE:
+                break
+            after = row["last"]
+        if self._has_news:
+            self._has_news = False
+            self._changed()
+        return False
