@@ -4,7 +4,8 @@
 ``receipt.key`` is secret (0600). ``membership.json`` contains the last answer of the metaserver. With it, the server
 can start and work while the metaserver is away. A folder is never used for a second cluster, because the same chunk
 ids have another meaning there. The same holds for a new database with the old cluster id, which has another signing
-key. ``mark.json`` shows whether the database is an older copy (``cloudverge_wire.marks``).
+key. ``mark.json`` shows whether the database is an older copy (``cloudverge_wire.marks``). ``rejoin`` is left by
+``cv add-disk``: the operator wants this server back, even if it was removed.
 """
 
 import fcntl
@@ -48,6 +49,7 @@ class Home:
             )
         self.membership = self._read_membership()
         self.marks = MarkFile(folder / "mark.json")
+        self.rejoin = folder / "rejoin"
 
     def _read_membership(self) -> Membership | None:
         path = self.folder / "membership.json"

@@ -161,7 +161,18 @@ class Registration:
             raise Unavailable(Code.UNAVAILABLE, f"the metaserver answered {response.status_code} to {path}")
         return response
 
+    async def _undo_removal(self) -> None:
+        """Only the cluster's own join token may do this. 404: a restored database does not know this server."""
+        if (member := self._home.membership) is not None:
+            headers = {"authorization": f"Bearer {self._join_token()}"}
+            response = await self._client.post(f"/v1/servers/{member.server}/keep", headers=headers)
+            if response.is_server_error:
+                raise Unavailable(Code.UNAVAILABLE, f"the metaserver answered {response.status_code}")
+        self._home.rejoin.unlink(missing_ok=True)
+
     async def _register(self) -> float:
+        if self._home.rejoin.exists():
+            await self._undo_removal()
         report = self._report()
         address = self.address
         body = {

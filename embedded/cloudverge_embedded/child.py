@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from cloudverge_embedded.atomicfile import read_optional
+from cloudverge_embedded.folder import lacks_disk
 from cloudverge_embedded.logs import tail
 from cloudverge_embedded.plan import PASSED_FOLDER, ChildSpec, Finished, PostmasterFile, ReadyFile
 from cloudverge_embedded.postgres import evict_leftovers
@@ -58,12 +59,22 @@ class Child:
         """Whether the process is ready and stays."""
         return self.phase is Phase.READY and self._replaced_by_s is None
 
+    @property
+    def waits_for_disk(self) -> bool:
+        """Whether it cannot start, because its disk is away."""
+        return self.phase is Phase.DOWN and lacks_disk(self.spec.data_dir)
+
     def follow(self, spec: ChildSpec, now_s: float) -> None:
         """Use this spec. A process that runs with another command ends, and starts again."""
-        if self._process and spec.argv != self.spec.argv:
+        if spec.argv != self.spec.argv:
+            self.end(now_s)
+        self.spec = spec
+
+    def end(self, now_s: float) -> None:
+        """Ask the process to stop. ``poll`` kills it if that takes too long."""
+        if self._process:
             self._replaced_by_s = now_s + _REPLACE_LIMIT_S
             self.signal_stop()
-        self.spec = spec
 
     def request(self) -> None:
         """The user wants this process to run now: start without a pause, and forget earlier failures."""

@@ -20,10 +20,17 @@ class Fleet:
     def __init__(self) -> None:
         self.children: dict[str, Child] = {}
         self.restart = Restart.ALWAYS
+        self._leaving: list[Child] = []  # no longer in the plan, but still running
 
     def follow(self, specs: Sequence[ChildSpec], restart: Restart) -> None:
-        """Use a new plan. Processes continue, except those whose command has changed: they start again."""
+        """Use a new plan. Processes continue, except those whose command has changed: they start again.
+
+        Those that it does not name end.
+        """
         self.restart = restart
+        for name in self.children.keys() - {spec.name for spec in specs}:
+            self._leaving.append(self.children.pop(name))
+            self._leaving[-1].end(time.monotonic())
         for spec in specs:
             if spec.name in self.children:
                 self.children[spec.name].follow(spec, time.monotonic())
@@ -37,16 +44,22 @@ class Fleet:
 
     def tick(self, now_s: float) -> None:
         """Check all children, and start those that are due."""
-        for child in self.children.values():
+        for child in (*self.children.values(), *self._leaving):
             child.poll(now_s)
-        standings = [child.standing for child in self.children.values()]
+        self._leaving = [child for child in self._leaving if child.pid]
+        standings = [child.standing for child in self._able]
         for name in to_start(standings, self.restart, now_s):
             self.children[name].start(now_s)
 
     @property
+    def _able(self) -> list[Child]:
+        """The children that can run. A missing disk must not keep the other copies from being used."""
+        return [child for child in self.children.values() if not child.waits_for_disk]
+
+    @property
     def is_ready(self) -> bool:
-        """Whether every child is ready."""
-        return all(child.is_ready for child in self.children.values())
+        """Whether every child that can run is ready."""
+        return not self._leaving and all(child.is_ready for child in self._able)
 
     @property
     def is_starting(self) -> bool:
@@ -56,16 +69,17 @@ class Fleet:
     @property
     def troubles(self) -> list[str]:
         """Why requested children are not running."""
-        return [child.trouble for child in self.children.values() if child.requested and child.trouble]
+        return [child.trouble for child in self._able if child.requested and child.trouble]
 
     def give_up(self) -> None:
         """The request has failed: children that are down stay down, unless the restart rule says otherwise."""
-        for child in self.children.values():
+        for child in self._able:
             child.requested = False
 
     def stop(self, grace_s: float) -> None:
         """Stop all children: first those on which no others depend."""
-        _stop_group([child for child in self.children.values() if child.spec.stops_first], grace_s)
+        first = [child for child in self.children.values() if child.spec.stops_first]
+        _stop_group([*first, *self._leaving], grace_s)
         depths = {name: self._depth(name) for name in self.children}
         for depth in sorted(set(depths.values()), reverse=True):
             _stop_group([self.children[name] for name in depths if depths[name] == depth], grace_s)

@@ -26,6 +26,11 @@ def default_root() -> Path:
     return ROOT_FOLDER if os.geteuid() == 0 else platformdirs.user_data_path("cloudverge")
 
 
+def lacks_disk(home: Path) -> bool:
+    """Whether a data folder is a link to a disk that is away, or that has become read-only after errors."""
+    return os.path.islink(home) and not os.access(home, os.W_OK)
+
+
 @dataclass(frozen=True, slots=True)
 class Folder:
     """The paths in one cluster folder. ``root`` is absolute.
@@ -43,7 +48,7 @@ class Folder:
 
     @property
     def settings_file(self) -> Path:
-        """The settings of the cluster. Only ``cv up`` writes them."""
+        """The settings of the cluster. They are written under the up lock."""
         return self.root / "settings.json"
 
     @property
@@ -146,7 +151,7 @@ class Folder:
         return self.root / "backups"
 
     def home_of(self, name: str) -> Path:
-        """The data folder of an auth, metaserver or chunkserver child."""
+        """The data folder of an auth, metaserver or chunkserver child. For an added disk, it is a link."""
         return self.root / name
 
     def strangers(self) -> list[str]:

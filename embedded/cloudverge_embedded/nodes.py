@@ -2,17 +2,21 @@
 
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Annotated, Final, TypeVar
 
 import msgspec
 import typer
 
+from cloudverge_embedded.disks import detach_disk, disks_of, missing_disks
+from cloudverge_embedded.folder import lacks_disk
 from cloudverge_embedded.operatorclient import ClusterFolder, RunningCluster
 from cloudverge_protocol.clocks import difference_in_words
 from cloudverge_protocol.errors import Code, Refused
 
 AGAIN_S: Final = 2.0
+SILENT_WITHIN_S: Final = 20.0
 CLEAR_SCREEN: Final = "\033[2J\033[H"
 
 T = TypeVar("T")
@@ -57,7 +61,7 @@ class _Left(msgspec.Struct):
 
     def __str__(self) -> str:
         writing = f"; mounts still write to {self.open_chunks} of them" if self.open_chunks else ""
-        return f"{self.chunks} chunks ({_size(self.size_bytes)}{writing})"
+        return f"{self.chunks} chunks ({in_gigabytes(self.size_bytes)}{writing})"
 
 
 class Repairs(msgspec.Struct):
@@ -84,13 +88,56 @@ class _Cluster(RunningCluster):
         return [msgspec.structs.replace(each, name=own.get(each.address, "")) for each in found]
 
     def nodes(self) -> list[_Server]:
-        """Those that can be removed: on other machines, or replaced by one with the same address.
+        """Those that can be removed: on other machines, on added disks, or replaced by one with the same address.
 
         ``cv up`` would start the others again.
         """
         servers = self.servers()
         used = Counter(each.address for each in servers)
-        return [each for each in servers if used[each.address] > 1 or not each.name]
+        disks = self.disks()
+        return [each for each in servers if used[each.address] > 1 or not each.name or each.name in disks]
+
+    def disks(self) -> dict[str, Path]:
+        """See ``disks_of``."""
+        return disks_of(self._folder)
+
+    def remove(self, node: _Server, *, dead: bool) -> str:
+        """Remove a storage node; returns the result as a message. Raises Refused(BUSY) if it is still needed."""
+        home = self.disks().get(node.name)
+        at_its_address = [each for each in self.servers() if each.address == node.address]
+        if home is None or any(
+            each.last_seen_s < node.last_seen_s for each in at_its_address if each.id != node.id
+        ):
+            return outcome(node, self.empty(node, "remove", {"dead": dead}))
+        if not (dead and self._is_silent(node)) and (left := self.empty(node, "drain")).chunks:
+            return outcome(node, left)
+        # This comes first: a removed chunkserver that is still in the settings would make cv up fail.
+        detach_disk(self._folder, node.name)
+        left = self.empty(node, "remove", {"dead": True})
+        if left.removed and not left.only_copies:
+            return f"{node} is removed. {home} is no longer used"
+        return outcome(node, left, "cv add-disk brings")
+
+    def _is_silent(self, node: _Server) -> bool:
+        """The metaserver needs some seconds to notice that a disk is missing."""
+        deadline = time.monotonic() + SILENT_WITHIN_S
+        while not any(each.id == node.id and each.state == "silent" for each in self.servers()):
+            if not lacks_disk(self._folder.home_of(node.name)) or time.monotonic() > deadline:
+                return False
+            time.sleep(AGAIN_S / 4)
+        return True
+
+    def forget_disk(self, name: str) -> bool:
+        """Give up a missing disk that the metaserver does not know; returns whether ``name`` is one."""
+        is_missing = name in self.disks() and lacks_disk(self._folder.home_of(name))
+        if not is_missing or any(each.name == name for each in self.servers()):
+            return False
+        detach_disk(self._folder, name)
+        return True
+
+    def table(self, servers: list[_Server]) -> str:
+        """The servers for people."""
+        return "\n".join([_table(servers), *missing_disks(self._folder)])
 
     def empty(self, node: _Server, what: str, body: object = None) -> _Left:
         """Have a storage node emptied; returns what is left on it. ``what``: drain or remove."""
@@ -107,7 +154,8 @@ class _Cluster(RunningCluster):
 
 def nodes(watch: Watch = False, as_json: AsJson = False, folder: ClusterFolder = None) -> None:
     """Show the storage servers: their state, space and chunks."""
-    _show(_Cluster(folder).servers, _table, watch=watch, as_json=as_json)
+    cluster = _Cluster(folder)
+    _show(cluster.servers, cluster.table, watch=watch, as_json=as_json)
 
 
 def repairs(watch: Watch = False, as_json: AsJson = False, folder: ClusterFolder = None) -> None:
@@ -145,7 +193,7 @@ def remove_node(
     keep: Annotated[bool, typer.Option("--keep", help="Cancel the removal and use the node again.")] = False,
     folder: ClusterFolder = None,
 ) -> None:
-    """Remove a storage node from the cluster, once everything on it has been copied to others."""
+    """Remove a storage node or an added disk from the cluster, once everything on it has been copied to others."""
     cluster = _Cluster(folder)
     if not node:
         lines = [f"{each}: {each.state}, {each.chunks} chunks" for each in cluster.nodes()]
@@ -153,12 +201,15 @@ def remove_node(
             "\n".join(lines) or "no other machine stores files for this cluster: add one with cv add-node"
         )
         return
+    if dead and not keep and cluster.forget_disk(node):
+        typer.echo(f"{node} is removed")
+        return
     found = choose(cluster.servers() if keep else cluster.nodes(), node)
     if keep:
         cluster.keep(found)
         typer.echo(f"{found} stays in the cluster")
         return
-    typer.echo(outcome(found, cluster.empty(found, "remove", {"dead": dead})))
+    typer.echo(cluster.remove(found, dead=dead))
 
 
 def _show(read: Callable[[], T], text: Callable[[T], str], *, watch: bool, as_json: bool) -> None:
@@ -172,24 +223,31 @@ def _show(read: Callable[[], T], text: Callable[[T], str], *, watch: bool, as_js
     typer.echo(text(read()))
 
 
-def _size(size_bytes: float) -> str:
+def in_gigabytes(size_bytes: float) -> str:
+    """A size for people."""
     return f"{size_bytes / 1e9:.1f} GB"
+
+
+def aligned(lines: Sequence[Sequence[str]]) -> list[str]:
+    """The lines of a table."""
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    return [
+        "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
+        for line in lines
+    ]
 
 
 def _table(servers: list[_Server]) -> str:
     lines = [("ID", "NAME", "ADDRESS", "STATE", "USED", "FREE", "SIZE", "CHUNKS", "LAST SEEN")]
     lines += [
         (
-            str(each.id), each.name, each.address, each.state, _size(each.stored_bytes),
-            _size(each.free_bytes), _size(each.capacity_bytes), str(each.chunks), f"{each.last_seen_s:.0f} s ago",
+            str(each.id), each.name, each.address, each.state, in_gigabytes(each.stored_bytes),
+            in_gigabytes(each.free_bytes), in_gigabytes(each.capacity_bytes), str(each.chunks),
+            f"{each.last_seen_s:.0f} s ago",
         )
         for each in servers
     ]  # fmt: skip
-    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    told = [
-        "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
-        for line in lines
-    ]
+    told = aligned(lines)
     for each in servers:
         if each.state == "unknown":
             told.append(f"it is not known yet whether {each} runs: ask again in ten seconds")
@@ -207,7 +265,7 @@ def in_words(found: Repairs) -> str:
     if not found.incomplete_chunks:
         return "all chunks have all their copies"
     told = [
-        f"{found.incomplete_chunks} chunks have too few copies; {_size(found.missing_bytes)} are to be copied"
+        f"{found.incomplete_chunks} chunks have too few copies; {in_gigabytes(found.missing_bytes)} are to be copied"
     ]
     if found.unavailable_chunks:
         told.append(
@@ -235,7 +293,7 @@ def choose(nodes: list[_Server], name: str) -> _Server:
     return found[0]
 
 
-def outcome(node: _Server, left: _Left) -> str:
+def outcome(node: _Server, left: _Left, way_back: str = "cv add-node and cv join bring") -> str:
     """The result as a message. Raises Refused(BUSY) if the cluster still needs the node."""
     if not left.removed:
         raise Refused(
@@ -246,6 +304,6 @@ def outcome(node: _Server, left: _Left) -> str:
     if left.only_copies:
         return (
             f"{node} is removed. It had the only copy of {left.only_copies} chunks, and files that use them cannot be "
-            "read. Keep its disk: if it works again, cv add-node and cv join bring these chunks back"
+            "read. Keep its disk: if it works again, {way_back} these chunks back"
         )
     return f"{node} is removed, and its credentials are no longer valid"

@@ -1,6 +1,6 @@
 """The settings of a cluster: number of chunkservers and copies, restart rule, addresses.
 
-The first ``cv up`` fixes them, so that a restart has the same endpoints. Only ``cv up`` writes them, under the up
+The first ``cv up`` fixes them, so that a restart has the same endpoints. They are written under the up
 lock; the supervisor reads them. ``settle`` is pure.
 """
 
@@ -67,6 +67,7 @@ class Settings(msgspec.Struct, frozen=True):
     backups: str = ""  # folder of the daily backups; "": in the cluster's folder
     retention: str = ""  # which earlier states of files to keep; "": the metaserver's default
     web: bool = True  # whether to serve the web page
+    removed: tuple[int, ...] = ()  # numbers up to ``chunkservers`` whose disks were taken out
 
     @property
     def host(self) -> str:
@@ -125,7 +126,7 @@ def settle(old: Settings | None, wish: Wish, cluster: str, external_database: bo
     else:
         new = msgspec.structs.replace(
             old,
-            chunkservers=max(old.chunkservers, wish.chunkservers or 0),
+            chunkservers=max(old.chunkservers, (wish.chunkservers or 0) + len(old.removed)),
             replicas=wish.replicas or old.replicas,
             restart=wish.restart or old.restart,
         )
@@ -134,10 +135,12 @@ def settle(old: Settings | None, wish: Wish, cluster: str, external_database: bo
             new, retention="" if wish.retention == DEFAULT else checked(wish.retention)
         )
     new = _with_network(new, wish)
-    if new.replicas > new.chunkservers:
+    count = len(chunkserver_names(new))
+    # A cluster that has lost a disk must still start.
+    if new.replicas > count and (old is None or new.replicas != old.replicas):
         raise Refused(
             Code.INVALID,
-            f"{new.replicas} replicas need {new.replicas} chunkservers, and the cluster has {new.chunkservers}: "
+            f"{new.replicas} replicas need {new.replicas} chunkservers, and the cluster has {count}: "
             f"add --chunkservers {new.replicas}",
         )
     return new
@@ -184,7 +187,8 @@ def server_names(settings: Settings) -> list[str]:
 
 def chunkserver_names(settings: Settings) -> list[str]:
     """The names of the chunkservers, in order."""
-    return [f"chunkserver-{number}" for number in range(1, settings.chunkservers + 1)]
+    numbers = range(1, settings.chunkservers + 1)
+    return [f"chunkserver-{number}" for number in numbers if number not in settings.removed]
 
 
 def port_names(settings: Settings) -> list[str]:

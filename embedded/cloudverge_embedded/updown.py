@@ -10,6 +10,7 @@ import typer
 from cloudverge_embedded.browsercertificate import with_links
 from cloudverge_embedded.certificates import fingerprint
 from cloudverge_embedded.clusterfile import Report
+from cloudverge_embedded.disks import missing_disks
 from cloudverge_embedded.folder import Folder, default_root
 from cloudverge_embedded.launcher import bring_down, bring_up
 from cloudverge_embedded.openmounts import check_unused
@@ -34,7 +35,13 @@ _Chunkservers = Annotated[
 ]
 _Replicas = Annotated[
     int | None,
-    typer.Option(metavar="N", min=1, max=8, help="Number of servers that store each file.", show_default="2"),
+    typer.Option(
+        metavar="N",
+        min=1,
+        max=8,
+        help="Number of servers that store each file of new spaces. For existing ones, see cv copies.",
+        show_default="2",
+    ),
 ]
 _Listen = Annotated[
     str | None,
@@ -114,7 +121,9 @@ def up(
     )
     wish = with_all_rules(root, with_links(wish, certificate, key, links_url))
     confirm_retention(root, wish)
+    old = Settings.load(Folder(root))
     report = bring_up(root, wish)
+    _warn(Folder(root), old, replicas)
     if as_json:
         typer.echo(msgspec.json.encode(report).decode())
     else:
@@ -137,13 +146,20 @@ def down(
     )
 
 
+def _warn(folder: Folder, old: Settings | None, replicas: int | None) -> None:
+    for message in missing_disks(folder):
+        typer.echo(message, err=True)
+    if old and replicas and replicas != old.replicas:
+        typer.echo(f"existing spaces keep their number of copies: cv copies {replicas} changes it", err=True)
+
+
 def _absolute(folder: Path | None) -> Path:
     return folder.expanduser().absolute() if folder else default_root()
 
 
 def _summary(root: Path, report: Report) -> str:
     servers = report["servers"]
-    count = sum(1 for server in servers if server["data_dir"]) if isinstance(servers, list) else 0
+    count = sum(1 for server in servers if server["pid"]) if isinstance(servers, list) else 0
     lines = [f"the cluster in {root} is up: {count} servers, auth at {report['auth_url']}"]
     if report["web_url"]:
         lines.append(f"in a browser: {report['web_url']} (cv web opens it and signs you in)")

@@ -39,6 +39,7 @@ def test_an_own_storage_server_can_be_removed_once_it_is_replaced(monkeypatch):
     own = [Server(1, "127.0.0.1", 7430, "silent", 10, name="chunkserver-1")]
     cluster = RunningNodes.__new__(RunningNodes)
     monkeypatch.setattr(cluster, "servers", lambda: [*own, *NODES])
+    monkeypatch.setattr(cluster, "disks", dict)
     assert cluster.nodes() == NODES
     own.append(Server(6, "127.0.0.1", 7430, "up", 0, name="chunkserver-1"))
     assert cluster.nodes() == [*own, *NODES]
