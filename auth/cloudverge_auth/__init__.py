@@ -8,7 +8,7 @@ Reading order:
 1. ``schema/*.sql``: every table and column. The view ``working_grants`` defines which grants are valid.
 2. ``keys``, ``tokens``, ``certificates`` (pure)
 3. Sign-in: ``accounts``, ``signins``, ``devices``, ``loginrate``, ``passwords``, ``signingkeys``; ``policy`` and
-   ``invites`` (who may sign up); ``admin``
+   ``invites`` (who may sign up); ``admin``; ``deletion`` and ``namereuse`` (the end of a user)
 4. Rights: ``spaces``, ``members``, ``userlookup``, ``grants``, ``links``, ``tickets``; their end: ``expiry``,
    ``epochs``; the log: ``audit``; storage nodes: ``enrolment``
 5. ``routes/`` and ``bodies/`` (one module per subject), ``app`` (token checks), ``services`` (start and stop),

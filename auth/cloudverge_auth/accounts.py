@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import asyncpg
 import msgspec
 
-from cloudverge_auth import admin, audit, epochs, invites, loginrate, policy, signins
+from cloudverge_auth import admin, audit, epochs, invites, loginrate, namereuse, policy, signins
 from cloudverge_auth.audit import ACCOUNTS, Actor
 from cloudverge_auth.passwords import Passwords
 from cloudverge_auth.policy import SignUpDefaults
@@ -66,6 +66,7 @@ class Accounts:
         await loginrate.charge(self._pool, loginrate.sign_up_charges(given.address))
         invite = await policy.check_sign_up(self._pool, self.defaults, given.invite)
         hashed = await self._passwords.hash(given.password)
+        await namereuse.purge_due(self._pool, given.user)  # the sweep may be minutes away
         try:
             return await self._create(given, hashed, invite)
         except asyncpg.UniqueViolationError:
@@ -77,6 +78,7 @@ class Accounts:
             user = UserId(
                 await connected.fetchval(_INSERT, given.user, hashed, of_user.bytes, of_user.inodes)
             )
+            await namereuse.tell_apart(connected, user)
             await connected.execute(_FIRST_SPACE, user, given.user, of_space.bytes, of_space.inodes)
             admin = bool(invite) and await invites.use(connected, invite, user)
             if admin:

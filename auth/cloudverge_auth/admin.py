@@ -37,6 +37,7 @@ class User(msgspec.Struct, frozen=True):
     quota_inodes: int
     created_at: datetime
     spaces: int
+    restorable_until: datetime | None  # of a deleted user
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -54,9 +55,9 @@ class Change(msgspec.Struct, frozen=True):
 
 
 async def list_users(pool: asyncpg.Pool) -> list[User]:
-    """All users, sorted by name."""
+    """All users, also deleted ones who can still be restored, sorted by name."""
     async with connection(pool) as connected:
-        rows = await connected.fetch(_USERS + "order by u.name")
+        rows = await connected.fetch(_USERS + _LISTED)
     return [User(**dict(row)) for row in rows]
 
 
@@ -69,15 +70,24 @@ async def change_user(pool: asyncpg.Pool, caller: Caller, name: str, change: Cha
                 Code.NOT_PERMITTED,
                 f"{name} is the last administrator: first make another user an administrator",
             )
-        row = await _apply(connected, caller, user, name, change)
+        await _apply(connected, caller, user, name, change)
+        return await user_of(connected, user)
+
+
+async def user_of(connected: "PoolConnectionProxy", user: UserId) -> User:
+    """An existing user."""
+    row = await connected.fetchrow(_USERS + "where u.id = $1", user)
+    assert row is not None
     return User(**dict(row))
 
 
-async def lock(connected: "PoolConnectionProxy", caller: Caller, name: str) -> tuple[UserId, bool]:
+async def lock(
+    connected: "PoolConnectionProxy", caller: Caller, name: str, *, may_be_deleted: bool = False
+) -> tuple[UserId, bool]:
     """Lock a user for a change by an administrator; also returns whether it is the last administrator.
 
     All administrators are locked, too, so that two of them cannot remove each other. Raises Denied,
-    Refused(NOT_FOUND).
+    Refused(NOT_FOUND, NOT_PERMITTED).
     """
     locked = await connected.fetch(_LOCK, name)
     if not any(row["id"] == caller.user and row["able"] for row in locked):
@@ -85,13 +95,15 @@ async def lock(connected: "PoolConnectionProxy", caller: Caller, name: str) -> t
     target = next((row for row in locked if row["name"] == name), None)
     if target is None:
         raise Refused(Code.NOT_FOUND, f"there is no user {name}")
+    if target["is_deleted"] and not may_be_deleted:
+        raise Refused(Code.NOT_PERMITTED, f"{name} is deleted: cv admin user restore {name} undoes that")
     others = [row for row in locked if row["able"] and row["name"] != name]
     return UserId(target["id"]), bool(target["able"] and not others)
 
 
 async def _apply(
     connected: "PoolConnectionProxy", caller: Caller, user: UserId, name: str, change: Change
-) -> asyncpg.Record:
+) -> None:
     quotas = (change.quota_bytes, change.quota_inodes)
     await connected.execute(_CHANGE, user, change.disabled, change.admin, *quotas)
     if change.disabled:
@@ -99,9 +111,6 @@ async def _apply(
         await epochs.raise_spaces_of(connected, user)
     if said := change.described():
         await audit.record(connected, caller, ACCOUNTS, "user.change", f"{name}: {said}")
-    row = await connected.fetchrow(_USERS + "where u.id = $1", user)
-    assert row is not None
-    return row
 
 
 async def change_space(
@@ -118,13 +127,14 @@ async def change_space(
 
 _USERS = """
 select u.name as user, u.id as user_id, u.admin, u.disabled_at is not null as disabled,
-    u.quota_bytes, u.quota_inodes, u.created_at,
+    u.quota_bytes, u.quota_inodes, u.created_at, u.purge_from as restorable_until,
     (select count(*) from spaces s where s.owner_id = u.id and s.deleted_at is null) as spaces
 from users u
 """
+_LISTED = "where u.purge_from is null or u.purge_from > clock_timestamp() order by u.name"
 _LOCK = """
-select id, name, admin and disabled_at is null as able from users where admin or name = $1
-order by id for no key update
+select id, name, admin and disabled_at is null as able, deleted_at is not null as is_deleted
+from users where admin or name = $1 order by id for no key update
 """
 _CHANGE = """
 update users set

@@ -106,7 +106,7 @@ insert into invites (hash, admin, made_by, until) values ($1, $2, $3, $4) on con
 _LIST = """
 select i.id, i.admin, coalesce(m.name, '') as by, i.created_at, i.until, coalesce(u.name, '') as used_by,
     case when i.used_at is not null then 'used' when i.revoked_at is not null then 'revoked'
-         when i.until <= now() then 'expired' else 'open' end as state
+         when i.until <= now() then 'expired' when m.deleted_at is not null then 'revoked' else 'open' end as state
 from invites i left join users m on m.id = i.made_by left join users u on u.id = i.used_by
 order by i.id desc limit $1
 """

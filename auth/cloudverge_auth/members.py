@@ -118,6 +118,11 @@ async def remove(pool: asyncpg.Pool, caller: Caller, space: SpaceId, name: str) 
         await audit.record(connected, caller, space, "member.remove", name)
 
 
+async def heir_of(connected: "PoolConnectionProxy", space: SpaceId, user: UserId) -> asyncpg.Record | None:
+    """The id and the name of the owner for whom the space can count without ``user``."""
+    return await connected.fetchrow(_HEIR, space, user)
+
+
 def _check_role(seen: Entered, role: Role) -> None:
     if seen.kind == "personal" and role == "owner":
         raise Refused(
@@ -140,7 +145,7 @@ async def _leave_owners(
     """
     if found.role != "owner" or not found.accepted:
         return  # the space does not count for them
-    heir = await connected.fetchrow(_HEIR, seen.id, found.user)
+    heir = await heir_of(connected, seen.id, found.user)
     if heir is None or seen.kind == "personal":
         raise Refused(
             Code.NOT_PERMITTED,

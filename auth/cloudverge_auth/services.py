@@ -12,7 +12,7 @@ import asyncpg
 import structlog
 from cryptography.x509 import GeneralName, load_pem_x509_certificate
 
-from cloudverge_auth import invites
+from cloudverge_auth import invites, namereuse
 from cloudverge_auth.accounts import Accounts, Quota
 from cloudverge_auth.certificates import Authority
 from cloudverge_auth.links import Links
@@ -172,7 +172,10 @@ async def _sweep(pool: asyncpg.Pool) -> None:
 
 
 async def sweep(pool: asyncpg.Pool) -> None:
-    """Delete expired refresh tokens, sign-ins without tokens, old codes, and rate limits without debt."""
+    """Delete expired refresh tokens, sign-ins without tokens, old codes, and rate limits without debt. Purge
+    deleted users.
+    """
+    await namereuse.purge_due(pool)
     async with connection(pool) as connected:
         await sweep_tokens(connected)
         await connected.execute(

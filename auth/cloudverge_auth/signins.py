@@ -39,15 +39,17 @@ MAX_FAMILIES = 16  # of one device; the oldest ends when one more begins
 MAX_REFRESH_CHARS = 128
 REFRESH_BYTES = 32
 REFRESH_CHARS = 43  # of so many bytes in base64
+DELETED_MESSAGE = "an administrator has deleted this account"  # clients choose their advice by these words
 
 log = structlog.get_logger("cloudverge.auth")
 
 
 class Caller(Actor, frozen=True):
-    """The user, device and sign-in behind a valid access token."""
+    """The user, device and sign-in behind a valid access token. ``account``: see ``namereuse``."""
 
     family: int
     admin: bool
+    account: str
 
 
 class SignIn(msgspec.Struct, frozen=True):
@@ -108,12 +110,15 @@ async def refresh(pool: asyncpg.Pool, token: str, chosen: str = "", *, explain: 
 
     ``chosen``: the next token, REFRESH_CHARS random characters; "": auth chooses it. With the same ``chosen``, the
     request can be repeated. If the device was revoked, the error says so (FORBIDDEN), because the client must not
-    sign in again by itself. With ``explain``, the same holds for a disabled user, and a sign-in that was ended gets
-    FENCED. Then UNAUTHORIZED is left for tokens that have expired or are unknown.
+    sign in again by itself. With ``explain``, the same holds for a disabled or deleted user, and a sign-in that was
+    ended gets FENCED. Then UNAUTHORIZED is left for tokens that have expired or are unknown.
     """
     async with transaction(pool) as connected:
         renewed = await _refresh(connected, hash_of(token), chosen)
         end = None if renewed else await connected.fetchrow(_END, [hash_of(token), hash_of(chosen)])
+    if end and end["purge_from"] and (explain or end["is_revoked"]):
+        until = f", and can restore it until {end['purge_from']:%Y-%m-%d %H:%M} UTC"
+        raise Denied(Code.FORBIDDEN, DELETED_MESSAGE + (until if end["may_return"] else " for good"))
     if end and end["is_revoked"]:
         by_itself = "you signed out on this device"
         raise Denied(
@@ -189,7 +194,7 @@ async def caller_of(pool: asyncpg.Pool, access: Access) -> Caller:
     if row is None or row["user_id"] != access.user or row["device"] != access.device:
         raise _unauthorized()
     names = (row["user_name"], access.device, row["device_name"])
-    return Caller(access.user, *names, family=access.family, admin=row["admin"])
+    return Caller(access.user, *names, family=access.family, admin=row["admin"], account=row["account"])
 
 
 _DEVICE = """
@@ -235,7 +240,8 @@ where t.hash = $1 and t.used_at is not null
 """
 
 _END = """
-select k.end_reason, d.revoked_at is not null as is_revoked, u.disabled_at is not null as is_disabled
+select k.end_reason, d.revoked_at is not null as is_revoked, u.disabled_at is not null as is_disabled,
+    u.purge_from, u.purge_from > clock_timestamp() as may_return
 from (
     select f.device_id, f.end_reason from refresh_tokens t join families f on f.id = t.family_id
     where t.hash = any($1)
@@ -263,7 +269,8 @@ where ended_at is null and id <> $2 and device_id in (select id from devices whe
 
 # The user and the device of the family $1, if none of them has ended.
 ALIVE = """
-select u.id as user_id, u.name as user_name, u.admin, d.id as device, d.name as device_name
+select u.id as user_id, u.name as user_name, u.name || u.suffix as account, u.admin,
+    d.id as device, d.name as device_name
 from families f
 join devices d on d.id = f.device_id and d.revoked_at is null
 join users u on u.id = d.user_id and u.disabled_at is null

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Final, Literal
 import asyncpg
 import msgspec
 
-from cloudverge_auth import audit, epochs, signins
+from cloudverge_auth import audit, epochs
 from cloudverge_auth.accounts import Quota
 from cloudverge_auth.signins import Caller
-from cloudverge_auth.tokens import Role
+from cloudverge_auth.tokens import INVALID_MESSAGE, Role
 from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
 from cloudverge_protocol.ids import ID_MAX, SpaceId, UserId
 from cloudverge_wire.database import connection, transaction
@@ -126,7 +126,7 @@ async def enter(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId
 async def create_team(pool: asyncpg.Pool, caller: Caller, name: str, quota: Quota) -> Space:
     """A team space with the caller as its owner; raises Refused(EXISTS), NoRoom(QUOTA)."""
     async with transaction(pool) as connected:
-        await signins.lock_user(connected, caller.user)
+        await _lock_new_owner(connected, caller)
         if name in await _names_of(connected, caller.user):
             raise Refused(Code.EXISTS, f"you already have a space named {name}")
         owned = await connected.fetchval(_COUNT_OWNED, caller.user)
@@ -159,29 +159,58 @@ async def delete_team(pool: asyncpg.Pool, caller: Caller, space: SpaceId, *, now
         seen = await enter(connected, caller, space, "owner")
         if seen.kind == "personal":
             raise Refused(Code.NOT_PERMITTED, "a personal space cannot be deleted while its user exists")
-        await connected.execute(_DELETE, space, kept)
-        await connected.execute(_END_GRANTS, space)
         await epochs.raise_space(connected, space)
-        await audit.record(connected, caller, space, "space.delete", seen.name)
+        until = await connected.fetchval("select clock_timestamp() + $1::interval", kept)
+        await mark_deleted(connected, caller, space, seen.name, until)
+
+
+async def mark_deleted(
+    connected: "PoolConnectionProxy", caller: Caller, space: SpaceId, name: str, purge_from: datetime
+) -> None:
+    """Delete a space whose epoch this transaction has raised."""
+    await connected.execute(_DELETE, space, purge_from)
+    await connected.execute(_END_GRANTS, space)
+    await audit.record(connected, caller, space, "space.delete", name)
+
+
+async def mark_restored(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId, name: str) -> None:
+    """Undo ``mark_deleted`` for a locked space."""
+    await connected.execute(_RESTORE, space, name)
+    await connected.execute(_RESUME_GRANTS, space)
+    await audit.record(connected, caller, space, "space.restore", name)
 
 
 async def restore_team(pool: asyncpg.Pool, caller: Caller, space: SpaceId) -> str:
     """Restore a deleted space with its files, members, grants and links; returns its name.
 
-    The name is new if the owner has another space with the old one. Raises Refused(NOT_FOUND).
+    The name is new if the owner has another space with the old one. If the space counted for a user who is deleted
+    now, it counts for the caller. Raises Refused(NOT_FOUND).
     """
     async with transaction(pool) as connected:
         owner = await connected.fetchval("select owner_id from spaces where id = $1", space)
-        await signins.lock_user(connected, owner)
+        await _lock_new_owner(connected, caller, owner)
         found = await _lock_deleted(connected, caller, space)
         if found is None:
             raise absent()
+        if await connected.fetchval(_TAKE_OVER, space, caller.user):
+            owner = caller.user
+            await epochs.raise_space(connected, space)  # so the metaserver learns of the owner
+            await audit.record(connected, caller, space, "space.owner", f"counts for {caller.user_name} now")
         taken = await _names_of(connected, owner)
         name = found["name"] if found["name"] not in taken else f"{found['name'][:40]} (restored, {space})"
-        await connected.execute(_RESTORE, space, name)
-        await connected.execute(_RESUME_GRANTS, space)
-        await audit.record(connected, caller, space, "space.restore", name)
+        await mark_restored(connected, caller, space, name)
     return name
+
+
+async def _lock_new_owner(
+    connected: "PoolConnectionProxy", caller: Caller, other: UserId | None = None
+) -> None:
+    """Lock the caller and ``other``. Raises Denied if the caller was deleted since the token was checked, because
+    the space would have no owner.
+    """
+    locked = await connected.fetch(_LOCK_USERS, caller.user, other)
+    if any(row["id"] == caller.user and row["deleted_at"] for row in locked):
+        raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
 
 
 async def _names_of(connected: "PoolConnectionProxy", owner: UserId) -> set[str]:
@@ -226,13 +255,19 @@ with made as (
 )
 insert into members (space_id, user_id, role) select id, $1, 'owner' from made returning space_id
 """
-_DELETE = """
-update spaces set deleted_at = clock_timestamp(), purge_from = clock_timestamp() + $2::interval where id = $1
+_LOCK_USERS = "select id, deleted_at from users where id in ($1, $2) order by id for no key update"
+_TAKE_OVER = """
+with taken as (
+    update spaces s set former_owner_id = coalesce(former_owner_id, owner_id), owner_id = $2
+    from users o where s.id = $1 and o.id = s.owner_id and o.deleted_at is not null returning s.id
+)
+update members set accepted = true where space_id in (select id from taken) and user_id = $2 returning true
 """
+_DELETE = "update spaces set deleted_at = clock_timestamp(), purge_from = $2 where id = $1"
 _DELETED = """
 select s.id, s.name, s.purge_from
 from spaces s join members m on m.space_id = s.id and m.user_id = $1 and m.role = 'owner'
-where s.purge_from > clock_timestamp() + interval '1 min' and ($2::bigint is null or s.id = $2)
+where s.kind = 'team' and s.purge_from > clock_timestamp() + interval '1 min' and ($2::bigint is null or s.id = $2)
 order by s.deleted_at desc
 """
 _RESUME_GRANTS = """

@@ -33,7 +33,7 @@ class _Row(msgspec.Struct, frozen=True):
     """A row of the statements below. For members, the fields of the grant are empty."""
 
     user_id: UserId
-    user_name: str
+    account: str
     device: DeviceId
     device_name: str
     space: SpaceId
@@ -92,10 +92,10 @@ async def _fetch(pool: asyncpg.Pool, query: str, *arguments: int | bytes) -> _Ro
 
 def right_of(row: _Row) -> Right:
     """The claims and the label from a row."""
-    machine = f"{row.user_name} (token: {row.label})" if row.grant and not row.device else ""
+    machine = f"{row.account} (token: {row.label})" if row.grant and not row.device else ""
     identity = Identity(
         sub=str(row.user_id),
-        name=machine or row.user_name,
+        name=machine or row.account,
         device=row.device,
         device_name=row.device_name,
         space=row.space,
@@ -124,16 +124,16 @@ _GRANT = """
 _OF_SPACE = "join spaces s on s.id = space_id and s.deleted_at is null join users o on o.id = s.owner_id"
 _MEMBER = f"""
 with alive as ({ALIVE})
-select a.user_id, a.user_name, a.device, a.device_name, m.role, {_SPACE}
+select a.user_id, a.account, a.device, a.device_name, m.role, {_SPACE}
 from alive a join members m on m.user_id = a.user_id and m.space_id = $2 {_OF_SPACE}
 """  # noqa: S608 (all parts are of this package)
 _GRANTEE = f"""
 with alive as ({ALIVE})
-select a.user_id, a.user_name, a.device, a.device_name, {_GRANT}, {_SPACE}
+select a.user_id, a.account, a.device, a.device_name, {_GRANT}, {_SPACE}
 from alive a join working_grants g on g.kind = 'user' and g.to_user = a.user_id and g.id = $2 {_OF_SPACE}
 """  # noqa: S608
 _MACHINE = f"""
-select u.id as user_id, u.name as user_name, 0 as device, g.label as device_name, {_GRANT}, {_SPACE}
+select u.id as user_id, u.name || u.suffix as account, 0 as device, g.label as device_name, {_GRANT}, {_SPACE}
 from working_grants g join users u on u.id = g.given_by {_OF_SPACE}
 where g.kind = 'token' and g.secret_hash = $1
 """  # noqa: S608

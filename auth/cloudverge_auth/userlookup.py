@@ -35,7 +35,10 @@ async def find(connected: "PoolConnectionProxy", name: str) -> UserId:
 
     Must come before the lock of a space. Raises Refused(NOT_FOUND).
     """
-    user = await connected.fetchval("select id from users where name = $1 for share", name)
+    user = await connected.fetchval(_FIND, name)
     if user is None:
         raise Refused(Code.NOT_FOUND, "there is no user with this name")
     return UserId(user)
+
+
+_FIND = "select id from users where name = $1 and deleted_at is null for share"

@@ -27,6 +27,7 @@ async def test_sign_up_creates_a_user_with_a_space_and_signs_in(auth):
     who = (await auth.http.get("/v1/whoami", headers=headers)).json()
     assert who == {
         "user_id": body["user_id"],
+        "account": "ann",
         "user": "ann",
         "device_id": body["device_id"],
         "device": "laptop",

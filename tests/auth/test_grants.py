@@ -259,7 +259,7 @@ async def test_a_sign_in_that_ends_during_a_request_gets_no_ticket(auth, people)
     ann, bob = people["ann"], people["bob"]
     grant = (await give(ann, await ann.space(), to="bob"))["id"]
     family = await auth.sql("select max(id) from families f where device_id = $1", bob.device)
-    caller = Caller(bob.id, "bob", bob.device, "laptop", family, False)
+    caller = Caller(bob.id, "bob", bob.device, "laptop", family, False, "bob")
     pool = auth.services.pool
     assert (await tickets.for_grantee(pool, caller, grant)).identity.grant == grant
     assert (await tickets.for_member(pool, caller, "")).identity.role == "owner"

@@ -43,6 +43,8 @@ ENDINGS = {
     "a grantee's device is revoked": ("cat", "DELETE", "/v1/devices/{device}", {}, {"team", "cat"}),
     "a giver is disabled": ("eve", "PATCH", "/v1/admin/users/bob", {"disabled": True}, {"team", "bob"}),
     "a grantee is disabled": ("eve", "PATCH", "/v1/admin/users/cat", {"disabled": True}, {"team", "cat"}),
+    "a giver is deleted": ("eve", "DELETE", "/v1/admin/users/bob", {}, {"team", "bob"}),
+    "a grantee is deleted": ("eve", "DELETE", "/v1/admin/users/cat", {}, {"team", "cat"}),
     "a member's password is changed": ("dan", "POST", "/v1/password", PASSWORDS, {"team", "dan"}),
     "a grantee's password is changed": ("cat", "POST", "/v1/password", PASSWORDS, {"team", "cat"}),
     "the space is deleted": ("ann", "DELETE", "/v1/spaces/{team}", {}, {"team"}),

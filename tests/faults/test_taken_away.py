@@ -111,15 +111,18 @@ def ends_of(kind: str, ann: Sharer, bob: Sharer) -> tuple[Mount, str]:
 
 
 def take_away(kind: str, ann: Sharer, bob: Sharer, path: str) -> float:
-    if kind == "user":
+    if kind in ("user", "deleted user"):
         ann.cluster.sql("update auth.users set admin = true where name = $1", ann.name)
+    if kind == "deleted user":
+        return ann.end(f"/v1/admin/users/{bob.name}")
+    if kind == "user":
         at = time.time()
         ann.ask("PATCH", f"/v1/admin/users/{bob.name}", disabled=True)
         return at
     return (bob if kind == "device" else ann).end(path)
 
 
-@pytest.mark.parametrize("kind", ["grant", "member", "device", "user"])
+@pytest.mark.parametrize("kind", ["grant", "member", "device", "user", "deleted user"])
 def test_unshipped_work_is_kept_for_its_author_and_all_else_goes(kind, ann, bob):
     theirs, path = ends_of(kind, ann, bob)
     witness = Witness(theirs.path, "work")
@@ -149,7 +152,9 @@ def stored_by(kind: str, ann: Sharer, bob: Sharer) -> dict[str, bytes]:
     """What reached the servers, seen by whoever still may."""
     if kind == "user":
         ann.ask("PATCH", f"/v1/admin/users/{bob.name}", disabled=False)
-    if kind in ("device", "user"):
+    if kind == "deleted user":
+        ann.ask("POST", f"/v1/admin/users/{bob.name}/restore")
+    if kind in ("device", "user", "deleted user"):
         bob.sign_in()
     who = ann if kind in ("grant", "member") else bob
     mount = who.mount()

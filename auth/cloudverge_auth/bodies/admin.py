@@ -10,7 +10,10 @@ from cloudverge_auth.settings import SignUp
 
 
 class UserOut(BaseModel):
-    """A user. Quotas of 0 mean no limit. ``spaces``: the number of spaces that count for this user."""
+    """A user. Quotas of 0 mean no limit. ``spaces``: the number of spaces that count for this user.
+
+    ``restorable_until``: null unless the user is deleted. Deleted users are disabled, too.
+    """
 
     user: str
     user_id: int
@@ -20,6 +23,30 @@ class UserOut(BaseModel):
     quota_inodes: int
     created_at: datetime
     spaces: int
+    restorable_until: datetime | None
+
+
+class HandoverOut(BaseModel):
+    """A team space that will count for the quota of the owner ``to``."""
+
+    space: int
+    name: str
+    to: str
+
+
+class DeletionOut(BaseModel):
+    """What goes with a user: the personal ``space`` and its other members (``guests``), memberships in other spaces
+    (``teams``), grants, tokens and links, and open invitations. ``days``: the time to restore it all.
+    """
+
+    space: int
+    guests: int
+    teams: int
+    given: int
+    received: int
+    invitations: int
+    handovers: list[HandoverOut]
+    days: int
 
 
 class UserChange(Body):

@@ -68,7 +68,7 @@ class SignedIn(BaseModel):
 
 
 class Who(BaseModel):
-    """The caller."""
+    """The caller. ``account``: the name, with ``~ID`` if a deleted user had it before. It never means another user."""
 
     user_id: int
     user: str
@@ -76,6 +76,7 @@ class Who(BaseModel):
     device: str
     cluster: str
     admin: bool
+    account: str
 
 
 class DeviceOut(BaseModel):

@@ -3,9 +3,10 @@
 ``app`` has checked that the caller is an administrator.
 """
 
+import msgspec
 from fastapi import APIRouter, Request
 
-from cloudverge_auth import admin, audit, invites, policy
+from cloudverge_auth import admin, audit, deletion, invites, policy
 from cloudverge_auth.admin import Change, User
 from cloudverge_auth.bodies import admin as bodies
 from cloudverge_auth.bodies.fields import Before, Fine, Limit, PathId, PathUser
@@ -15,6 +16,7 @@ from cloudverge_auth.invites import Invite
 from cloudverge_auth.routes.requests import caller_of_request, refusals
 from cloudverge_auth.routes.spaces import ENTRIES, shown_log
 from cloudverge_auth.services import Services
+from cloudverge_auth.spaces import KEPT_DAYS
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_wire.database import transaction
 
@@ -29,6 +31,7 @@ def _user(user: User) -> bodies.UserOut:
         quota_inodes=user.quota_inodes,
         created_at=user.created_at,
         spaces=user.spaces,
+        restorable_until=user.restorable_until,
     )
 
 
@@ -48,6 +51,7 @@ def make_admin_routes(services: Services) -> APIRouter:
     """The routes for administrators."""
     router = APIRouter(prefix="/v1/admin", responses=refusals(401, 403))
     _add_users(router, services)
+    _add_deletion(router, services)
     _add_invites(router, services)
     _add_keys(router, services)
     return router
@@ -75,7 +79,7 @@ def _add_users(router: APIRouter, services: Services) -> None:
         change = Change(body.disabled, body.admin, body.quota_bytes, body.quota_inodes)
         return _user(await admin.change_user(services.pool, caller_of_request(request), user, change))
 
-    @router.put("/users/{user}/password", responses=refusals(404))
+    @router.put("/users/{user}/password", responses=refusals(404, 409))
     async def reset_password(request: Request, user: PathUser, body: bodies.NewPassword) -> Fine:
         """Set a user's password; ends all sign-ins of that user, but not your own."""
         new = body.new.get_secret_value()
@@ -93,6 +97,24 @@ def _add_users(router: APIRouter, services: Services) -> None:
     async def log(before: Before = 0, limit: Limit = ENTRIES) -> LogOut:
         """The log of changes to accounts."""
         return shown_log(await audit.read(services.pool, audit.ACCOUNTS, before, limit))
+
+
+def _add_deletion(router: APIRouter, services: Services) -> None:
+    @router.get("/users/{user}/deletion", responses=refusals(404, 409))
+    async def preview_deletion(request: Request, user: PathUser) -> bodies.DeletionOut:
+        """What deleting a user would take away, or why it would be refused. Changes nothing."""
+        plan = await deletion.preview(services.pool, caller_of_request(request), user)
+        return bodies.DeletionOut(**msgspec.to_builtins(plan), days=KEPT_DAYS)
+
+    @router.delete("/users/{user}", responses=refusals(404, 409))
+    async def delete_user(request: Request, user: PathUser) -> bodies.UserOut:
+        """Delete another user with the personal space. Access ends at once; the name stays taken for 7 days."""
+        return _user(await deletion.delete(services.pool, caller_of_request(request), user))
+
+    @router.post("/users/{user}/restore", responses=refusals(404, 409))
+    async def restore_user(request: Request, user: PathUser) -> bodies.UserOut:
+        """Restore a deleted user with files, memberships, grants and links. Devices must sign in again."""
+        return _user(await deletion.restore(services.pool, caller_of_request(request), user))
 
 
 def _add_invites(router: APIRouter, services: Services) -> None:

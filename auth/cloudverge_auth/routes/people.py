@@ -32,6 +32,7 @@ def make_people_routes(services: Services) -> APIRouter:
             device=caller.device_name,
             cluster=services.ids.cluster,
             admin=caller.admin,
+            account=caller.account,
         )
 
     @router.post("/v1/password", responses=refusals(403, 429))

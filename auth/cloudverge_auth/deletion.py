@@ -1,0 +1,158 @@
+"""Deletes and restores users, for administrators.
+
+A deleted user is a disabled user whose personal space is deleted. Memberships, grants and the name stay for
+KEPT_DAYS, so a restore cannot meet another account. Then the metaserver removes the space like any other, and
+``namereuse`` frees the name.
+"""
+
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING
+
+import asyncpg
+import msgspec
+
+from cloudverge_auth import admin, audit, epochs, members, signins, spaces
+from cloudverge_auth.admin import User
+from cloudverge_auth.audit import ACCOUNTS
+from cloudverge_auth.signins import Caller
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.ids import SpaceId, UserId
+from cloudverge_wire.database import transaction
+
+if TYPE_CHECKING:
+    from asyncpg.pool import PoolConnectionProxy
+
+
+class Handover(msgspec.Struct, frozen=True):
+    """A team space that counts for the quota of the owner ``to`` after the deletion."""
+
+    space: SpaceId
+    name: str
+    to: str
+    to_id: UserId
+
+
+class Plan(msgspec.Struct, frozen=True):
+    """What goes with a user. ``guests``: the other members of the personal space."""
+
+    space: SpaceId
+    guests: int
+    teams: int
+    given: int
+    received: int
+    invitations: int
+    handovers: list[Handover]
+
+
+async def preview(pool: asyncpg.Pool, caller: Caller, name: str) -> Plan:
+    """What ``delete`` would do; raises the same errors."""
+    async with transaction(pool) as connected:
+        return await _plan(connected, await _lock_deletable(connected, caller, name), name)
+
+
+async def delete(pool: asyncpg.Pool, caller: Caller, name: str) -> User:
+    """End all access of a user at once; raises Refused(NOT_FOUND, NOT_PERMITTED)."""
+    async with transaction(pool) as connected:
+        user = await _lock_deletable(connected, caller, name)
+        await epochs.raise_spaces_of(connected, user)  # locks them, so that no other owner leaves meanwhile
+        plan = await _plan(connected, user, name)
+        until: datetime = await connected.fetchval(_DELETE, user, timedelta(days=spaces.KEPT_DAYS))
+        await signins.end_others(connected, user, 0, "deleted")
+        await spaces.mark_deleted(connected, caller, plan.space, name, until)
+        for each in plan.handovers:
+            await connected.execute(_HAND_OVER, each.space, each.to_id)
+            await audit.record(connected, caller, each.space, "space.owner", f"counts for {each.to} now")
+        await audit.record(connected, caller, ACCOUNTS, "user.delete", name)
+        return await admin.user_of(connected, user)
+
+
+async def restore(pool: asyncpg.Pool, caller: Caller, name: str) -> User:
+    """Undo a deletion, except that the devices must sign in again; raises Refused(NOT_FOUND, NOT_PERMITTED)."""
+    async with transaction(pool) as connected:
+        user, _ = await admin.lock(connected, caller, name, may_be_deleted=True)
+        if await connected.fetchval("select deleted_at is null from users where id = $1", user):
+            raise Refused(Code.NOT_PERMITTED, f"{name} is not deleted: there is nothing to restore")
+        await connected.execute(_LOCK_SPACES, user)
+        if await connected.fetchval(_RESTORE, user) is None:
+            raise Refused(
+                Code.NOT_FOUND, f"{name} cannot be restored: the {spaces.KEPT_DAYS} days have passed"
+            )
+        await spaces.mark_restored(connected, caller, await connected.fetchval(_PERSONAL, user), name)
+        for row in await connected.fetch(_HAND_BACK, user):
+            await epochs.raise_space(connected, row["id"])  # so the metaserver learns of the owner
+            await audit.record(connected, caller, row["id"], "space.owner", f"counts for {name} now")
+        await connected.execute("update spaces set former_owner_id = null where former_owner_id = $1", user)
+        await audit.record(connected, caller, ACCOUNTS, "user.restore", name)
+        return await admin.user_of(connected, user)
+
+
+async def _lock_deletable(connected: "PoolConnectionProxy", caller: Caller, name: str) -> UserId:
+    user, is_last = await admin.lock(connected, caller, name)
+    if is_last:
+        raise Refused(
+            Code.NOT_PERMITTED,
+            f"{name} is the last administrator: first make another user an administrator, who can delete {name}",
+        )
+    if user == caller.user:
+        raise Refused(
+            Code.NOT_PERMITTED,
+            "you cannot delete your own account, because you could not restore it: ask another administrator",
+        )
+    return user
+
+
+async def _plan(connected: "PoolConnectionProxy", user: UserId, name: str) -> Plan:
+    """Raises Refused(NOT_PERMITTED) if a team space would be left without an owner who can sign in."""
+    handovers, orphans = [], []
+    for team in await connected.fetch(_OWNED_TEAMS, user):
+        heir = await members.heir_of(connected, team["id"], user)
+        if heir is None:
+            orphans.append(f"{team['name']} (space {team['id']})")
+        elif team["owner_id"] == user:
+            handovers.append(Handover(team["id"], team["name"], heir["name"], heir["id"]))
+    if orphans:
+        raise Refused(
+            Code.NOT_PERMITTED,
+            f"{name} is the only owner of {', '.join(orphans)}: first {name} must delete it with cv space delete, or "
+            "make another member an owner, who must accept with cv member accept and must not be disabled",
+        )
+    space = await connected.fetchval(_PERSONAL, user)
+    counts = await connected.fetchrow(_COUNTS, user, space)
+    assert counts is not None
+    return Plan(space, handovers=handovers, **dict(counts))
+
+
+_PERSONAL = "select id from spaces where owner_id = $1 and kind = 'personal'"
+_OWNED_TEAMS = """
+select s.id, s.name, s.owner_id from members m join spaces s on s.id = m.space_id
+where m.user_id = $1 and m.role = 'owner' and m.accepted and s.kind = 'team' and s.deleted_at is null order by s.id
+"""
+_COUNTS = """
+with live as (select * from grants where ended_at is null and (until is null or until > clock_timestamp()))
+select (select count(*) from members where space_id = $2 and user_id <> $1) as guests,
+    (select count(*) from members m join spaces s on s.id = m.space_id
+     where m.user_id = $1 and s.id <> $2 and s.deleted_at is null) as teams,
+    (select count(*) from live where given_by = $1 or space_id = $2) as given,
+    (select count(*) from live where to_user = $1) as received,
+    (select count(*) from open_invites join invites i using (id) where i.made_by = $1) as invitations
+"""
+_DELETE = """
+update users set deleted_at = t, disabled_at = coalesce(disabled_at, t), purge_from = t + $2::interval,
+    deleted_name = name
+from clock_timestamp() t where id = $1 returning purge_from
+"""
+_HAND_OVER = (
+    "update spaces set former_owner_id = coalesce(former_owner_id, owner_id), owner_id = $2 where id = $1"
+)
+_LOCK_SPACES = "select from spaces where $1 in (owner_id, former_owner_id) order by id for no key update"
+# The last minute is left out, as for spaces: the metaserver must not begin to purge before the restore is committed.
+_RESTORE = """
+update users set disabled_at = nullif(disabled_at, deleted_at), deleted_at = null, purge_from = null,
+    deleted_name = null
+where id = $1 and purge_from > clock_timestamp() + interval '1 min' returning id
+"""
+_HAND_BACK = """
+update spaces s set owner_id = $1 where former_owner_id = $1 and purged_at is null and exists (
+    select from members m where m.space_id = s.id and m.user_id = $1 and m.role = 'owner' and m.accepted
+) returning id
+"""
