@@ -125,7 +125,7 @@ async def test_uploads_that_fail_with_their_first_bytes_do_not_prevent_later_one
 async def test_an_upload_begins_again_after_its_space_was_closed():
     """Its space is closed after an error, for example. An app that goes on with it would fail for ever."""
     closed, visit = SimpleNamespace(is_closed=True), object.__new__(Visit)
-    visit.who = SimpleNamespace(user="ann")
+    visit.who = SimpleNamespace(key="ann")
     chunks = Chunks(None, None)
     chunks._uploads["ann", b"web-1"] = Parts(closed, AsyncExitStack(), 0.0)
     scope = {"raw_path": b"/web-1/1", "root_path": ""}

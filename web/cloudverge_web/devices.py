@@ -81,6 +81,10 @@ class Device:
         assert self._who is not None
         return self._who
 
+    def belongs_to(self, key: str) -> bool:
+        """Whether auth has confirmed that the user is the one with this ``Who.key``."""
+        return self._who is not None and self._who.key == key
+
     def _is_older_than(self, limit_s: float) -> bool:
         return trio.current_time() > self._confirmed_s + limit_s
 
@@ -169,8 +173,8 @@ class Devices:
             raise signed_out() from None
 
     def of_user(self, user: str) -> list[Device]:
-        """The devices of a user that were used lately, the last one first."""
-        own = [device for device in self._known.values() if device.people.sign_in.user == user]
+        """The devices of a user, by ``Who.key``, that were used lately, the last one first."""
+        own = [device for device in self._known.values() if device.belongs_to(user)]
         return sorted(own, key=lambda device: -device.used_s)
 
     def _device(self, key: str, new: Credentials) -> Device:

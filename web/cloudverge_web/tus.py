@@ -233,7 +233,7 @@ def make_upload_routes(uploads: Uploads, spaces: Spaces) -> APIRouter:
     async def target(request: Request) -> Target:
         visit = visit_of(request)
         place, path = where(request.scope["raw_path"]) if "place" in request.path_params else (Place(0), ())
-        return Target(visit.who.user, lambda: visit.briefly(place), path)
+        return Target(visit.who.key, lambda: visit.briefly(place), path)
 
     add_upload_routes(router, uploads, ("/upload/{place}", "/upload/{place}/{path:path}"), "/uploads", target)
     return router

@@ -25,6 +25,7 @@ class UploadLink(msgspec.Struct, frozen=True):
     token: str
     name: str
     by: str
+    payer: str = ""  # ``Who.key`` of that user; empty in older links
 
     def __repr__(self) -> str:
         return f"<link for uploads {self.grant}>"

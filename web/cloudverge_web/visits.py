@@ -75,7 +75,7 @@ class Visit:
     @asynccontextmanager
     async def briefly(self, place: Place) -> AsyncIterator[Files]:
         """The files of a space, which stays open within this block."""
-        user, device = self.who.user, self.device
+        user, device = self.who.key, self.device
         if self._spaces.is_read_only(user, place, device) and await self._may_write(place):
             self.forget_places()  # the list may be older than the session
             if await self._may_write(place):
@@ -187,7 +187,7 @@ class Doors:
                 return await Response(error.message, 503)(scope, receive, send_safely)
             if visit is None:
                 return await self._app(scope, receive, send_safely)
-            async with self._turns.of(visit.who.user), trio.open_nursery() as nursery:
+            async with self._turns.of(visit.who.key), trio.open_nursery() as nursery:
                 nursery.start_soon(_watch, visit.device, nursery.cancel_scope)
                 await self._app(scope, receive, send_safely)
                 nursery.cancel_scope.cancel()

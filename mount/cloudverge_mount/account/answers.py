@@ -16,7 +16,7 @@ class Fine(msgspec.Struct, frozen=True):
 
 
 class Who(msgspec.Struct, frozen=True):
-    """The signed-in user."""
+    """The signed-in user. ``account``: see ``key``; older servers do not send it."""
 
     user_id: int
     user: str
@@ -24,6 +24,12 @@ class Who(msgspec.Struct, frozen=True):
     device: str
     cluster: str
     admin: bool = False
+    account: str = ""
+
+    @property
+    def key(self) -> str:
+        """The name to keep state under. Unlike ``user``, it is never that of an earlier, deleted user."""
+        return self.account or self.user
 
 
 class Device(msgspec.Struct, frozen=True):
@@ -210,6 +216,28 @@ class UserAccount(msgspec.Struct, frozen=True):
     quota_inodes: int = 0
     created_at: Moment = None
     spaces: object = None
+    restorable_until: Moment = None  # of a deleted user
+
+
+class Handover(msgspec.Struct, frozen=True):
+    """A team space that will count for the quota of the owner ``to``."""
+
+    space: int
+    name: str
+    to: str
+
+
+class Deletion(msgspec.Struct, frozen=True):
+    """What goes with a user. ``guests``: the other members of the personal space. ``days``: the time to return."""
+
+    space: int
+    guests: int
+    teams: int
+    given: int
+    received: int
+    invitations: int
+    handovers: list[Handover]
+    days: int
 
 
 class Invite(msgspec.Struct, frozen=True):

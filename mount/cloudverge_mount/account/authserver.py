@@ -56,8 +56,16 @@ class Ticket(msgspec.Struct, frozen=True):
     @property
     def device_name(self) -> str:
         """As ``cv devices`` shows it; empty if the ticket has none. Not verified: it is only a label here."""
+        return self._claim("dname")
+
+    @property
+    def account(self) -> str:
+        """The user's name, with ``~ID`` if a deleted user had it before; empty if the ticket has none."""
+        return self._claim("name")
+
+    def _claim(self, name: str) -> str:
         try:
-            return str(json.loads(base64.urlsafe_b64decode(self.ticket.split(".")[1] + "=="))["dname"])
+            return str(json.loads(base64.urlsafe_b64decode(self.ticket.split(".")[1] + "=="))[name])
         except (ValueError, LookupError, TypeError):
             return ""
 

@@ -5,6 +5,7 @@ its next HELLO. While auth is away, the last ticket is used until it expires. A 
 its use at once.
 """
 
+import re
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -13,13 +14,14 @@ from typing import Final
 import trio
 
 from cloudverge_mount.account.authserver import AuthClient, SpaceInfo, Ticket
-from cloudverge_mount.account.credentials import CredentialFile, Credentials
-from cloudverge_mount.account.tokens import SignIn
+from cloudverge_mount.account.credentials import USER_NAME, CredentialFile, Credentials
+from cloudverge_mount.account.tokens import DELETED, SignIn
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 
 TICKET_AGE_MAX_S: Final = 10.0
 TICKET_LIFE_MIN_S: Final = 3.0
 NOT_FINAL: Final = (Code.BUSY,)  # too many requests: this says nothing about the right
+_LATER_ACCOUNT: Final = re.compile(USER_NAME.pattern + "~[0-9]{1,19}")
 
 
 class TicketKeeper(ABC):
@@ -37,6 +39,11 @@ class TicketKeeper(ABC):
     @abstractmethod
     def user(self) -> str:
         """The user of the tickets, for messages and for the names of folders."""
+
+    @property
+    def account(self) -> str:
+        """The same, but different from that of a deleted user of this name. Known after the first ticket."""
+        return self.user
 
     @abstractmethod
     async def _fetch(self) -> Ticket:
@@ -117,11 +124,17 @@ class Identity(TicketKeeper):
         )
         self._wanted: int | str = int(space) if space.isdecimal() else space
         self._grant = grant
+        self._account = ""
 
     @property
     def user(self) -> str:
         """The name of the user."""
         return self._sign_in.user
+
+    @property
+    def account(self) -> str:
+        """See ``TicketKeeper``. It becomes part of a path, which a server must not choose."""
+        return self._account if _LATER_ACCOUNT.fullmatch(self._account) else self.user
 
     async def sign_in_with(self, password: str) -> None:
         """Sign in with a password that the user typed. Only the refresh token is stored."""
@@ -141,6 +154,9 @@ class Identity(TicketKeeper):
 
     async def _fetch(self) -> Ticket:
         fresh = await self._sign_in.asked(lambda access: self._auth.ticket(access, self._wanted, self._grant))
+        self._account = self._account or fresh.account
+        if fresh.account != self._account:  # a new user of this name has signed in, and got the same file
+            raise Denied(Code.FORBIDDEN, f"{DELETED} for good, and {self.user} is another user now")
         self._wanted = fresh.space  # another space can get this name later
         return fresh
 

@@ -168,6 +168,15 @@ class People:
     async def change_user(self, user: str, changes: Body) -> None:
         await self._ask("PATCH", f"/v1/admin/users/{quote(user, safe='')}", object, changes)
 
+    async def deletion_of(self, user: str) -> a.Deletion:
+        return await self._ask("GET", f"/v1/admin/users/{quote(user, safe='')}/deletion", a.Deletion)
+
+    async def delete_user(self, user: str) -> a.UserAccount:
+        return await self._ask("DELETE", f"/v1/admin/users/{quote(user, safe='')}", a.UserAccount)
+
+    async def restore_user(self, user: str) -> a.UserAccount:
+        return await self._ask("POST", f"/v1/admin/users/{quote(user, safe='')}/restore", a.UserAccount)
+
     async def reset_password(self, user: str, new: str) -> None:
         await self._ask("PUT", f"/v1/admin/users/{quote(user, safe='')}/password", a.Fine, {"new": new})
 

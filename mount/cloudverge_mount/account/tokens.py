@@ -29,6 +29,7 @@ LOCK_WAIT_S: Final = 30.0
 LOCK_POLL_S: Final = 0.05
 PASSWORD_BYTES: Final = 32
 TOKEN_BYTES: Final = 32
+DELETED: Final = "an administrator has deleted this account"  # as auth begins this refusal
 
 T = TypeVar("T")
 
@@ -151,9 +152,8 @@ class SignIn:
                 return await self._auth.refresh(known.refresh_token, known.next_token)
             except Denied as error:
                 if error.code == Code.FORBIDDEN:  # the stored password must not undo a sign-out
-                    raise Denied(
-                        Code.FORBIDDEN, f"{error.message}: cv login signs {known.user} in again"
-                    ) from None
+                    advice = self._advice(known, error.message)
+                    raise Denied(Code.FORBIDDEN, f"{error.message}: {advice}") from None
                 if known.spare_token:
                     with suppress(Denied):
                         return await self._auth.refresh(known.spare_token, known.next_token)
@@ -172,6 +172,15 @@ class SignIn:
             if error.code != Code.EXISTS:
                 raise
         return await self._by_password(known)
+
+    def _advice(self, known: Credentials, refusal: str) -> str:
+        if not refusal.startswith(DELETED):
+            return f"cv login signs {known.user} in again"
+        if not refusal.endswith("for good"):
+            return f"ask for cv admin user restore {known.user}"
+        # Never by itself: an empty space in the place of the old one would look like lost files.
+        first = f"remove {self._file.path}, then " if known.password else ""
+        return f"{first}cv signup makes a new, empty account"
 
     async def _by_password(self, known: Credentials) -> Tokens:
         """Sign in with the password on disk, which the user may have changed."""

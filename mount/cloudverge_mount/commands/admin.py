@@ -9,10 +9,10 @@ from typing import Annotated, Final
 import typer
 
 from cloudverge_mount.account import prompts
-from cloudverge_mount.account.answers import Invite, UserAccount
+from cloudverge_mount.account.answers import Deletion, Invite, UserAccount
 from cloudverge_mount.account.client import run
 from cloudverge_mount.account.serverapi import Body, People
-from cloudverge_mount.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, wish_of
+from cloudverge_mount.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, Yes, wish_of
 from cloudverge_mount.commands.tables import say, show, show_json
 from cloudverge_mount.commands.units import parse_count, parse_size, parse_when, quota_in_words, show_when
 from cloudverge_protocol.errors import Code, Refused
@@ -22,7 +22,9 @@ GENERATED_BYTES: Final = 12  # of a generated password: 16 characters
 admin = typer.Typer(
     help="Administer a cluster: users, quotas, invitations, who may sign up.", no_args_is_help=True
 )
-users = typer.Typer(help="List users; change their rights and passwords.", no_args_is_help=True)
+users = typer.Typer(
+    help="List, delete and restore users; change their rights and passwords.", no_args_is_help=True
+)
 quotas = typer.Typer(help="Set the quota of a user or a space.", no_args_is_help=True)
 invites = typer.Typer(help="Make, list and revoke invitations.", no_args_is_help=True)
 admin.add_typer(users, name="user")
@@ -137,7 +139,7 @@ def accounts_log(
 def list_users(
     server: Server = "", cluster: Cluster = None, user: User = "", as_json: AsJson = False
 ) -> None:
-    """List all accounts."""
+    """List all accounts, also deleted ones that can still be restored."""
 
     async def ask(people: People) -> None:
         columns = {
@@ -154,6 +156,8 @@ def list_users(
 
 def _standing_of(account: UserAccount) -> str:
     told = ["administrator"] if account.admin else []
+    if account.restorable_until:
+        return ", ".join([*told, f"deleted, can be restored until {show_when(account.restorable_until)}"])
     return ", ".join(told + (["disabled"] if account.disabled else []))
 
 
@@ -167,6 +171,61 @@ def disable(name: Account, server: Server = "", cluster: Cluster = None, user: U
 def enable(name: Account, server: Server = "", cluster: Cluster = None, user: User = "") -> None:
     """Let a disabled user sign in again."""
     _change(name, {"disabled": False}, f"{name} is enabled", server, cluster, user)
+
+
+@users.command("delete")
+def delete_user(
+    name: Account, yes: Yes = False, server: Server = "", cluster: Cluster = None, user: User = ""
+) -> None:
+    """Delete a user with the personal space and all its files. All access ends at once.
+
+    cv admin user restore undoes this for 7 days. Then the files are removed, and the name is free for a new account,
+    which inherits nothing. The only owner of a team space cannot be deleted.
+    """
+
+    async def ask(people: People) -> None:
+        consequence = _consequence_of(name, await people.deletion_of(name))
+        if yes:
+            say(consequence)
+        prompts.approve(consequence, yes=yes)
+        until = show_when((await people.delete_user(name)).restorable_until)
+        typer.echo(f"{name} is deleted: cv admin user restore {name} undoes this until {until}")
+
+    run(wish_of(server, cluster, user), ask)
+
+
+def _consequence_of(name: str, plan: Deletion) -> str:
+    counts = {
+        "other members of that space": plan.guests,
+        "memberships in other spaces, whose files stay": plan.teams,
+        f"grants, tokens and links made by {name} or in that space": plan.given,
+        f"grants to {name}": plan.received,
+        "open invitations": plan.invitations,
+    }
+    lines = [
+        f"Deleting {name} signs out all devices and apps of this user, and takes away:",
+        f"  the personal space (number {plan.space}) with all its files and their history",
+        *(f"  {what}: {count}" for what, count in counts.items() if count),
+        *(
+            f"{each.name} (space {each.space}) will count for the quota of {each.to}."
+            for each in plan.handovers
+        ),
+        f"This can be undone for {plan.days} days. Then the files are removed for good.",
+    ]
+    return "\n".join(lines)
+
+
+@users.command("restore")
+def restore_user(name: Account, server: Server = "", cluster: Cluster = None, user: User = "") -> None:
+    """Restore a deleted user with files, history, memberships and grants. Links open again after three minutes."""
+
+    async def ask(people: People) -> None:
+        if (await people.restore_user(name)).disabled:
+            typer.echo(f"{name} is restored, and disabled as before: cv admin user enable {name} ends that")
+        else:
+            typer.echo(f"{name} is restored, and can sign in again with cv login; apps need new passwords")
+
+    run(wish_of(server, cluster, user), ask)
 
 
 @users.command("promote")

@@ -22,7 +22,7 @@ CACHE_ID_BYTES: Final = 16
 
 
 class Home(NamedTuple):
-    """The owner of a cache folder: one user with one space, or with one grant."""
+    """The owner of a cache folder: one user with one space, or with one grant. ``user``: ``TicketKeeper.account``."""
 
     cluster: str
     space: int
@@ -32,16 +32,26 @@ class Home(NamedTuple):
     def __str__(self) -> str:
         return f"{self.cluster} {self.space} {self.user} {self.grant or 'whole'}"
 
+    @property
+    def is_later_account(self) -> bool:
+        """Whether a deleted user had the name before. Folders that name no user may be of that one."""
+        return "~" in self.user
+
     def may_own(self, kept: str) -> bool:
         """Whether a folder with this text in ``home`` is new, ours, or from a version that did not store the user."""
-        return kept in ("", f"{self}\n", f"{self.cluster} {self.space}\n")
+        return kept in ("", f"{self}\n") or (
+            kept == f"{self.cluster} {self.space}\n" and not self.is_later_account
+        )
 
 
 def folder_names(home: Home, *, owned: bool) -> list[str]:
     """The name of the folder without --cache-dir, and for the owner of a space also its old name."""
     before = f"{home.cluster[:16]}-{home.space}"
     given = f"-grant{home.grant}" if home.grant else ""
-    return [f"{before}-{home.user}{given}", *([before] if owned and not given else [])]
+    return [
+        f"{before}-{home.user}{given}",
+        *([before] if owned and not given and not home.is_later_account else []),
+    ]
 
 
 def default_cache_folder(home: Home, *, owned: bool) -> Path:

@@ -163,11 +163,11 @@ class Dav:
 
     async def _run(self, prefix: str, environ: Environ, tree: Tree) -> Response:
         visit = tree.visit
-        app = self._apps.get((visit.who.user, prefix))
+        app = self._apps.get((visit.who.key, prefix))
         if app is None:
-            app = self._apps[visit.who.user, prefix] = _make_app(prefix, is_for_apps=self._is_for_apps)
+            app = self._apps[visit.who.key, prefix] = _make_app(prefix, is_for_apps=self._is_for_apps)
         environ |= {TREE: tree, ADDED: [], "wsgidav.auth.user_name": visit.device.key}
-        async with self._turns.of(visit.who.user):
+        async with self._turns.of(visit.who.key):
             return await trio.to_thread.run_sync(_call, app, environ, limiter=self._threads)
 
 

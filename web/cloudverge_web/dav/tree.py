@@ -40,7 +40,7 @@ class Tree:
         if not path:
             return await self._own(), path
         first, live = os.fsdecode(path[0]), await self._live()
-        names = self.visit.share_names.cached(self.visit.who.user)
+        names = self.visit.share_names.cached(self.visit.who.key)
         if names is None or not _is_clear(names, live, first):
             names, live = await self._names(), await self._live()
         if names.shares.get(first) in live:
@@ -77,7 +77,7 @@ class Tree:
             return settled(known, live, await visit.device.people.share_names() if live - named else (), own)
 
         if self._settled is None or listed is not None:
-            self._settled = await visit.share_names.update(visit.who.user, decide)
+            self._settled = await visit.share_names.update(visit.who.key, decide)
         return self._settled
 
     async def stored(self, path: Path) -> Path:

@@ -66,7 +66,7 @@ class Chunks:
 
     async def _answer(self, request: Request) -> Response:
         path = path_in(request.scope["raw_path"][len(request.scope["root_path"].encode()) :])
-        user = visit_of(request).who.user
+        user = visit_of(request).who.key
         if len(path) not in (1, 2):
             raise Refused(Code.NOT_FOUND, "there is no such upload")
         key = user, path[0]

@@ -91,7 +91,7 @@ async def share_for_uploads(
         "rw": True,
     }
     made = await visit.device.people.grant(body | {"label": UPLOADS, **_end(form.text("until"))})
-    code = upload_links.add(UploadLink(made.id, made.token or "", name, visit.who.user))
+    code = upload_links.add(UploadLink(made.id, made.token or "", name, visit.who.user, visit.who.key))
     return f"{own_address(request)}/add/{code}"
 
 

@@ -19,7 +19,7 @@ def make_upload_link_routes(
         link = await upload_links.find(request.path_params["code"])
         identity = upload_links.identity(link)
         return Target(
-            link.owner, lambda: spaces.use(link.owner, link.place, identity, link.by), (),
+            link.owner, lambda: spaces.use(link.owner, link.place, identity, link.payer or link.by), (),
             f"/add/{request.path_params['code']}", may_replace=False,
         )  # fmt: skip
 
@@ -28,7 +28,7 @@ def make_upload_link_routes(
         """The page."""
         link = await upload_links.find(code)
         async with spaces.use(
-            link.owner, link.place, upload_links.identity(link), link.by
+            link.owner, link.place, upload_links.identity(link), link.payer or link.by
         ):  # else the link has ended
             return pages.public("uploadlink.html", name=link.name, by=link.by, upload=f"/add/{code}/upload")
 
