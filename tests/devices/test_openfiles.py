@@ -3,8 +3,12 @@
 import os
 import shutil
 import subprocess
+import time
 
 import pytest
+
+from tests.fixtures.cluster import wait_until
+from tests.history.conftest import space_of
 
 SIZE = 300_000
 
@@ -50,3 +54,19 @@ def test_a_program_runs_on_when_another_device_replaces_it(pair):
         out, _ = running.communicate(b"go\n", timeout=30)
     assert running.returncode == 0
     assert out.startswith(b"1 ")
+
+
+def test_a_file_that_was_closed_before_another_device_deletes_it_stops_counting_for_the_quota(cluster, pair):
+    (pair.ann / "film").write_bytes(b"old" * 1000)
+    with (pair.bob / "film").open("rb") as file:
+        file.read(1)
+        (pair.ann / "film").write_bytes(b"new" * 1000)
+    for number in range(3):  # each is news for the other mount, which then asks for more
+        with (pair.ann / "film").open("ab") as file:
+            file.write(b"%d" % number)
+        pair.ann.sync()
+        time.sleep(0.5)
+    (pair.ann / "film").unlink()
+    pair.ann.sync()
+    used = "select used_bytes from meta.spaces where space = $1"
+    wait_until(lambda: cluster.sql(used, space_of(pair.ann))[0][0] == 0, 20, "its bytes are free")

@@ -15,6 +15,8 @@ from collections.abc import Callable, Collection, Mapping
 from itertools import islice
 from typing import Final
 
+from cachetools import LRUCache
+
 from cloudverge_mount.operations.filesystem import only_appends
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import InodeId
@@ -84,7 +86,9 @@ class Handles:
         self._exposed: set[int] = set()
         self._moved: dict[int, int] = {}  # handle -> the inode for which the kernel has opened it
         self.on_fenced: Callable[[int], None] = lambda fh: None
-        self._reported: set[int] = set()  # open ones that other mounts keep if they delete them
+        # Other mounts keep these if they delete them. The metaserver may still act on an older report than the last
+        # one, and a needless Reap does no harm.
+        self._reported: LRUCache[int, None] = LRUCache(2 * UNITS_MAX)
 
     def __len__(self) -> int:
         return len(self._files) + len(self._folders)
@@ -96,7 +100,7 @@ class Handles:
     def report(self) -> tuple[InodeId, ...]:
         """All open inodes, for the metaserver. If another mount deletes them, they stay until this one reaps them."""
         found = tuple(InodeId(ino) for ino in islice(self._opens, UNITS_MAX) if ino < PRESENT_END)
-        self._reported = set(found)
+        self._reported.update(dict.fromkeys(found))
         return found
 
     def must_reap(self, ino: int) -> bool:
