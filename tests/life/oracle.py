@@ -59,8 +59,18 @@ def check_restored(before, source, after):
     expect_equal(
         {path: within_source(node) for path, node in after.items() if path in source}, source, "restored"
     )
+
+    def is_moved_link(path):
+        """A hard link that was only renamed is still the restored file. Further links keep their contents."""
+        links = before[path].links if path in before and path in after else ()
+        return any(
+            each in source and each in after[path].links and len(links) <= len(source[each].links)
+            for each in links
+        )
+
     newer = [
-        {path: node.alone() for path, node in tree.items() if path not in source} for tree in (after, before)
+        {path: node.alone() for path, node in tree.items() if path not in source and not is_moved_link(path)}
+        for tree in (after, before)
     ]
     expect_equal(*newer, "what was created since")
 
