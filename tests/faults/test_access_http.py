@@ -106,6 +106,8 @@ ROWS = {
         ("POST", "/v1/servers/{server}/remove"): JOIN,
         ("POST", "/v1/servers/{server}/keep"): JOIN,
         ("POST", "/v1/servers/{server}/drain"): JOIN,
+        ("GET", "/v1/servers/copies"): JOIN,
+        ("PUT", "/v1/servers/copies"): JOIN,
         ("GET", "/v1/repairs"): JOIN,
         ("GET", "/v1/check"): JOIN,
         ("POST", "/v1/check"): JOIN,
