@@ -30,7 +30,7 @@ pytest.register_assert_rewrite(
     "tests.simulation.crashworld", "tests.simulation.crashsteps", "tests.simulation.resultsoracle"
 )
 
-KILLING = ("faults", "operating")
+KILLING = ("faults", "operating", "offsite")
 
 _calm = (HealthCheck.too_slow, HealthCheck.data_too_large)
 settings.register_profile("dev", max_examples=50, deadline=None, suppress_health_check=_calm)

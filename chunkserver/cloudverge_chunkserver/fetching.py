@@ -9,6 +9,8 @@ The CRCs are from the sources. Each source has verified the block before sending
 received bytes against them. If this server has a complete table of its own, its CRCs must be equal, unless the chunk
 was cleaned: then its copies may differ in bytes that no file uses.
 
+After a restore, files can use bytes again that were cleaned here. So the sources are asked for those, too.
+
 Pages of zeroes are not written, so the copy of a cleaned chunk uses no more disk space than the original.
 
 Over a slow line, a copy can take longer than its ticket to read is valid. So the next request continues the copy of a
@@ -28,7 +30,7 @@ from cloudverge_chunkserver.disk import Part, fault_of
 from cloudverge_chunkserver.groupcommit import Workers
 from cloudverge_chunkserver.replicas import Replicas, ReplicaStatus
 from cloudverge_chunkserver.sidecar import Header, Range, Table, blocks_in, encode_table, merged_ranges
-from cloudverge_protocol.checksum import crc32c
+from cloudverge_protocol.checksum import crc32c, piece_crcs
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, PAGE_BYTES, ChunkId, Epoch
 from cloudverge_protocol.messages import FrameType, Place, Read, ReadReply, ReplicaFetch
@@ -50,6 +52,15 @@ class Piece(NamedTuple):
 
 class NoSource(ChunkFault):
     """No source has sent a block."""
+
+
+def _completed(own: Piece, other: Piece, span: Span) -> Piece:
+    """The bytes that at least one of the two has."""
+    data = bytearray(own.data)
+    for start, end in own.unused:
+        data[start - span.start : end - span.start] = other.data[start - span.start : end - span.start]
+    both = [(max(a, c), min(b, d)) for a, b in own.unused for c, d in other.unused if a < d and c < b]
+    return Piece(memoryview(data), piece_crcs(data, span.start), both)
 
 
 class Fetcher:
@@ -89,6 +100,8 @@ class Fetcher:
 
     async def _is_whole(self, held: Chunk | None, wanted: ReplicaFetch) -> bool:
         if not isinstance(held, SealedChunk) or held.length < wanted.length:
+            return False
+        if wanted.cleaned and unused_in(held.view(), Span(0, wanted.length)):
             return False
         return not (await self._replicas.verify(wanted.chunk))[1]
 
@@ -133,7 +146,12 @@ class Fetcher:
         self, wanted: ReplicaFetch, own: SealedChunk | None, span: Span, whole: Piece
     ) -> None:
         """Copy one piece whole, from here or from a source; or else each of its blocks by itself."""
-        piece = await self._own_piece(wanted.chunk, own, span) or await self._remote_piece(wanted, span)
+        piece = await self._own_piece(wanted.chunk, own, span)
+        if piece is None:
+            piece = await self._remote_piece(wanted, span)
+        elif piece.unused and wanted.cleaned:
+            other = await self._remote_piece(wanted, span)
+            piece = other and _completed(piece, other, span)
         if piece is not None and self._agrees(wanted, own, span, piece):
             await self._workers.run(self._write, wanted.chunk, span.start, piece.data)
             whole.crcs.extend(piece.crcs)

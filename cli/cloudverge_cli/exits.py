@@ -37,7 +37,12 @@ _EXITS: tuple[tuple[type[CloudVergeError], int], ...] = (
     (ProtocolFault, 6),
     (Unavailable, 7),
 )
-_EXTRA_OF_ROOM = {"cloudverge_mount": "mount", "cloudverge_embedded": "embedded", "cloudverge_web": "web"}
+_EXTRA_OF_ROOM = {
+    "cloudverge_mount": "mount",
+    "cloudverge_embedded": "embedded",
+    "cloudverge_offsite": "embedded",
+    "cloudverge_web": "web",
+}
 
 
 def exit_code(error: CloudVergeError) -> int:

@@ -17,7 +17,7 @@ import msgspec
 import structlog
 
 from cloudverge_embedded.atomicfile import read_optional, write_json
-from cloudverge_embedded.backup.daily import DailyBackup
+from cloudverge_embedded.backup.daily import daily_backups
 from cloudverge_embedded.binaries import find_binaries
 from cloudverge_embedded.certificates import ensure_certificates
 from cloudverge_embedded.children import Fleet
@@ -79,7 +79,7 @@ class Supervisor:
         self._report: Report | None = None
         self._phases: dict[str, Phase] = {}
         self._logs_due_s = 0.0
-        self._backup = DailyBackup(folder)
+        self._backups = daily_backups(folder)
         self._certificates_due_s = time.monotonic() + _CERTIFICATES_EVERY_S
 
     def run(self) -> None:
@@ -100,7 +100,8 @@ class Supervisor:
             self._turn_logs_over()
             self._renew_certificates()
             if self._settings is not None and self._fleet.is_ready:
-                self._backup.tick(self._settings, time.monotonic())
+                for backup in self._backups:
+                    backup.tick(self._settings, time.monotonic())
         self._stop()
 
     def _tick_s(self) -> float:

@@ -140,6 +140,16 @@ async def test_a_copy_that_was_not_cleaned_is_repaired_from_one_that_was(cluster
     assert (await (await cluster.client(2)).read(5, 0, 100))[1][:PAGE_BYTES] == DATA[:PAGE_BYTES]
 
 
+async def test_a_copy_gets_back_cleaned_bytes_that_a_restored_one_has_and_keeps_its_own(cluster):
+    await sealed_on(cluster, 1, 2)
+    both = (4 * PAGE_BYTES, 5 * PAGE_BYTES)
+    await clean(cluster, 1, ((0, PAGE_BYTES), both))
+    await clean(cluster, 2, ((2 * PAGE_BYTES, 3 * PAGE_BYTES), both))
+    await fetch(cluster, 2, 1, cleaned=True)
+    reply, data = await (await cluster.client(2)).read(5, 0, 4 << 20)
+    assert (data, reply.unused) == (blanked(DATA, (both,)), (both,))
+
+
 async def test_reads_and_checks_during_cleaning_find_no_damage(cluster):
     await sealed_on(cluster, 1)
     server = cluster.servers[1]

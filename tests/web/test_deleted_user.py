@@ -109,7 +109,6 @@ def test_a_new_user_of_the_name_inherits_no_files_locks_uploads_names_or_labels(
     assert os.listdir(theirs.path) == ["new"]
 
 
-@pytest.mark.xfail(strict=True, reason="MountProcess.run must make its Home with identity.account")
 def test_a_new_user_of_the_name_does_not_send_the_unsent_work_of_the_old_one(
     cluster, web_url, boss, bob, tmp_path
 ):

@@ -3,7 +3,7 @@
 import asyncio
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Final
@@ -54,16 +54,16 @@ def backup(
 ) -> None:
     """Back up the cluster's metadata: names, rights, and where the contents are. Not the contents of files.
 
-    The cluster goes on meanwhile. Copy the backup to another machine: whoever can read it can read all files.
+    cv offsite makes complete backups. The cluster goes on meanwhile. Copy the backup to another machine:
+    whoever can read it can read all files.
     """
-    cluster, settings = _existing(folder)
+    cluster, settings = existing_cluster(folder)
     place = to.expanduser().absolute() if to else place_of(cluster, settings)
     made = make_backup(cluster, settings, place, keep, automatic=False)
     typer.echo(f"the backup is in {made}")
     typer.echo(
         "it has names, rights and keys, but no file contents. Those are only on the storage servers (cv nodes): if "
-        "their disks are lost, this backup brings back no file. Add another machine with cv add-node, or copy your "
-        "files from a mount",
+        "their disks are lost, this backup brings back no file. cv offsite set makes complete backups",
         err=True,
     )
 
@@ -78,7 +78,7 @@ def backups(
     folder: ClusterFolder = None,
 ) -> None:
     """List the backups in the folder of the daily ones."""
-    cluster, settings = _existing(folder)
+    cluster, settings = existing_cluster(folder)
     if release:
         if not asyncio.run(_release(cluster, Path(release).name)):
             raise Refused(Code.NOT_FOUND, f"no backup {Path(release).name} keeps deleted files")
@@ -109,24 +109,42 @@ def restore_backup(
 
     The exit status is 0 only if all files can be read afterwards.
     """
-    root = folder.expanduser().absolute() if folder else default_root()
-    saved, cluster = saved.expanduser().absolute(), Folder(root)
-    info = load_info(saved)
+    saved = saved.expanduser().absolute()
+    cluster = Folder(folder.expanduser().absolute() if folder else default_root())
+    report_restore(cluster, saved, replace_cluster(cluster, saved, listen, yes, restore_database))
+
+
+def replace_cluster(
+    cluster: Folder,
+    saved: Path,
+    listen: str | None,
+    yes: bool,
+    restore: Callable[[Folder, Path, Wish], Path | None],
+) -> Path | None:
+    """Check a backup, ask the user, ``restore`` it, and start the cluster; returns where the old database is."""
+    taken = _taken(saved)
     check_backup(cluster, saved)
-    taken = time.strftime("%Y-%m-%d %H:%M", time.localtime(info.taken_at_s))
     typer.echo(_SYNC_CLIENTS, err=True)
     if not yes:
         typer.confirm(
             f"All changes since {taken} will be lost for all users. Restore this backup?", abort=True
         )
     with _paused(cluster):
-        old = restore_database(cluster, saved, Wish(listen=listen))
+        return restore(cluster, saved, Wish(listen=listen))
+
+
+def report_restore(cluster: Folder, saved: Path, old: Path | None) -> None:
+    """Say how a restore has ended. Raises unless all files can be read."""
     try:
-        _check_readable(root, taken)
-        typer.echo(f"the cluster in {root} is up, as it was at {taken}")
+        _check_readable(cluster.root, _taken(saved))
+        typer.echo(f"the cluster in {cluster.root} is up, as it was at {_taken(saved)}")
     finally:
         if old is not None:
             typer.echo(f"the replaced database is in {old}: delete this folder when you do not need it")
+
+
+def _taken(saved: Path) -> str:
+    return time.strftime("%Y-%m-%d %H:%M", time.localtime(load_info(saved).taken_at_s))
 
 
 def _check_readable(root: Path, taken: str) -> None:
@@ -167,7 +185,7 @@ def upgrade_database(folder: ClusterFolder = None) -> None:
 
     The version that the cluster uses now must still be installed. Mounts wait meanwhile.
     """
-    cluster, settings = _existing(folder)
+    cluster, settings = existing_cluster(folder)
     if settings.external_database or external_dsn():
         raise Refused(Code.INVALID, "an external database (CLOUDVERGE_DSN) is upgraded with its own tools")
     check_data_folder(cluster)
@@ -192,7 +210,7 @@ def new_history(folder: ClusterFolder = None) -> None:
     The servers refuse an older copy of PostgreSQL's files until this command accepts it. All later changes are lost.
     cv restore-backup does it by itself.
     """
-    cluster, settings = _existing(folder)
+    cluster, settings = existing_cluster(folder)
     check_data_folder(cluster)
     with _paused(cluster):
         if settings.external_database:
@@ -200,7 +218,7 @@ def new_history(folder: ClusterFolder = None) -> None:
         else:
             settle_folder(cluster, Wish(), is_running=False)
             binaries = find_binaries(cluster.postgres_data, postgres_account(cluster.postgres))
-            with only_postgres(*_existing(folder), binaries) as dsn:
+            with only_postgres(*existing_cluster(folder), binaries) as dsn:
                 asyncio.run(_begin_history(cluster, settings, dsn))
     typer.echo(
         "a new history has begun. Restart the metaservers and auth servers on other machines, if there are any"
@@ -217,7 +235,8 @@ async def _begin_history(cluster: Folder, settings: Settings, dsn: str) -> None:
     await execute(dsn, _NEW_HISTORY)
 
 
-def _existing(folder: Path | None) -> tuple[Folder, Settings]:
+def existing_cluster(folder: Path | None) -> tuple[Folder, Settings]:
+    """The cluster in a folder, or in the default one. Raises Unavailable if there is none."""
     cluster = Folder(folder.expanduser().absolute() if folder else default_root())
     settings = Settings.load(cluster)
     if settings is None:

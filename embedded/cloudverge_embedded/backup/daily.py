@@ -1,4 +1,4 @@
-"""Decides when the supervisor starts the daily backup (``python -m cloudverge_embedded.backup.make FOLDER``).
+"""Decides when the supervisor starts the daily backups: that of the metadata, and the off-site one.
 
 The first one is made some minutes after the start of a cluster. After a failure, the supervisor tries again an hour
 later. The metaserver reports the age of the newest backup in its metrics.
@@ -8,12 +8,13 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 import structlog
 
-from cloudverge_embedded.backup.folders import backups_in, place_of
+from cloudverge_embedded.backup.folders import OffsiteFiles, backups_in, place_of
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.processes import leash
 from cloudverge_embedded.settings import Settings
@@ -22,15 +23,27 @@ NAME: Final = "backup"  # of the log
 EVERY_S: Final = 24 * 3600.0
 FIRST_AFTER_S: Final = 600.0
 AGAIN_AFTER_S: Final = 3600.0
+LOOK_EVERY_S: Final = 600.0
 
 _log = structlog.get_logger("supervisor")
 
 
 class DailyBackup:
-    """Starts the process when a backup is due, and never waits for it."""
+    """Starts ``module`` when ``is_due`` says so, and never waits for it. ``name``: of its log."""
 
-    def __init__(self, folder: Folder) -> None:
-        self._folder = folder
+    def __init__(
+        self,
+        folder: Folder,
+        name: str = NAME,
+        module: str = "cloudverge_embedded.backup.make",
+        is_due: Callable[[Folder, Settings, float], bool] | None = None,
+    ) -> None:
+        self._folder, self._name, self._module, self._is_due = (
+            folder,
+            name,
+            module,
+            is_due or _metadata_is_due,
+        )
         self._process: subprocess.Popen[bytes] | None = None
         self._look_at_s = time.monotonic() + FIRST_AFTER_S
 
@@ -38,18 +51,19 @@ class DailyBackup:
         """Check whether a backup is due."""
         if self._process is not None and (code := self._process.poll()) is not None:
             if code:
-                _log.error("the daily backup failed", log=str(self._folder.log_file(NAME)))
+                _log.error("the daily backup failed", log=str(self._folder.log_file(self._name)))
             self._process = None
         if self._process is None and now_s >= self._look_at_s:
-            self._look_at_s = now_s + AGAIN_AFTER_S
-            if is_due(place_of(self._folder, settings), settings.cluster, time.time()):
+            self._look_at_s = now_s + LOOK_EVERY_S
+            if self._is_due(self._folder, settings, time.time()):
+                self._look_at_s = now_s + AGAIN_AFTER_S
                 self._start()
 
     def _start(self) -> None:
         try:
-            with self._folder.log_file(NAME).open("ab") as log:  # private by our umask
+            with self._folder.log_file(self._name).open("ab") as log:  # private by our umask
                 self._process = subprocess.Popen(
-                    [sys.executable, "-P", "-m", "cloudverge_embedded.backup.make", str(self._folder.root)],
+                    [sys.executable, "-P", "-m", self._module, str(self._folder.root)],
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
@@ -59,6 +73,26 @@ class DailyBackup:
                 )
         except (OSError, subprocess.SubprocessError) as error:
             _log.error("the daily backup could not be started", why=str(error))
+
+
+def daily_backups(folder: Folder) -> list[DailyBackup]:
+    """That of the metadata, and the off-site one."""
+    return [DailyBackup(folder), DailyBackup(folder, "offsite", "cloudverge_offsite.daily", offsite_is_due)]
+
+
+def offsite_is_due(folder: Folder, _settings: Settings, now_s: float) -> bool:
+    """Whether the target has got no backup for a day. Right after ``cv offsite set``, the user may run one."""
+    files = OffsiteFiles(folder)
+    try:
+        if abs(now_s - files.config.stat().st_mtime) < FIRST_AFTER_S:
+            return False
+        return not files.last_backup.exists() or abs(now_s - files.last_backup.stat().st_mtime) > EVERY_S
+    except OSError:
+        return False
+
+
+def _metadata_is_due(folder: Folder, settings: Settings, now_s: float) -> bool:
+    return is_due(place_of(folder, settings), settings.cluster, now_s)
 
 
 def is_due(place: Path, cluster: str, now_s: float) -> bool:

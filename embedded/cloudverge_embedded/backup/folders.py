@@ -28,6 +28,16 @@ class Info(msgspec.Struct, frozen=True):
     automatic: bool = False
 
 
+class OffsiteFiles:
+    """The files of ``cv offsite`` in a cluster's folder. Each backup has those that are secrets."""
+
+    def __init__(self, folder: Folder) -> None:
+        self.config, self.key = folder.secrets / "offsite.json", folder.secrets / "recovery-key"
+        self.state = folder.root / "offsite"
+        self.catalog, self.work = self.state / "catalog.sqlite3", self.state / "work"
+        self.last_backup = self.state / "last-backup"  # its mtime counts
+
+
 def load_info(backup: Path) -> Info:
     """The description of a backup; raises ProtocolFault if the folder is none."""
     try:
@@ -72,4 +82,7 @@ def restore_files(folder: Folder, backup: Path) -> None:
     for path in backup.rglob("*"):
         target = folder.root / path.relative_to(backup)
         if path.is_file() and path.name not in (INFO, DUMP) and not target.exists():
+            for above in reversed(target.parents):
+                if not above.exists():
+                    above.mkdir(mode=0o700)
             write_atomically(target, path.read_bytes(), 0o644 if path.name == CA_NAME else 0o600)

@@ -16,7 +16,7 @@ import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from importlib.metadata import version
 from pathlib import Path
 from typing import Final
@@ -30,7 +30,7 @@ from cloudverge_embedded.binaries import Binaries, find_binaries, how_to_install
 from cloudverge_embedded.folder import CA_NAME, Folder
 from cloudverge_embedded.processes import leash
 from cloudverge_embedded.secretfiles import read_dsn
-from cloudverge_embedded.settings import Settings
+from cloudverge_embedded.settings import WEB, Settings
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, file_error
 
 NAME_FORMAT: Final = "%Y-%m-%d_%H%M%S"
@@ -38,6 +38,7 @@ KEEP_DAYS: Final = 7.0  # the contents that a daily backup needs
 _DAY_S: Final = 24 * 3600.0
 _CONNECT_LIMIT_S: Final = 10
 _NAME_TRIES: Final = 10
+_OF_THE_WEB: Final = ("devices", "upload-links", "share-names", "tags")  # the rest of its folder is a cache
 _WORK_S: Final = 0.1
 _REST_S: Final = 0.2
 # The oplog is left out: after a restore, mounts read all metadata again.
@@ -56,7 +57,7 @@ _FINISH: Final = """
 
 
 def make_backup(
-    folder: Folder, settings: Settings, place: Path, keep_days: float, *, automatic: bool
+    folder: Folder, settings: Settings, place: Path, keep_days: float, *, automatic: bool, yields: bool = True
 ) -> Path:
     """Back up a running cluster into a new folder in ``place``; returns it."""
     try:
@@ -72,7 +73,8 @@ def make_backup(
         raise file_error(error, f"no backup can be written to {place}") from error
     try:
         dsn = read_dsn(folder, "owner")
-        run_client(client_binaries(folder, settings), "pg_dump", _DUMP_OPTIONS, dsn, unfinished / DUMP)
+        binaries = client_binaries(folder, settings)
+        run_client(binaries, "pg_dump", _DUMP_OPTIONS, dsn, unfinished / DUMP, yields=yields)
         _copy_files(folder, unfinished)
         write_json(unfinished / INFO, Info(settings.cluster, now_s, version("cloudverge"), automatic))
         size_bytes = sum(path.stat().st_size for path in unfinished.rglob("*") if path.is_file())
@@ -90,11 +92,21 @@ def make_backup(
 
 
 def _copy_files(folder: Folder, backup: Path) -> None:
-    """Copy everything that another machine needs to go on as this cluster."""
-    shutil.copytree(folder.secrets, backup / folder.secrets.name)
+    """Copy everything that another machine needs to go on as this cluster.
+
+    This must follow the dump: auth takes a refresh token that is older than its database for a stolen one.
+    """
+    for source in (folder.secrets, *(folder.home_of(WEB) / name for name in _OF_THE_WEB)):
+        if source.exists():
+            target = backup / source.relative_to(folder.root)
+            shutil.copytree(source, target, ignore=shutil.ignore_patterns(".*", "*.new"), copy_function=_copy)
     for path in (folder.settings_file, folder.root / CA_NAME):
-        if path.exists():
-            shutil.copy2(path, backup)
+        _copy(str(path), str(backup))
+
+
+def _copy(source: str, target: str) -> None:
+    with suppress(FileNotFoundError):  # such as a sign-in that has just ended
+        shutil.copy2(source, target)
 
 
 # --- PostgreSQL's programs ---

@@ -10,7 +10,7 @@ The servers notice the restore when they start, and begin a new history (``cloud
 import asyncio
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -27,10 +27,10 @@ from cloudverge_embedded.database import create_schemas, prepare_server
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.launcher import settle_folder
 from cloudverge_embedded.plan import POSTGRES
-from cloudverge_embedded.postgres import create_data_folder, postgres_spec
+from cloudverge_embedded.postgres import create_data_folder, evict_leftovers, postgres_spec
 from cloudverge_embedded.postgresuser import postgres_account
 from cloudverge_embedded.secretfiles import external_dsn, load_passwords, read_dsn
-from cloudverge_embedded.settings import Restart, Settings, Wish
+from cloudverge_embedded.settings import WEB, Restart, Settings, Wish
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 
 _POLL_S: Final = 0.05
@@ -54,6 +54,7 @@ def check_backup(folder: Folder, backup: Path) -> None:
         _check_empty(dsn)
     for path in backup.rglob("*"):
         is_needed = path.suffix != ".lock" and not path.name.startswith(".") and path.is_file()
+        is_needed = is_needed and not path.is_relative_to(backup / WEB)
         if is_needed and not path.stat().st_size and not (folder.root / path.relative_to(backup)).exists():
             raise Refused(Code.INVALID, f"{path} is damaged, it is empty: restore another backup")
     if settings is None and Settings.load(Folder(backup)) is None:
@@ -66,19 +67,27 @@ def _reader(folder: Folder, backup: Path, *, is_external: bool) -> Binaries:
     return reader_of(backup / DUMP, installed(folder.postgres_data, account), major_of(folder.postgres_data))
 
 
-def restore_database(folder: Folder, backup: Path, wish: Wish) -> Path | None:
-    """Restore the database of a stopped cluster; returns where the old data is, if there was any."""
+def restore_database(
+    folder: Folder, backup: Path, wish: Wish, adjust: Callable[[str], None] = lambda dsn: None
+) -> Path | None:
+    """Restore the database of a stopped cluster; returns where the old data is, if there was any.
+
+    ``adjust`` may change the restored database before the cluster uses it.
+    """
     if not folder.settings_file.exists():
         write_atomically(folder.unfinished_restore, bytes(backup))
     if given := external_dsn():
         _restore_external(folder, given, backup)
+        adjust(given)
     restore_files(folder, backup)
     settings = settled(folder, wish)
     old = None
     if not settings.external_database:
-        old = replace_data(folder, settings, backup / DUMP, _reader(folder, backup, is_external=False))
+        binaries = _reader(folder, backup, is_external=False)
+        old = replace_data(folder, settings, backup / DUMP, binaries, adjust=adjust)
     elif not given:
         _restore_external(folder, read_dsn(folder, "owner"), backup)
+        adjust(read_dsn(folder, "owner"))
     folder.unfinished_restore.unlink(missing_ok=True)
     return old
 
@@ -116,10 +125,16 @@ async def execute(dsn: str, statements: str) -> None:
 
 
 def replace_data(
-    folder: Folder, settings: Settings, dump: Path, binaries: Binaries, then: str = ""
+    folder: Folder,
+    settings: Settings,
+    dump: Path,
+    binaries: Binaries,
+    then: str = "",
+    adjust: Callable[[str], None] = lambda dsn: None,
 ) -> Path | None:
-    """Make a data folder from a dump, run the SQL ``then``, and use it; returns where the old one is."""
+    """Make a data folder from a dump, run the SQL ``then`` and ``adjust``, and use it; returns where the old one is."""
     new = Folder(folder.root, data_name="restoring")
+    evict_leftovers(new.postgres_data)  # of a restore that was killed
     for left_over in (new.postgres_data, folder.postgres_restored):
         shutil.rmtree(left_over, ignore_errors=True)
     account = postgres_account(folder.postgres)
@@ -130,6 +145,7 @@ def replace_data(
         asyncio.run(create_schemas(dsn))
         if then:
             asyncio.run(execute(dsn, then))
+        adjust(dsn)
     new.postgres_data.rename(folder.postgres_restored)
     old = None
     if folder.postgres_data.exists():

@@ -73,7 +73,7 @@ class MountProcess:
             identity = make_identity(config, cluster, auth)
             ticket = await patiently(identity.ticket)
             self._space_name = await identity.space_name()
-            home = Home(cluster, ticket.space, identity.user, ticket.grant or None)
+            home = Home(cluster, ticket.space, identity.account, ticket.grant or None)
             folder = await take_folder_of(home, config.cache_folder, owned=ticket.role == "owner")
             self._log_to(folder.path)
             where = (folder.path, runtime_folder() / f"{os.getpid()}.sock")

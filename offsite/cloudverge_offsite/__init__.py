@@ -1,0 +1,11 @@
+"""Complete, encrypted backups to a folder or to S3, their restore, and the export of plain files.
+
+Reading order:
+
+1. Pure: ``ranges``, ``formats`` (what a target contains), ``keeping`` (which backups stay)
+2. The target: ``targets`` (a folder or S3), ``vault`` (encryption), ``config``, ``catalog``, ``progress``
+3. A dump without PostgreSQL running: ``tables``, ``needs`` (the bytes that it refers to), ``namespace``
+4. Making backups: ``record``, ``clusterreader``, ``backingup``, ``pruning``, ``checking``, ``choosing``, ``daily``
+5. Getting files back: ``contents``, ``chunkfiles``, ``filling``, ``restoring``, ``trees``, ``exporting``
+6. ``flags``, ``commands`` (``cv offsite``), ``recoverycommands`` (``cv restore-backup``, ``cv export``)
+"""

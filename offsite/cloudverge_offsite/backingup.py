@@ -1,0 +1,310 @@
+"""Makes one backup: a metadata backup, the bytes that it needs and the target lacks, an index, and last the head.
+
+Stored bytes never change (I4), so what the target has of a chunk stays right for ever. The row of the metadata backup
+in ``meta.backups`` keeps cleaning away from these bytes, and is renewed while they are sent.
+"""
+
+import asyncio
+import shutil
+import tarfile
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from cloudverge_embedded.backup.folders import DUMP, Info, OffsiteFiles, load_info
+from cloudverge_embedded.backup.make import client_binaries, make_backup
+from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.settings import Settings
+from cloudverge_metaserver.access.tickets import TicketDesk
+from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_offsite import formats
+from cloudverge_offsite.catalog import Catalog
+from cloudverge_offsite.checking import read_back
+from cloudverge_offsite.clusterreader import ClusterReader
+from cloudverge_offsite.config import Config, stored_key
+from cloudverge_offsite.formats import Head, Piece, Stored, cover
+from cloudverge_offsite.namespace import files_with
+from cloudverge_offsite.needs import Need, Needs
+from cloudverge_offsite.progress import Progress
+from cloudverge_offsite.pruning import Pruning
+from cloudverge_offsite.ranges import Range, common, portions, size_of, whole_pages
+from cloudverge_offsite.record import HOLD_S, Record, opened
+from cloudverge_offsite.tables import Dump
+from cloudverge_offsite.targets import Limited, open_target
+from cloudverge_offsite.vault import Damaged, Vault
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Refused, file_error
+from cloudverge_protocol.ids import PROTOCOL_VERSION
+from cloudverge_protocol.messages import Hello
+from cloudverge_wire.listen import client_tls
+
+AT_ONCE: Final = 3  # objects on their way
+ALIVE_EVERY_S: Final = 10.0
+SMALLEST_OBJECT_BYTES: Final = 1024 * 1024
+BURST_S: Final = 4  # with a rate limit, an object has the bytes of about this time
+
+
+@dataclass
+class Outcome:
+    """A backup that was made. ``faults``: damage found in the target. ``trouble``: why the run counts as failed."""
+
+    head: Head
+    faults: list[str]
+    lacking_files: list[str] = field(default_factory=list)
+    pruned: list[Head] = field(default_factory=list)
+    trouble: str = ""
+
+
+class Writing:
+    """The cluster's right to change its target. It has the lock while it exists."""
+
+    def __init__(self, record: Record, vault: Vault, catalog: Catalog) -> None:
+        self.record, self.vault, self.catalog = record, vault, catalog
+
+    async def check(self) -> None:
+        """Raise unless the target is there, and belongs to this cluster."""
+        own, location = await self.record.writer(), self.vault.location
+        try:
+            known = await asyncio.to_thread(self.vault.writer)
+        except Damaged as fault:
+            await asyncio.to_thread(self.vault.check_key)
+            raise ChunkFault(
+                Code.DAMAGED, f"{fault.message}: cv offsite set --take-over writes it again"
+            ) from None
+        if known != own:
+            raise Refused(
+                Code.BUSY,
+                f"backups are paused, because {location} belongs to another copy of this cluster, or to its state "
+                "before a restore. If no other copy is in use, run cv offsite set --take-over",
+            )
+
+    async def prune(self, rules: dict[str, int] | None, *, spare_contents: bool) -> list[Head]:
+        """See ``Pruning``."""
+        loop = asyncio.get_running_loop()
+        pruning = Pruning(
+            self.vault, self.catalog, lambda: asyncio.run_coroutine_threadsafe(self.check(), loop).result()
+        )
+        return await asyncio.to_thread(pruning.run, rules, spare_contents=spare_contents)
+
+
+@asynccontextmanager
+async def writing(folder: Folder, config: Config) -> AsyncIterator[Writing]:
+    """Take the lock. This does not look at the target yet."""
+    files, key = OffsiteFiles(folder), stored_key(folder)
+    if key is None:
+        raise Refused(
+            Code.NOT_FOUND, f"{files.key} is missing: run cv offsite set --key-file FILE with your copy"
+        )
+    target = open_target(config.address)
+    async with opened(folder) as record:
+        files.state.mkdir(mode=0o700, exist_ok=True)
+        with closing(Catalog(files.catalog)) as catalog:
+            yield Writing(
+                record, Vault(Limited(target, config.limit) if config.limit else target, key), catalog
+            )
+
+
+class Backup:
+    """One run. ``yields``: reading the database leaves time to mounts."""
+
+    def __init__(
+        self,
+        folder: Folder,
+        settings: Settings,
+        config: Config,
+        writer: Writing,
+        progress: Progress,
+        yields: bool,
+    ) -> None:
+        self._folder, self._settings, self._config, self._files = (
+            folder,
+            settings,
+            config,
+            OffsiteFiles(folder),
+        )
+        self._writing, self._progress, self._yields = writer, progress, yields
+        self._record, self._vault, self._catalog = writer.record, writer.vault, writer.catalog
+        wanted_bytes = max(
+            SMALLEST_OBJECT_BYTES, config.limit * BURST_S if config.limit else formats.OBJECT_BYTES
+        )
+        self._object_bytes = min(formats.OBJECT_BYTES, wanted_bytes)
+        self._hold = ""  # the name of the metadata backup
+        self._sent_bytes = self._wanted_bytes = self._content_bytes = 0
+        self._lacking: dict[int, list[Range]] = {}
+
+    async def run(self) -> Outcome:
+        """Raises CloudVergeError if no backup was made. The database gets the result in any case."""
+        state, trouble = await self._record.state(), "it was interrupted"
+        await self._record.running("", 0, 0)
+        alive = asyncio.create_task(self._stay_alive())
+        try:
+            outcome = await self._run(was_cut=state is not None and state.was_cut)
+            trouble = outcome.trouble
+            return outcome
+        except (CloudVergeError, OSError) as error:
+            trouble = (error if isinstance(error, CloudVergeError) else file_error(error)).message
+            raise
+        finally:
+            alive.cancel()
+            shutil.rmtree(self._files.work, ignore_errors=True)
+            with suppress(CloudVergeError):  # the first error is the one to report
+                await self._record.ended(self._hold, trouble)
+
+    async def _stay_alive(self) -> None:
+        with suppress(CloudVergeError):  # the run notices it before it writes a head
+            while True:
+                await asyncio.sleep(ALIVE_EVERY_S)
+                await self._record.running(self._hold, self._sent_bytes, self._wanted_bytes)
+
+    async def _run(self, *, was_cut: bool) -> Outcome:
+        await self._writing.check()
+        if was_cut:  # a target must not fill up with the metadata of failed runs
+            with suppress(ChunkFault):  # pruning after the backup reports it
+                await self._writing.prune(None, spare_contents=True)
+        faults = await asyncio.to_thread(self._look_at_target)
+        self._progress.begin("reading the database")
+        made, dump = await asyncio.to_thread(self._back_up_metadata)
+        with closing(await asyncio.to_thread(Needs, dump)) as needs:
+            await self._send_contents(needs)
+            self._progress.begin("sending the metadata")
+            index = await asyncio.to_thread(self._send_all, formats.encode_index(self._index(needs)))
+        metadata = await asyncio.to_thread(self._send_all, _archive_of(made, self._object_bytes))
+        outcome = Outcome(await self._finish(load_info(made), metadata, index), faults)
+        if self._lacking:
+            count, outcome.lacking_files = await asyncio.to_thread(files_with, dump, self._lacking)
+            outcome.trouble = (
+                f"the backup {outcome.head.name} is incomplete: {count} files cannot be read from any storage "
+                "server. Start those that are away (cv nodes), and run it again. No old backup was deleted"
+            )
+            return outcome
+        await self._record.completed(outcome.head.taken_at_s)
+        try:
+            self._progress.begin("deleting old backups")
+            outcome.pruned = await self._writing.prune(self._config.keep, spare_contents=False)
+        except CloudVergeError as error:
+            outcome.trouble = error.message
+        if faults and not outcome.trouble:
+            outcome.trouble = (
+                f"{len(faults)} files in {self._vault.location} were missing or damaged. The new backup is complete "
+                "without them. Run cv offsite check --all, and replace that disk if it happens again"
+            )
+        return outcome
+
+    def _look_at_target(self) -> list[str]:
+        """Bring the catalog up to date, and read some objects back. Returns new faults."""
+        vault, catalog, faults = self._vault, self._catalog, list[str]()
+        catalog.compare(vault.objects())
+        for name in reversed(vault.names()):
+            try:
+                head = vault.head(name)
+                for part in (
+                    head.metadata,
+                    *(formats.decode_index(vault.get(each.name)) for each in head.index),
+                ):
+                    sizes = {each: catalog.listed_size(each.name) for each in part}
+                    catalog.add(each for each, size in sizes.items() if size == each.size)
+                    lost = ((each.name, size) for each, size in sizes.items() if size != each.size)
+                    faults += [vault.damage(name, is_missing=size is None).message for name, size in lost]
+                break
+            except Damaged:
+                continue  # pruning reports it
+        _, damaged = read_back(vault, catalog, self._progress, everything=False)
+        return faults + [vault.damage(name).message for name in damaged]
+
+    def _back_up_metadata(self) -> tuple[Path, Dump]:
+        folder, settings, work = self._folder, self._settings, self._files.work
+        shutil.rmtree(work, ignore_errors=True)
+        made = make_backup(folder, settings, work, HOLD_S / 86_400, automatic=False, yields=self._yields)
+        self._hold = made.name
+        return made, Dump(made / DUMP, client_binaries(folder, settings))
+
+    # --- contents ---
+
+    def _to_send(self, needs: Needs) -> Iterator[tuple[Need, list[Range]]]:
+        for need in needs:
+            _, lacking = cover(need.ranges, self._catalog.pieces(need.chunk), only_dense=True)
+            # Pieces begin with a page, so that the loss of one leaves whole pages.
+            for ranges in portions(common(whole_pages(lacking), need.ranges), self._object_bytes):
+                yield need, ranges
+
+    async def _send_contents(self, needs: Needs) -> None:
+        self._wanted_bytes = await asyncio.to_thread(
+            lambda: sum(size_of(ranges) for _, ranges in self._to_send(needs))
+        )
+        self._progress.begin("sending contents", self._wanted_bytes)
+        cluster = self._settings.cluster
+        desk = TicketDesk(await self._record.signing_key(), cluster)
+        tls = client_tls(self._folder.ca_certificate) if self._settings.tls else None
+        links = Links(lambda: Hello(PROTOCOL_VERSION, desk.own("metaserver", time.time()), cluster), tls)
+        reader, todo = ClusterReader(links, desk, self._record.places), self._to_send(needs)
+
+        async def send() -> None:
+            for need, ranges in todo:
+                found, data = await reader.read(need, ranges)
+                if found:
+                    await asyncio.to_thread(self._send_piece, need, found, data)
+                self._progress.add(size_of(ranges))
+
+        senders = [asyncio.create_task(send()) for _ in range(AT_ONCE)]
+        try:
+            await asyncio.gather(*senders)
+        finally:
+            for sender in senders:
+                sender.cancel()
+            await asyncio.gather(*senders, return_exceptions=True)
+            links.close()
+
+    def _send_piece(self, need: Need, ranges: list[Range], data: bytes) -> None:
+        stored = self._vault.put(data)
+        self._catalog.add([Piece(stored.name, stored.size, need.chunk, tuple(ranges))])
+        self._sent_bytes += stored.size
+
+    def _index(self, needs: Needs) -> Iterator[Piece]:
+        for need in needs:
+            pieces, lacking = cover(need.ranges, self._catalog.pieces(need.chunk))
+            self._content_bytes += size_of(need.ranges)
+            if lacking:
+                self._lacking[need.chunk] = lacking
+            yield from pieces
+
+    def _send_all(self, parts: Iterator[bytes]) -> tuple[Stored, ...]:
+        stored = tuple(map(self._vault.put, parts))
+        self._sent_bytes += sum(each.size for each in stored)
+        return stored
+
+    async def _finish(self, info: Info, metadata: tuple[Stored, ...], index: tuple[Stored, ...]) -> Head:
+        taken, at_s = await asyncio.to_thread(self._vault.names), info.taken_at_s
+        while formats.head_name(at_s) in taken:
+            at_s += 1
+        head = Head(
+            formats.FORMAT, formats.head_name(at_s), info.cluster, info.taken_at_s, info.software, metadata, index,
+            self._content_bytes, self._sent_bytes, sum(map(size_of, self._lacking.values())),
+        )  # fmt: skip
+        await self._writing.check()
+        await asyncio.to_thread(self._vault.put_head, head)
+        self._files.last_backup.touch()
+        return head
+
+
+def _archive_of(folder: Path, part_bytes: int) -> Iterator[bytes]:
+    """A tar archive of a folder, in parts."""
+    path = folder.with_name("archive.tar")
+    with tarfile.open(path, "w") as tar:
+        for each in sorted(folder.iterdir()):
+            tar.add(each, each.name)
+    with path.open("rb") as file:
+        while part := file.read(part_bytes):
+            yield part
+
+
+def back_up(folder: Folder, settings: Settings, config: Config, *, yields: bool) -> Outcome:
+    """Make a backup of a running cluster, and prune the target."""
+
+    async def run(progress: Progress) -> Outcome:
+        async with writing(folder, config) as writer:
+            return await Backup(folder, settings, config, writer, progress, yields).run()
+
+    with Progress() as progress:
+        return asyncio.run(run(progress))

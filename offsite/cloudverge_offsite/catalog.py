@@ -1,0 +1,147 @@
+"""The objects that are known to be in a target, in SQLite, so that their number needs no memory.
+
+A cluster keeps one between its runs: an interrupted run continues with it. It is only a cache. Each run compares it
+with the target, and without it the newest backup tells what is there.
+"""
+
+import sqlite3
+import threading
+import time
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from cloudverge_offsite.formats import Piece, Stored
+from cloudverge_offsite.ranges import Range
+
+SAMPLE: Final = 30  # one of so many objects is read in each run
+_AT_ONCE: Final = 1000
+_SCHEMA: Final = """
+    pragma journal_mode = wal; pragma synchronous = normal;
+    create table if not exists objects (
+        name text primary key, size integer not null,
+        chunk integer not null, ranges blob not null,  -- 0 and empty: metadata
+        good_at real not null                          -- when it was last written or read
+    ) without rowid;
+    create index if not exists by_chunk on objects (chunk);
+    create table if not exists damaged (name text primary key) without rowid;
+    create temp table listed (name text primary key, size integer not null) without rowid;
+    create temp table named (name text primary key) without rowid;
+"""
+_RANGES: Final = msgspec.msgpack.Decoder(tuple[Range, ...])
+
+
+class Catalog:
+    """Any thread may use it. ``path``: None for one that is not kept."""
+
+    def __init__(self, path: Path | None = None) -> None:
+        self._lock = threading.Lock()
+        try:
+            self._open(path)
+        except sqlite3.DatabaseError as error:
+            if path is None or isinstance(error, sqlite3.OperationalError):
+                raise
+            self.close()
+            for damaged in path.parent.glob(f"{path.name}*"):
+                damaged.unlink()
+            self._open(path)
+
+    def _open(self, path: Path | None) -> None:
+        self._database = sqlite3.connect(path or "", check_same_thread=False, timeout=60)
+        self._database.executescript(_SCHEMA)
+        if self._run("pragma quick_check") != [("ok",)]:
+            raise sqlite3.DatabaseError
+
+    def close(self) -> None:
+        """Release the file."""
+        self._database.close()
+
+    def _run(self, statement: str, *arguments: object) -> list[Any]:
+        with self._lock, self._database:
+            return self._database.execute(statement, arguments).fetchall()
+
+    def _many(self, statement: str, rows: Iterable[tuple[object, ...]]) -> None:
+        with self._lock, self._database:
+            self._database.executemany(statement, rows)
+
+    def _names(self, query: str) -> Iterator[str]:
+        """``query`` selects names above its argument."""
+        last = ""
+        while rows := self._run(f"{query} order by name limit {_AT_ONCE}", last):
+            yield from (name for (name,) in rows)
+            (last,) = rows[-1]
+
+    def add(self, objects: Iterable[Stored]) -> None:
+        """Note objects. Those that are known keep their state."""
+        now_s = time.time()
+        rows = (
+            (each.name, each.size, each.chunk, msgspec.msgpack.encode(each.ranges), now_s)
+            if isinstance(each, Piece)
+            else (each.name, each.size, 0, b"", now_s)
+            for each in objects
+        )
+        self._many("insert or ignore into objects values (?, ?, ?, ?, ?)", rows)
+
+    def pieces(self, chunk: int) -> list[Piece]:
+        """The objects with bytes of a chunk, without damaged ones."""
+        rows = self._run(
+            "select name, size, ranges from objects where chunk = ? and name not in damaged", chunk
+        )
+        return [Piece(name, size, chunk, _RANGES.decode(ranges)) for name, size, ranges in rows]
+
+    # --- the state of objects ---
+
+    def compare(self, listing: Iterable[tuple[str, int]]) -> None:
+        """Take in the names and sizes in the target, and forget the objects that are not there."""
+        self._run("delete from listed")
+        self._many("insert or replace into listed values (?, ?)", listing)
+        self._run("delete from objects where (name, size) not in listed")
+        self._run("delete from damaged where name not in (select name from listed)")
+
+    def listed_size(self, name: str) -> int | None:
+        """The size of an object at the last ``compare``; None: it was missing."""
+        rows = self._run("select size from listed where name = ?", name)
+        return int(rows[0][0]) if rows else None
+
+    def to_read(self, *, everything: bool = False) -> tuple[int, int, Iterator[str]]:
+        """The number and size of the objects to verify, and their names: those that were not read for longest."""
+        ((count,),) = self._run("select count(*) from objects")
+        wanted = "from objects" if everything else "from objects where name not in damaged"
+        self._run("drop table if exists sample")
+        self._run(
+            f"create temp table sample as select name, size {wanted} order by good_at, random() limit ?",
+            count if everything else -(-count // SAMPLE),
+        )
+        self._run("create index temp.sample_by_name on sample (name)")
+        ((count, size),) = self._run("select count(*), total(size) from sample")
+        return count, int(size), self._names("select name from sample where name > ?")
+
+    def note_read(self, name: str, *, is_good: bool) -> None:
+        """An object was verified."""
+        if is_good:
+            self._run("update objects set good_at = ? where name = ?", time.time(), name)
+            self._run("delete from damaged where name = ?", name)
+        else:
+            self._run("insert or ignore into damaged values (?)", name)
+
+    def is_damaged(self, name: str) -> bool:
+        """Whether reading it has failed."""
+        return bool(self._run("select 1 from damaged where name = ?", name))
+
+    # --- pruning ---
+
+    def name_only(self, objects: Iterable[Stored]) -> None:
+        """These are all objects that backups need."""
+        self._run("delete from named")
+        self._many("insert or ignore into named values (?)", ((each.name,) for each in objects))
+
+    def unneeded(self, *, spare_contents: bool) -> Iterator[str]:
+        """The listed objects that no backup needs. ``spare_contents``: but for those of an interrupted run."""
+        spared = "and name not in (select name from objects where chunk <> 0)" if spare_contents else ""
+        return self._names(f"select name from listed where name > ? and name not in named {spared}")  # noqa: S608
+
+    def forget(self, name: str) -> None:
+        """An object is about to be deleted."""
+        self._run("delete from objects where name = ?", name)

@@ -1,0 +1,73 @@
+"""Finds missing, changed and swapped objects in a target."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from cloudverge_offsite.catalog import Catalog
+from cloudverge_offsite.formats import Head, Piece, Stored, cover
+from cloudverge_offsite.progress import Progress
+from cloudverge_offsite.vault import Damaged, Vault
+
+
+@dataclass
+class Findings:
+    """``faults``: the backups that each fault harms, by its message. It harms none if another object has the bytes."""
+
+    backups: int = 0
+    read: int = 0  # objects
+    faults: dict[str, list[str]] = field(default_factory=dict)
+    damaged: set[str] = field(default_factory=set)  # objects that are there, but wrong
+
+
+def read_back(
+    vault: Vault, catalog: Catalog, progress: Progress, *, everything: bool
+) -> tuple[int, list[str]]:
+    """Read objects, and note the damaged ones in the catalog. Returns how many were read, and these."""
+    count, size, names = catalog.to_read(everything=everything)
+    progress.begin("reading objects back", size)
+    damaged = [name for name in names if not _is_good(vault, catalog, name, progress)]
+    return count, damaged
+
+
+def _is_good(vault: Vault, catalog: Catalog, name: str, progress: Progress) -> bool:
+    try:
+        progress.add(len(vault.get(name)))
+    except Damaged:
+        catalog.note_read(name, is_good=False)
+        return False
+    catalog.note_read(name, is_good=True)
+    return True
+
+
+def check(vault: Vault, catalog: Catalog, progress: Progress, *, everything: bool) -> Findings:
+    """Read all heads and indexes, the newest metadata, and other objects: all, or a sample. The catalog is empty."""
+    heads, unreadable = vault.heads()
+    found = Findings(len(heads) + len(unreadable))
+    found.faults = {fault.message: [name] for name, fault in unreadable.items()}
+    for head in heads:
+        catalog.add(_objects_of(vault, head))
+    catalog.compare(vault.objects())
+    found.read, damaged = read_back(vault, catalog, progress, everything=everything)
+    found.damaged.update(damaged)
+    for each in heads[-1].metadata if heads and not everything else ():
+        _is_good(vault, catalog, each.name, progress)
+    for head in heads:
+        for each in _objects_of(vault, head, found):
+            size = catalog.listed_size(each.name)
+            if size != each.size or catalog.is_damaged(each.name):
+                harmed = found.faults.setdefault(vault.damage(each.name, is_missing=size is None).message, [])
+                is_replaced = (
+                    isinstance(each, Piece) and not cover(each.ranges, catalog.pieces(each.chunk))[1]
+                )
+                if not is_replaced and head.name not in harmed:
+                    harmed.append(head.name)
+    return found
+
+
+def _objects_of(vault: Vault, head: Head, found: Findings | None = None) -> Iterator[Stored]:
+    yield from head.metadata
+    try:
+        yield from vault.index(head)
+    except Damaged as fault:
+        if found is not None:
+            found.faults[fault.message] = [head.name]

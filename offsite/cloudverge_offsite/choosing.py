@@ -1,0 +1,113 @@
+"""``cv offsite set``: gives a target to the cluster. A target has one writer, and one recovery key for ever."""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+from cloudverge_embedded.atomicfile import sync_path
+from cloudverge_embedded.backup.folders import OffsiteFiles
+from cloudverge_embedded.folder import Folder
+from cloudverge_mount.process.runningmounts import all_mounts
+from cloudverge_offsite import formats
+from cloudverge_offsite.config import Config, save_config
+from cloudverge_offsite.formats import Head, Writer
+from cloudverge_offsite.record import Record
+from cloudverge_offsite.targets import S3, open_target
+from cloudverge_offsite.vault import Damaged, RecoveryKey, Vault
+from cloudverge_protocol.errors import Code, Refused, file_error
+
+
+class Asking(NamedTuple):
+    """Questions to the user. Each may raise."""
+
+    new_key: Callable[[], RecoveryKey]  # of an empty target; it returns when the user has a copy
+    key_of: Callable[[str], RecoveryKey]  # of a target in use
+    confirm: Callable[[list[Head]], None]  # the rules, for these backups
+
+
+async def set_target(
+    folder: Folder, record: Record, old: Config | None, new: Config, asking: Asking, *, take_over: bool
+) -> bool:
+    """Store the configuration; returns whether the target is on a disk of the cluster."""
+    target, own, heads = open_target(new.address), await record.writer(), list[Head]()
+    location, is_folder = target.location, not new.address.location.startswith(S3)
+    if is_folder:
+        check_outside(folder, Path(location), "a backup")
+    if not target.is_empty() and (target.get(formats.WRITER) is not None or any(target.list(formats.HEADS))):
+        key = asking.key_of(location)
+        vault = Vault(target, key)
+        vault.check_key()
+        heads, _ = vault.heads()
+        _check_writer(vault, heads, own, take_over=take_over)
+        asking.confirm(heads)
+    else:
+        _check_new(old, new, is_empty=target.is_empty())
+        key = asking.new_key()
+        vault = Vault(target, key)
+        if is_folder:
+            _create(Path(location))
+    vault.put_writer(own)
+    save_config(folder, new, key)
+    if old is None or old.address.location != location:
+        OffsiteFiles(folder).last_backup.unlink(missing_ok=True)
+    disks = {path.stat().st_dev for path in folder.root.glob("chunkserver-*") if path.exists()}
+    is_same_disk = is_folder and os.stat(location).st_dev in disks
+    await record.set_target(
+        location, is_same_disk, max((head.taken_at_s for head in heads if head.is_complete), default=None)
+    )
+    return is_same_disk
+
+
+def check_outside(folder: Folder, path: Path, what: str) -> None:
+    """Raise Refused if a path would be lost together with the cluster."""
+    for place in (folder.root, *(Path(mount.mountpoint) for mount in all_mounts())):
+        if path.resolve().is_relative_to(place.resolve()):
+            raise Refused(
+                Code.INVALID, f"{what} in {place} would be lost with the cluster: choose another place"
+            )
+
+
+def _check_new(old: Config | None, new: Config, *, is_empty: bool) -> None:
+    location = new.address.location
+    if not is_empty:
+        raise Refused(
+            Code.NOT_EMPTY, f"{location} contains other files: name a new folder, such as {location}/cloud"
+        )
+    if old is not None and (old.address.location, old.address.endpoint) == (location, new.address.endpoint):
+        raise Refused(
+            Code.NOT_FOUND,
+            f"the backups in {location} are not there: plug their disk in. To begin anew at this place, run "
+            "cv offsite off first",
+        )
+
+
+def _check_writer(vault: Vault, heads: list[Head], own: Writer, *, take_over: bool) -> None:
+    try:
+        known = vault.writer()
+    except Damaged:
+        known = Writer(heads[-1].cluster if heads else "", "")
+    if known.cluster != own.cluster:  # pruning would delete what may be the only copy of its files
+        raise Refused(
+            Code.EXISTS,
+            f"{vault.location} has the backups of another cluster: choose another target. To get that cluster back, "
+            f"run cv restore-backup {vault.location} --dir NEW_FOLDER",
+        )
+    if known != own and not take_over:
+        raise Refused(
+            Code.BUSY,
+            f"{vault.location} belongs to another copy of this cluster, or to its state before a restore. If no "
+            "other copy is in use, add --take-over: that copy can then make no more backups there",
+        )
+
+
+def _create(path: Path) -> None:
+    try:
+        path.mkdir(mode=0o700, exist_ok=True)
+        sync_path(path.parent)
+    except FileNotFoundError:
+        raise Refused(
+            Code.NOT_FOUND, f"there is no folder {path.parent}: plug its disk in, or create it"
+        ) from None
+    except OSError as error:
+        raise file_error(error, f"{path} cannot be created") from None

@@ -1,0 +1,159 @@
+"""Reads and writes replicas in the data folders of chunkservers, without these servers."""
+
+import os
+from array import array
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from cloudverge_chunkserver.blockchecks import Span, bad_in_span, plan_read, unused_in, without_unused
+from cloudverge_chunkserver.chunks import OpenChunk, SealedChunk
+from cloudverge_chunkserver.datafolder import Membership
+from cloudverge_chunkserver.disk import Part
+from cloudverge_chunkserver.posixdisk import FOLDERS, PosixDisk
+from cloudverge_chunkserver.recovery import recover
+from cloudverge_chunkserver.sidecar import (
+    Header,
+    SidecarDamaged,
+    Table,
+    encode_table,
+    merged_ranges,
+    parse_log,
+    parse_table,
+)
+from cloudverge_embedded.atomicfile import read_optional
+from cloudverge_offsite.contents import Parts
+from cloudverge_offsite.ranges import Range, Ranges, merged, windows, without
+from cloudverge_protocol.checksum import piece_crcs
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId
+
+READ_BYTES: Final = 1024 * 1024
+
+
+class Replica:
+    """The files of a chunk in one data folder. This changes nothing there.
+
+    ``held``: what its checksums describe; None if they are missing or damaged.
+    """
+
+    def __init__(self, folder: Path, chunk: int) -> None:
+        self._stem = folder / "chunks" / f"{chunk % FOLDERS:02x}" / f"{chunk:016x}"
+        self.exists = self._path(Part.DATA).exists()
+        self.held: SealedChunk | OpenChunk | None = None
+        try:
+            if not self.exists:
+                return
+            if (table := read_optional(self._path(Part.TABLE))) is not None:
+                self.held = SealedChunk(parse_table(table))
+            elif (sidecar := read_optional(self._path(Part.LOG))) is not None:
+                log = parse_log(sidecar)
+                self.held = OpenChunk.recovered(
+                    log, recover(log, self._path(Part.DATA).stat().st_size, self._bytes)
+                )
+        except (SidecarDamaged, OSError):
+            return
+        if self.held is not None and self.held.header.chunk != chunk:
+            self.held = None
+
+    def _path(self, part: Part) -> Path:
+        return self._stem.with_suffix(f".{part}")
+
+    def _bytes(self, offset: int, size: int) -> memoryview:
+        try:
+            with self._path(Part.DATA).open("rb", buffering=0) as file:
+                return memoryview(os.pread(file.fileno(), size, offset))
+        except OSError:  # the blocks count as damaged
+            return memoryview(b"")
+
+    def read(self, ranges: Ranges) -> Parts:
+        """The good blocks around these ranges, without the bytes that were cleaned."""
+        if self.held is None:
+            return
+        view = self.held.view()
+        for window in windows(ranges, READ_BYTES):
+            span = plan_read(view, window[0][0], window[-1][1] - window[0][0])
+            data = without_unused(view, span, self._bytes(span.start, span.size))
+            bad = [
+                (block * BLOCK_BYTES, (block + 1) * BLOCK_BYTES) for block in bad_in_span(view, span, data)
+            ]
+            for start, end in without([(span.start, sum(span))], merged([*bad, *unused_in(view, span)])):
+                yield start, data[start - span.start : end - span.start]
+
+    def lacks(self, ranges: Ranges) -> list[Range]:
+        """The part of these ranges that cannot be read."""
+        return without(ranges, merged((start, start + len(data)) for start, data in self.read(ranges)))
+
+    def claims(self, ranges: Ranges) -> bool:
+        """Whether its checksums say that it has these ranges."""
+        if self.held is None or self.held.length < ranges[-1][1]:
+            return False
+        return not any(unused_in(self.held.view(), Span(start, end - start)) for start, end in ranges)
+
+
+class DiskContents:
+    """A ``Source``: storage disks. Raises Refused if a path has none of this cluster."""
+
+    def __init__(self, paths: Iterable[Path], cluster: str) -> None:
+        self.faults: list[str] = []
+        self._folders = [folder for path in paths for folder in _data_folders(path, cluster)]
+
+    def read(self, chunk: int, ranges: Ranges) -> Parts:
+        for folder in self._folders:
+            found = []
+            for start, data in Replica(folder, chunk).read(ranges) if ranges else ():
+                found.append((start, start + len(data)))
+                yield start, data
+            ranges = without(ranges, merged(found))
+
+
+def _data_folders(path: Path, cluster: str) -> list[Path]:
+    """A data folder, or those in the folder of a cluster, a storage node or a disk."""
+    places = (path, *(each for depth in ("*", "*/*") for each in sorted(path.glob(depth))))
+    found = [place for place in places if os.path.isdir(place / "chunks" / "00")]
+    if not found:
+        raise Refused(
+            Code.NOT_FOUND, f"there is no data of a storage server in {path}, or you may not read it"
+        )
+    own = [folder for folder in found if _cluster_of(folder) in (cluster, "")]
+    if not own:  # its chunks have the same numbers, but other bytes
+        raise Refused(
+            Code.INVALID, f"{path} belongs to another cluster than this backup: name the right disks"
+        )
+    return own
+
+
+def _cluster_of(folder: Path) -> str:
+    try:
+        return msgspec.json.decode(read_optional(folder / "membership.json") or b"", type=Membership).cluster
+    except msgspec.DecodeError:
+        return ""
+
+
+def write_replicas(disks: Sequence[PosixDisk], header: Header, length: int, parts: Parts) -> list[Range]:
+    """Make these bytes a sealed replica on each disk; returns their ranges. All other bytes count as cleaned.
+
+    The steps are those of a chunkserver that fetches a chunk, so it recovers from a crash between them.
+    """
+    chunk, written = ChunkId(header.chunk), list[Range]()
+    for disk in disks:
+        disk.remove(chunk, Part.FETCHED)
+        disk.write(chunk, Part.FETCHED, 0, b"")
+        disk.truncate(chunk, Part.FETCHED, length)
+    for start, data in parts:
+        data = data[: max(0, length - start)]
+        written.append((start, start + len(data)))
+        for disk in disks:
+            disk.write(chunk, Part.FETCHED, start, data)
+    crcs, written = array("I"), merged(written)
+    for start in range(0, length, READ_BYTES):
+        crcs.extend(piece_crcs(disks[0].read(chunk, Part.FETCHED, start, READ_BYTES), start))
+    table = encode_table(Table(header, length, crcs, merged_ranges(without([(0, length)], written))))
+    for disk in disks:
+        disk.sync(chunk, Part.FETCHED)
+        disk.rename(chunk, Part.FETCHED, Part.DATA)
+        disk.publish(chunk, Part.TABLE, table)
+        disk.remove(chunk, Part.LOG)
+    return written

@@ -1,0 +1,123 @@
+"""What ``cv offsite set`` stores in the cluster's folder, and the files that users give for it."""
+
+import codecs
+import re
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from cloudverge_embedded.atomicfile import read_optional, write_atomically
+from cloudverge_embedded.backup.folders import OffsiteFiles
+from cloudverge_embedded.folder import Folder
+from cloudverge_offsite.keeping import DEFAULT
+from cloudverge_offsite.targets import S3, Address
+from cloudverge_offsite.vault import RecoveryKey
+from cloudverge_protocol import jsontext
+from cloudverge_protocol.errors import Code, Refused, file_error
+
+_SECRET_FILE_BYTES_MAX: Final = 64 * 1024
+_VALUE: Final = r"""["']?[ \t]*[=:][ \t]*["']?([^\s"',;]+)"""
+_KEY_ID: Final = re.compile(rf"access[_ ]?key(?:[_ ]?id)?{_VALUE}", re.I)
+_SECRET: Final = re.compile(rf"secret[_ ]?(?:access[_ ]?)?key{_VALUE}", re.I)
+_PAIR: Final = re.compile(r"(?:access key id[,;]secret access key\s+)?([^\s:,;=]+)[:,;]([^\s:,;]+)", re.I)
+
+
+class Config(msgspec.Struct, frozen=True):
+    """``limit``: bytes per second; 0: none."""
+
+    address: Address
+    keep: dict[str, int] = msgspec.field(default_factory=DEFAULT.copy)
+    limit: int = 0
+
+
+def load_config(folder: Folder) -> Config | None:
+    """None: no target is set."""
+    path = OffsiteFiles(folder).config
+    try:
+        return jsontext.decode(content, Config) if (content := read_optional(path)) is not None else None
+    except msgspec.DecodeError:
+        raise Refused(Code.INVALID, f"{path} is damaged: delete it, and run cv offsite set TARGET") from None
+
+
+def needed_config(folder: Folder) -> Config:
+    """Raises Refused if no target is set."""
+    config = load_config(folder)
+    if config is None:
+        raise Refused(
+            Code.NOT_FOUND, f"the cluster in {folder.root} has no target for backups: run cv offsite set"
+        )
+    return config
+
+
+def save_config(folder: Folder, config: Config, key: RecoveryKey) -> None:
+    """The key comes first, because no target may be set without one."""
+    files = OffsiteFiles(folder)
+    write_atomically(files.key, f"{key.text}\n".encode())
+    write_atomically(files.config, jsontext.encode(config))
+
+
+def stored_key(folder: Folder) -> RecoveryKey | None:
+    """The cluster's own copy of the recovery key, if this user can read it."""
+    try:
+        return RecoveryKey(OffsiteFiles(folder).key.read_text())
+    except OSError:
+        return None
+
+
+def read_key(path: Path) -> RecoveryKey:
+    """The key in a file that a user has kept."""
+    text = _text_of(path)
+    try:
+        return RecoveryKey(text)
+    except Refused as error:
+        raise Refused(error.code, f"{path}: {error.message}") from None
+
+
+def address_of(
+    target: str, endpoint: str, region: str, credentials: Path | None, known: Address | None
+) -> Address:
+    """The address in the options of a command. What they leave out is taken from the same ``known`` target."""
+    if not target.startswith(S3):
+        if "://" in target or not target:
+            raise Refused(
+                Code.INVALID, f"{target!r} is no target for backups: name a folder, or s3://BUCKET/FOLDER"
+            )
+        if endpoint or region or credentials:
+            raise Refused(
+                Code.INVALID, "--endpoint, --region and --credentials-file need a target s3://BUCKET"
+            )
+        return Address(str(Path(target).expanduser().absolute()))
+    location = target.rstrip("/")
+    if known is None or known.location != location or endpoint not in ("", known.endpoint):
+        known = Address(location)
+    key_id, secret = read_credentials(credentials) if credentials else (known.key_id, known.secret)
+    if not key_id:
+        raise Refused(Code.INVALID, f"{location} needs an access key: add --credentials-file FILE")
+    return Address(location, endpoint or known.endpoint, region or known.region, key_id, secret)
+
+
+def read_credentials(path: Path) -> tuple[str, str]:
+    """The access key in a file of the AWS tools, of environment variables, or with ``ID:SECRET``."""
+    text = re.sub(r"(?m)^\s*[#;].*", "", _text_of(path))
+    found_secrets = {*_SECRET.findall(text)}
+    key_ids = {*_KEY_ID.findall(_SECRET.sub("", text))}
+    if len(key_ids) == len(found_secrets) == 1:
+        return key_ids.pop(), found_secrets.pop()
+    if not key_ids and not found_secrets and (pair := _PAIR.fullmatch(text.strip())):
+        return pair[1], pair[2]
+    raise Refused(
+        Code.INVALID,
+        f"{path} has {'several access keys' if len(key_ids) > 1 else 'no complete access key'}: write the two lines "
+        "aws_access_key_id=ID and aws_secret_access_key=SECRET",
+    )
+
+
+def _text_of(path: Path) -> str:
+    try:
+        with path.expanduser().open("rb") as file:
+            data = file.read(_SECRET_FILE_BYTES_MAX)
+    except OSError as error:
+        raise file_error(error, f"{path} cannot be read") from None
+    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return "\n".join(data.decode("utf-16" if is_wide else "utf-8-sig", errors="replace").splitlines())

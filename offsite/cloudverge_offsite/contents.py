@@ -1,0 +1,94 @@
+"""Reads bytes of chunks from a backup."""
+
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from typing import Final, Protocol, TypeVar
+
+from cloudverge_offsite.catalog import Catalog
+from cloudverge_offsite.formats import Head, cover
+from cloudverge_offsite.ranges import Ranges, without
+from cloudverge_offsite.vault import Damaged, Vault
+
+THREADS: Final = 3  # each has an object in memory, in up to three forms
+
+T = TypeVar("T")
+R = TypeVar("R")
+Parts = Iterator[tuple[int, memoryview]]
+
+
+class Source(Protocol):
+    """Where contents come from. ``faults``: messages about what could not be read."""
+
+    faults: list[str]
+
+    def read(self, chunk: int, ranges: Ranges) -> Parts:
+        """Verified bytes with their offsets, in any order: all of these ranges that exist, and perhaps others.
+
+        Any thread may call it.
+        """
+
+
+class BackupContents:
+    """A ``Source``. If an object is lost, another backup may have the same bytes in another one."""
+
+    def __init__(self, vault: Vault, head: Head) -> None:
+        self._vault, self._head, self._catalog = vault, head, Catalog()
+        self._has_others, self._lock = False, threading.Lock()
+        self.faults: list[str] = []
+        try:
+            self._catalog.add(vault.index(head))
+        except Damaged as fault:
+            self.faults.append(fault.message)
+
+    def close(self) -> None:
+        """Free its disk space."""
+        self._catalog.close()
+
+    def read(self, chunk: int, ranges: Ranges) -> Parts:
+        while ranges:
+            pieces, lacking = cover(ranges, self._catalog.pieces(chunk))
+            if lacking and self._load_others():
+                continue
+            if not pieces:
+                return
+            for piece in pieces:
+                try:
+                    data = memoryview(self._vault.get(piece.name))
+                except Damaged as fault:
+                    self._catalog.note_read(piece.name, is_good=False)
+                    self.faults.append(fault.message)
+                    continue
+                for start, end in piece.ranges:
+                    yield start, data[: end - start]
+                    data = data[end - start :]
+                ranges = without(ranges, piece.ranges)
+
+    def _load_others(self) -> bool:
+        """Returns False if they were known before this call."""
+        if self._has_others:
+            return False
+        with self._lock:
+            for head in [] if self._has_others else self._vault.heads()[0]:
+                if head.cluster == self._head.cluster:
+                    with suppress(Damaged):
+                        self._catalog.add(self._vault.index(head))
+            self._has_others = True
+        return True
+
+
+def in_threads(work: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
+    """The results in the order of the items. Only a few items are taken ahead."""
+    running: deque[Future[R]] = deque()
+    with ThreadPoolExecutor(THREADS) as pool:
+        try:
+            for item in items:
+                running.append(pool.submit(work, item))
+                if len(running) > 2 * THREADS:
+                    yield running.popleft().result()
+            while running:
+                yield running.popleft().result()
+        finally:
+            pool.shutdown(cancel_futures=True)

@@ -1,0 +1,209 @@
+"""Writes the contents of a backup to the disks of a stopped cluster, and then tells its restored database of them.
+
+Replicas that are there already are verified and kept, so an interrupted restore continues. One that lacks bytes gets
+them, and loses none that it has: a newer state of the database may need those.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing
+from itertools import chain
+from typing import Final, NamedTuple
+
+import asyncpg
+
+from cloudverge_chunkserver.capacity import Capacity
+from cloudverge_chunkserver.chunks import SealedChunk
+from cloudverge_chunkserver.datafolder import Home
+from cloudverge_chunkserver.posixdisk import PosixDisk
+from cloudverge_chunkserver.sidecar import Header
+from cloudverge_embedded.backup.make import connected
+from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.settings import Settings, chunkserver_names
+from cloudverge_mount.process.pendingwork import size_in_words
+from cloudverge_offsite.chunkfiles import Replica, write_replicas
+from cloudverge_offsite.contents import Parts, Source, in_threads
+from cloudverge_offsite.needs import Need, Needs
+from cloudverge_offsite.progress import Progress
+from cloudverge_offsite.ranges import Range, common, size_of, without
+from cloudverge_protocol.errors import Code, NoRoom
+from cloudverge_protocol.ids import CHUNK_BYTES
+from cloudverge_wire.clusterid import raised
+
+OVERHEAD_BYTES: Final = 16 * 1024  # of a replica: its table, and partly used pages
+DESCRIPTORS: Final = 32  # of each disk
+
+_TABLES: Final = f"""
+    create temp table own (position integer, server bigint) on commit drop;
+    create temp table placed (chunk bigint, position integer, is_whole boolean) on commit drop;
+    select setval('meta.server_ids', {raised("last_value")}) from meta.server_ids;
+"""  # noqa: S608  # our own text
+# A new data folder takes the number of the lost one with its name, but not its replicas.
+_REPLACE: Final = """
+    with lost as (
+        update meta.servers set uuid = $1, draining = false where server = (
+            select max(server) from meta.servers where node = '' and folder = $2 and uuid <> all($3::text[])
+        ) and not exists (select from meta.servers where uuid = $1) returning server
+    ) delete from meta.replicas where server in (select server from lost)
+"""
+_SERVER: Final = """
+    with found as (
+        insert into meta.servers (uuid, receipt_key, host, frame_port, http_url, folder)
+        values ($2, $3, $4, $5, $6, $7)
+        on conflict (uuid) do update set removed_at = null, receipt_key = $3, host = $4, frame_port = $5
+        returning server
+    ) insert into own select $1::integer, server from found
+"""
+# Servers on other machines come back by themselves if they still exist. Until then nothing is sent to them, so a trial
+# restore cannot harm the real cluster. Their replicas may have been cleaned since the backup, so they count as bad
+# until repair has compared them. Where the backup lacks bytes, they are forgotten instead, and never deleted.
+_ROWS: Final = """
+    create index on placed (chunk); analyze placed;
+    with lost as (
+        delete from meta.servers where node = '' and folder <> '' and server not in (select server from own)
+        returning server
+    ) delete from meta.replicas where server in (select server from lost);
+    update meta.servers set removed_at = now() where removed_at is null and server not in (select server from own);
+
+    with gone as (
+        update meta.chunks c set state = 4, pinned_by = null, sealing = false, idle_since = now()
+        where state <> 4 and not exists (select from placed p where p.chunk = c.chunk) and not exists (
+            select from meta.replicas r join own o on o.server = r.server where r.chunk = c.chunk
+        ) returning chunk
+    ) delete from meta.replicas where chunk in (select chunk from gone);
+
+    delete from meta.replicas r using placed p
+    where p.chunk = r.chunk and (not p.is_whole or r.server in (select server from own));
+    update meta.replicas set state = 4, changed_at = now() where state <> 6 and chunk in (select chunk from placed);
+    insert into meta.replicas (chunk, server, state, position)
+    select p.chunk, o.server, 2, o.position from placed p join own o using (position);
+
+    update meta.chunks set state = 2, epoch = epoch + (state <> 2)::integer, sealing = false, pinned_by = null,
+        sealed_length = coalesce(sealed_length, committed_end), durable_length = coalesce(sealed_length, committed_end),
+        kept_bytes = coalesce(kept_bytes, sealed_length, committed_end), sealed_at = coalesce(sealed_at, now())
+    where chunk in (select chunk from placed);
+"""
+
+
+class Store(NamedTuple):
+    """The data folder of one chunkserver of this machine."""
+
+    name: str
+    home: Home
+    disk: PosixDisk
+
+
+def choose(
+    held: Mapping[int, int], devices: Sequence[str], free: dict[str, int], size: int, copies: int, turn: int
+) -> list[int] | None:
+    """The stores for a chunk, on as many disks as possible. Takes its size from ``free``; None: there is no room.
+
+    ``held``: the stores that have some of it, with the room that they need. ``devices``: the disk of each store.
+    Stores on one disk take turns.
+    """
+    chosen = list(held)
+    for store, needed in held.items():
+        free[devices[store]] -= needed
+    while len(chosen) < min(copies, len(devices)):
+        used = {devices[store] for store in chosen}
+        others = [(turn + store) % len(devices) for store in range(len(devices))]
+        roomy = [store for store in others if store not in chosen and free[devices[store]] >= size]
+        if not roomy:
+            return None
+        chosen.append(max(roomy, key=lambda store: (devices[store] not in used, free[devices[store]])))
+        free[devices[chosen[-1]]] -= size
+    return chosen
+
+
+class Filling:
+    """``lacking``: the bytes that neither the source nor the disks had, by chunk."""
+
+    def __init__(self, folder: Folder, settings: Settings, needs: Needs, source: Source) -> None:
+        self._settings, self._needs, self._source = settings, needs, source
+        self._stack, self._stores = ExitStack(), list[Store]()
+        self._placed: list[tuple[int, int]] = []
+        self.lacking: dict[int, list[Range]] = {}
+        for name in chunkserver_names(settings):
+            path = folder.home_of(name)
+            if path.exists() or not path.is_symlink():  # else its disk is unplugged
+                home = self._stack.enter_context(closing(Home(path)))
+                disk = self._stack.enter_context(closing(PosixDisk(path, DESCRIPTORS)))
+                self._stores.append(Store(name, home, disk))
+
+    def close(self) -> None:
+        """Unlock the data folders."""
+        self._stack.close()
+
+    def write(self, progress: Progress) -> None:
+        """Write all copies if they fit, else one of each chunk. Raises NoRoom before it writes anything."""
+        size, rooms = (
+            sum(size_of(need.ranges) for need in self._needs),
+            [each.disk.room() for each in self._stores],
+        )
+        free = {room.disk: Capacity(0).free_bytes(room, 0) for room in rooms}
+        most = next(
+            (most for most in (len(rooms), 1) if all(stores for _, stores in self._plan(most, free))), 0
+        )
+        if not most:
+            raise NoRoom(
+                Code.NO_SPACE,
+                f"this backup has {size_in_words(size)} of contents, and the cluster's disks have "
+                f"{size_in_words(sum(free.values()))} free: make room, or add disks with --disk DIR",
+            )
+        progress.begin("restoring contents", size)
+        for need, stores, lacking in in_threads(self._restore, self._plan(most, free)):
+            progress.add(size_of(need.ranges))
+            self._placed += [(need.chunk, store) for store in stores]
+            if lacking:
+                self.lacking[need.chunk] = lacking
+
+    def _plan(self, most: int, free: dict[str, int]) -> Iterator[tuple[Need, list[int]]]:
+        free, devices = dict(free), [store.disk.room().disk for store in self._stores]
+        for turn, need in enumerate(self._needs):
+            size, replicas = size_of(need.ranges) + OVERHEAD_BYTES, self._replicas(need, range(len(devices)))
+            held = {
+                at: 0 if each.claims(need.ranges) else size for at, each in replicas.items() if each.exists
+            }
+            yield need, choose(held, devices, free, size, min(most, need.copies), turn) or []
+
+    def _replicas(self, need: Need, stores: Sequence[int]) -> dict[int, Replica]:
+        return {at: Replica(self._stores[at].home.folder, need.chunk) for at in stores}
+
+    def _restore(self, planned: tuple[Need, list[int]]) -> tuple[Need, list[int], list[Range]]:
+        need, stores = planned
+        replicas = self._replicas(need, stores)
+        lacks = {at: replica.lacks(need.ranges) for at, replica in replicas.items()}
+        todo = [
+            at
+            for at, each in replicas.items()
+            if lacks[at] or not isinstance(each.held, SealedChunk) or each.held.length < need.length
+        ]
+        if not todo:
+            return need, stores, []
+        known = [each.held for each in replicas.values() if each.held is not None]
+        length = max([need.length, *(each.length for each in known)])
+        epoch = max([need.epoch, *(each.header.epoch for each in known)])
+        wanted = need.ranges
+        for lacking in lacks.values():
+            wanted = common(wanted, lacking)
+        parts: Parts = chain(
+            *(each.read([(0, length)]) for each in replicas.values()), self._source.read(need.chunk, wanted)
+        )
+        header = Header(need.chunk, need.space, epoch, CHUNK_BYTES)
+        written = write_replicas([self._stores[at].disk for at in todo], header, length, parts)
+        return need, stores, without(need.ranges, written)
+
+    async def write_rows(self, dsn: str) -> None:
+        """Make the restored database agree with the disks, in one transaction."""
+        async with connected(dsn) as connection, connection.transaction():
+            await connection.execute(_TABLES)
+            for position, store in enumerate(self._stores):
+                await self._add_server(connection, position, store)
+            rows = ((chunk, position, chunk not in self.lacking) for chunk, position in self._placed)
+            await connection.copy_records_to_table("placed", records=rows)
+            await connection.execute(_ROWS)
+
+    async def _add_server(self, connection: asyncpg.Connection, position: int, store: Store) -> None:
+        settings, name = self._settings, store.name
+        address = settings.host, settings.ports[f"{name}.frames"], settings.url(name)
+        await connection.execute(_REPLACE, store.home.uuid, name, [each.home.uuid for each in self._stores])
+        await connection.execute(_SERVER, position, store.home.uuid, store.home.receipt_key, *address, name)

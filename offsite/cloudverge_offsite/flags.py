@@ -1,0 +1,126 @@
+"""The options that name a target, its key and one of its backups."""
+
+import os
+import re
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from cloudverge_embedded.folder import Folder
+from cloudverge_mount.commands.tables import say
+from cloudverge_mount.commands.units import parse_past, show_when
+from cloudverge_offsite.config import address_of, load_config, needed_config, read_key, stored_key
+from cloudverge_offsite.formats import Head, head_name
+from cloudverge_offsite.targets import Address, Target, open_target
+from cloudverge_offsite.vault import Damaged, RecoveryKey, Vault
+from cloudverge_protocol.errors import ChunkFault, Code, Denied, Refused
+
+SHOWN: Final = 50
+_DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
+
+Endpoint = Annotated[
+    str, typer.Option(metavar="URL", help="The address of the S3 service.", show_default="Amazon's")
+]
+Region = Annotated[
+    str, typer.Option(metavar="NAME", help="The region of the bucket.", show_default="us-east-1")
+]
+CredentialsFile = Annotated[
+    Path | None,
+    typer.Option(
+        metavar="FILE", help="A file with the lines aws_access_key_id=ID and aws_secret_access_key=SECRET."
+    ),
+]
+KeyFile = Annotated[
+    Path | None, typer.Option(metavar="FILE", help="A file with the recovery key.", show_default="ask")
+]
+At = Annotated[
+    str,
+    typer.Option(
+        metavar="WHEN",
+        help="A name from cv offsite list, or the last backup until a day or time.",
+        show_default="the newest",
+    ),
+]
+
+
+def key_for(folder: Folder, target: Target, key_file: Path | None) -> RecoveryKey:
+    """The key that opens a target: from the file, from the cluster, or from the user."""
+    if key_file is not None:
+        key = read_key(key_file)
+    else:
+        # Even without a key, this tells of a missing target before the user types one.
+        own = stored_key(folder) or RecoveryKey()
+        with suppress(Denied):
+            Vault(target, own).check_key()
+            return own
+        Vault(target, own).names()  # S3 may have denied the access
+        if not sys.stdin.isatty():
+            raise Refused(Code.INVALID, f"{target.location} needs its recovery key: add --key-file FILE")
+        key = RecoveryKey(typer.prompt("Recovery key", err=True))
+    Vault(target, key).check_key()
+    return key
+
+
+def address_for(folder: Folder, target: str, endpoint: str, region: str, credentials: Path | None) -> Address:
+    """The target in the options; without one, that of the cluster."""
+    known = None
+    with suppress(PermissionError):  # the cluster of another user
+        known = load_config(folder)
+    location = target or (known or needed_config(folder)).address.location
+    return address_of(location, endpoint, region, credentials, known.address if known else None)
+
+
+def vault_at(folder: Folder, address: Address, key_file: Path | None) -> Vault:
+    """A target whose key is right."""
+    target = open_target(address)
+    return Vault(target, key_for(folder, target, key_file))
+
+
+def chosen_head(vault: Vault, at: str) -> Head:
+    """The backup that the user means. Unless it is named, it must be complete."""
+    names = vault.names()
+    if at and at not in names:
+        until_s = parse_past(at, time.time())
+        last = head_name(until_s + 86_399 if _DATE.fullmatch(at.strip()) else until_s)
+        names = [name for name in names if name <= last]
+    if not names:
+        until = f" until {at}" if at else ""
+        raise Refused(Code.NOT_FOUND, f"{vault.location} has no backup{until}: see cv offsite list")
+    name = at if at in names else names[-1]
+    try:
+        head = vault.head(name)
+    except Damaged as fault:
+        raise unusable(name, fault) from None
+    if not head.is_complete and name != at:
+        raise Refused(
+            Code.INVALID,
+            f"the backup of {when(head)} is incomplete. Use it with --at {name}, or choose another one from "
+            "cv offsite list",
+        )
+    return head
+
+
+def unusable(name: str, fault: Damaged) -> ChunkFault:
+    """The error for a backup without its head or its metadata."""
+    return ChunkFault(
+        Code.DAMAGED,
+        f"the backup {name} cannot be used: {fault.message}. Choose another one from cv offsite list with --at",
+    )
+
+
+def when(head: Head) -> str:
+    """The time of a backup, for people."""
+    return show_when(int(head.taken_at_s))
+
+
+def say_some(lines: list[str]) -> None:
+    """Print a list on stderr; on a terminal, only its beginning."""
+    most = SHOWN if os.isatty(2) else len(lines)
+    for line in lines[:most]:
+        say(line)
+    if len(lines) > most:
+        say(f"and {len(lines) - most} more; 2>FILE gets all")

@@ -1,0 +1,131 @@
+"""The records in a target, and their names. Pure. docs/backup-format.md is their specification."""
+
+import gzip
+import re
+import time
+from collections.abc import Iterable, Iterator
+from hashlib import sha256
+from typing import Final
+
+import msgspec
+
+from cloudverge_offsite.ranges import Range, Ranges, common, merged, size_of, without
+
+FORMAT: Final = 1
+OBJECT_BYTES: Final = 8 * 1024 * 1024  # of one object before encryption; a few are in memory at a time
+STORED_BYTES_MAX: Final = 65 * 1024 * 1024  # readers accept objects of 64 MiB
+WRITER: Final = "writer"
+NOTE: Final = "README.txt"
+HEADS: Final = "backups"
+DATA: Final = "data"
+NOTE_TEXT: Final = b"""This is an encrypted backup of a CloudVerge cluster. Do not change the files in it.
+
+With the recovery key, and CloudVerge installed:
+
+    cv restore-backup THIS_FOLDER         makes the whole cluster anew
+    cv export THIS_FOLDER --to FOLDER     writes plain files
+
+All other files here are age files (https://age-encryption.org), and the recovery key is their identity.
+docs/backup-format.md in the source of CloudVerge describes their contents.
+"""
+HEAD_NAME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z")
+OBJECT_NAME: Final = re.compile(r"[0-9a-f]{64}")
+_HEADER: Final = re.compile(rb".*?\n--- [A-Za-z0-9+/]{43}\n", re.DOTALL)
+_HEADER_BYTES_MAX: Final = 4096
+
+
+class Stored(msgspec.Struct, frozen=True):
+    """An object: its name, and its size in the target."""
+
+    name: str
+    size: int
+
+
+class Piece(Stored, frozen=True):
+    """An object with these ranges of a chunk, one after the other."""
+
+    chunk: int
+    ranges: tuple[Range, ...]
+
+
+class Head(msgspec.Struct, frozen=True):
+    """One backup. ``lacking_bytes``: contents that could not be read when it was made."""
+
+    format: int
+    name: str
+    cluster: str
+    taken_at_s: float
+    software: str
+    metadata: tuple[Stored, ...]
+    index: tuple[Stored, ...]
+    content_bytes: int
+    sent_bytes: int
+    lacking_bytes: int
+    proof: str = ""
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether it has all contents."""
+        return not self.lacking_bytes
+
+
+class Writer(msgspec.Struct, frozen=True):
+    """The cluster that may change a target. A restored copy of it has another history."""
+
+    cluster: str
+    history: str
+    proof: str = ""
+
+
+def head_name(at_s: float) -> str:
+    """The name of a backup of this time. Names sort by time."""
+    return time.strftime("%Y-%m-%dT%H%M%SZ", time.gmtime(at_s))
+
+
+def name_of(encrypted: bytes) -> str:
+    """The name of an age file: the hash of its header. The header fixes the key that authenticates the rest."""
+    header = _HEADER.match(encrypted[:_HEADER_BYTES_MAX])
+    return sha256(header[0]).hexdigest() if header else ""
+
+
+def path_of(name: str) -> str:
+    """Where an object is in the target."""
+    return f"{DATA}/{name[:2]}/{name}"
+
+
+def encode_index(pieces: Iterable[Piece]) -> Iterator[bytes]:
+    """The contents of the objects of an index."""
+    lines = bytearray()
+    for piece in pieces:
+        lines += msgspec.json.encode(piece) + b"\n"
+        if len(lines) > OBJECT_BYTES // 4:
+            yield gzip.compress(lines, 6)
+            lines.clear()
+    if lines:
+        yield gzip.compress(lines, 6)
+
+
+def decode_index(data: bytes) -> list[Piece]:
+    """The lines in one object of an index."""
+    return msgspec.json.Decoder(Piece).decode_lines(gzip.decompress(data))
+
+
+def cover(
+    needed: Ranges, pieces: Iterable[Piece], *, only_dense: bool = False
+) -> tuple[list[Piece], list[Range]]:
+    """Pieces that contain the needed bytes of a chunk, and the bytes that none has.
+
+    A piece is dense if at least half of it is needed. Others are the last choice, so that pruning can delete them.
+    """
+    ranked = []
+    for piece in pieces:
+        used = size_of(common(piece.ranges, needed))
+        is_dense = 2 * used >= size_of(piece.ranges)
+        if is_dense or not only_dense:
+            ranked.append((not is_dense, -used, piece.name, piece))
+    chosen, left = [], merged(needed)
+    for *_, piece in sorted(ranked):
+        if common(piece.ranges, left):
+            chosen.append(piece)
+            left = without(left, piece.ranges)
+    return chosen, left

@@ -1,0 +1,204 @@
+"""The spaces, names and attributes in a dump, for the export and for messages about files."""
+
+import os
+import stat
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import closing
+from itertools import groupby
+from typing import Final, NamedTuple
+
+from cloudverge_metaserver.database.rows import unpack_extents
+from cloudverge_offsite.ranges import Ranges, common
+from cloudverge_offsite.tables import NULL, Dump, bytes_in, scratch_database, text_in
+from cloudverge_protocol.ids import ID_MAX, ROOT_INODE
+from cloudverge_protocol.inodes import Extent
+
+NAMED_MAX: Final = 1000
+DEPTH_MAX: Final = 4096
+_SMALL: Final = {
+    "auth.spaces": ("id", "name", "deleted_at"),
+    "meta.snapshots": ("space", "name", "number", "folder"),
+    "meta.moments": ("space", "number", "seq"),
+}
+_TABLES: Final = {
+    "inodes": ("ino", "mode", "uid", "gid", "size", "atime_ns", "mtime_ns", "rdev", "target"),
+    "dentries": ("parent", "ino", "name"),
+    "xattrs": ("ino", "name", "value"),
+    "extents": ("ino", "packed"),
+}
+_BINARY: Final = ("target", "name", "value", "packed")
+_SCHEMA: Final = """
+    create table inodes (space, ino, mode, uid, gid, size, atime_ns, mtime_ns, rdev, target, primary key (space, ino));
+    create table dentries (space, parent, ino, name, primary key (space, parent, name)) without rowid;
+    create table xattrs (space, ino, name, value, primary key (space, ino, name));
+    create table extents (space, ino, offset, length, chunk, at);
+    create table wanted (space, ino, primary key (space, ino)) without rowid;
+"""
+_WANT: Final = """
+    insert or ignore into wanted with recursive below(ino) as (
+        select ?2 union select d.ino from below b join dentries d on d.space = ?1 and d.parent = b.ino
+    ) select ?1, ino from below
+"""
+_EXTENTS: Final = """
+    select chunk, space, ino, offset, length, at from extents where (space, ino) in wanted order by chunk, at
+"""
+
+
+class Space(NamedTuple):
+    """``label`` differs from that of all others, and can be the name of a folder.
+
+    ``snapshots``: the name, the folder and the seq of each.
+    """
+
+    id: int
+    name: str
+    label: str
+    is_deleted: bool
+    snapshots: list[tuple[bytes, int, int]]
+
+
+class Node(NamedTuple):
+    """An inode."""
+
+    space: int
+    ino: int
+    mode: int
+    uid: int
+    gid: int
+    size: int
+    atime_ns: int
+    mtime_ns: int
+    rdev: int
+    target: bytes
+
+
+def spaces_in(dump: Dump) -> list[Space]:
+    """All spaces, also deleted ones."""
+    rows: dict[str, list[list[bytes]]] = {table: [] for table in _SMALL}
+    for table, fields in dump.rows(_SMALL):
+        rows[table].append(fields)
+    seqs = {(space, number): int(seq) for space, number, seq in rows["meta.moments"]}
+    snapshots: dict[bytes, list[tuple[bytes, int, int]]] = {}
+    for space, field, number, folder in rows["meta.snapshots"]:
+        snapshots.setdefault(space, []).append((bytes_in(field), int(folder), seqs[space, number]))
+    uses = Counter(text_in(name) for _, name, deleted_at in rows["auth.spaces"] if deleted_at == NULL)
+    found = []
+    for space, field, deleted_at in rows["auth.spaces"]:
+        name, is_deleted = text_in(field), deleted_at != NULL
+        is_plain = uses[name] == 1 and not is_deleted and not name.startswith(".") and "/" not in name
+        label = name if is_plain else f"{name.replace('/', '_')} ({int(space)})"
+        found.append(Space(int(space), name, label, is_deleted, snapshots.get(space, [])))
+    return sorted(found)
+
+
+class Namespace:
+    """The trees of some spaces, each at a seq; ``ID_MAX``: the present."""
+
+    def __init__(self, dump: Dump, seqs: Mapping[int, int]) -> None:
+        self._database = database = scratch_database(_SCHEMA)
+        prefixes = ("meta.", "meta.past_") if min(seqs.values(), default=ID_MAX) < ID_MAX else ("meta.",)
+        columns = {
+            prefix + table: ("space", "version", "until", *names)
+            for table, names in _TABLES.items()
+            for prefix in prefixes
+        }
+        for name, (space, version, until, *fields) in dump.rows(columns):
+            seq = seqs.get(int(space), -1)
+            if int(version) > seq or (until != NULL and int(until) <= seq):
+                continue
+            table = name.removeprefix("meta.").removeprefix("past_")
+            pairs = zip(_TABLES[table], fields, strict=True)
+            row = [int(space), *(bytes_in(field) if each in _BINARY else int(field) for each, field in pairs)]
+            if table == "extents":
+                extents = unpack_extents(bytes_in(fields[1]))
+                rows = (
+                    (*row[:2], each.offset, each.length, each.chunk, each.chunk_offset) for each in extents
+                )
+                database.executemany("insert into extents values (?, ?, ?, ?, ?, ?)", rows)
+            else:
+                database.execute(f"insert into {table} values (?{', ?' * len(fields)})", row)  # noqa: S608
+
+    def close(self) -> None:
+        """Free its disk space."""
+        self._database.close()
+
+    def node(self, space: int, ino: int) -> Node | None:
+        """None: it does not exist."""
+        row = self._database.execute(
+            "select * from inodes where space = ? and ino = ?", (space, ino)
+        ).fetchone()
+        return Node(*row) if row else None
+
+    def child(self, folder: Node, name: bytes) -> Node | None:
+        """What has this name in a folder."""
+        query = "select ino from dentries where space = ? and parent = ? and name = ?"
+        row = self._database.execute(query, (folder.space, folder.ino, name)).fetchone()
+        return self.node(folder.space, row[0]) if row else None
+
+    def children(self, folder: Node) -> Iterator[tuple[bytes, Node]]:
+        """All in a folder."""
+        query = """
+            select d.name, i.* from dentries d join inodes i on i.space = d.space and i.ino = d.ino
+            where d.space = ? and d.parent = ?
+        """
+        rows = self._database.execute(query, (folder.space, folder.ino)) if stat.S_ISDIR(folder.mode) else ()
+        return ((name, Node(*row)) for name, *row in rows)
+
+    def xattrs(self, node: Node) -> list[tuple[bytes, bytes]]:
+        """The names and values of its extended attributes."""
+        query = "select name, value from xattrs where space = ? and ino = ?"
+        return self._database.execute(query, (node.space, node.ino)).fetchall()
+
+    def want(self, node: Node) -> None:
+        """Add this and all below it to ``extents``."""
+        self._database.execute(_WANT, (node.space, node.ino))
+
+    def wanted_bytes(self) -> int:
+        """The size of all ``extents``."""
+        return int(
+            self._database.execute(
+                "select total(length) from extents where (space, ino) in wanted"
+            ).fetchone()[0]
+        )
+
+    def extents(self) -> Iterator[tuple[int, int, list[tuple[int, Extent]]]]:
+        """Each chunk with its space, and the inodes and extents that use it, in the order of the chunk."""
+        for (chunk, space), rows in groupby(self._database.execute(_EXTENTS), lambda row: row[:2]):
+            yield (
+                chunk,
+                space,
+                [(ino, Extent(offset, length, chunk, at)) for _, _, ino, offset, length, at in rows],
+            )
+
+
+def files_with(dump: Dump, lacking: Mapping[int, Ranges]) -> tuple[int, list[str]]:
+    """How many files use these bytes of chunks, and the first of them as ``SPACE:PATH``."""
+    is_present: dict[tuple[int, int], bool] = {}
+    columns = dict.fromkeys(("meta.extents", "meta.past_extents"), ("space", "ino", "packed"))
+    for table, (space, ino, packed) in dump.rows(columns):
+        for extent in unpack_extents(bytes_in(packed)):
+            if common(
+                lacking.get(extent.chunk, ()), [(extent.chunk_offset, extent.chunk_offset + extent.length)]
+            ):
+                key = int(space), int(ino)
+                is_present[key] = is_present.get(key, False) or table == "meta.extents"
+    labels = {space.id: space.label for space in spaces_in(dump)}
+    named = []
+    with closing(scratch_database("create table names (space, ino, is_past, parent, name)")) as database:
+        of_names = dict.fromkeys(("meta.dentries", "meta.past_dentries"), ("space", "ino", "parent", "name"))
+        rows = (
+            (int(space), int(ino), table != "meta.dentries", int(parent), bytes_in(name))
+            for table, (space, ino, parent, name) in dump.rows(of_names)
+        )
+        database.executemany("insert into names values (?, ?, ?, ?, ?)", rows)
+        database.execute("create index by_ino on names (space, ino, is_past)")
+        query = "select parent, name from names where space = ? and ino = ? order by is_past"
+        for key in sorted(is_present, key=lambda key: not is_present[key])[:NAMED_MAX]:
+            at, path = key[1], list[bytes]()
+            while at != ROOT_INODE and len(path) < DEPTH_MAX:
+                at, name = database.execute(query, (key[0], at)).fetchone() or (ROOT_INODE, b"inode-%d" % at)
+                path.insert(0, name)
+            note = "" if is_present[key] else " (an earlier version)"
+            named.append(f"{labels.get(key[0], key[0])}:/{os.fsdecode(b'/'.join(path))}{note}")
+    return len(is_present), sorted(named)

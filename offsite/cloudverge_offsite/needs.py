@@ -1,0 +1,66 @@
+"""The bytes that a dump refers to: all pages that the extents of present, earlier and deleted files use."""
+
+from collections.abc import Iterator
+from itertools import groupby
+from typing import Final, NamedTuple
+
+from cloudverge_metaserver.chunks.durability import ChunkState
+from cloudverge_metaserver.database.rows import unpack_extents
+from cloudverge_offsite.ranges import Range, merged, whole_pages
+from cloudverge_offsite.tables import NULL, Dump, bytes_in, scratch_database
+from cloudverge_protocol.ids import ChunkId, Epoch, SpaceId
+
+_SCHEMA: Final = """
+    create table chunks (chunk integer primary key, space integer, epoch integer, length integer, copies integer);
+    create table used (chunk integer, start integer, end integer);
+"""
+_COLUMNS: Final = {
+    "meta.chunks": ("chunk", "space", "state", "epoch", "sealed_length", "committed_end", "wanted_replicas"),
+    "meta.extents": ("packed",),
+    "meta.past_extents": ("packed",),
+}
+_ALL: Final = """
+    select c.chunk, c.space, c.epoch, c.length, c.copies, u.start, u.end
+    from used u cross join chunks c on c.chunk = u.chunk order by u.chunk
+"""
+
+
+class Need(NamedTuple):
+    """The used bytes of a chunk. ``epoch`` and ``length`` are those that it has once it is sealed."""
+
+    chunk: ChunkId
+    space: SpaceId
+    epoch: Epoch
+    length: int
+    copies: int
+    ranges: list[Range]
+
+
+class Needs:
+    """All of one dump, by chunk. It can be read several times."""
+
+    def __init__(self, dump: Dump) -> None:
+        self._database = database = scratch_database(_SCHEMA)
+        for table, fields in dump.rows(_COLUMNS):
+            if table != "meta.chunks":
+                extents = unpack_extents(bytes_in(fields[0]))
+                rows = ((each.chunk, each.chunk_offset, each.chunk_offset + each.length) for each in extents)
+                database.executemany("insert into used values (?, ?, ?)", rows)
+                continue
+            chunk, space, state, epoch, sealed, committed, copies = fields
+            if int(state) != ChunkState.DELETED:  # the rest of a deleted space may still refer to it
+                length, is_open = (
+                    int(committed if sealed == NULL else sealed),
+                    int(state) != ChunkState.SEALED,
+                )
+                row = int(chunk), int(space), int(epoch) + is_open, length, int(copies)
+                database.execute("insert into chunks values (?, ?, ?, ?, ?)", row)
+        database.execute("create index by_chunk on used (chunk, start, end)")
+
+    def __iter__(self) -> Iterator[Need]:
+        for chunk, rows in groupby(self._database.execute(_ALL), lambda row: row[:5]):
+            yield Need._make((*chunk, whole_pages(merged(row[5:] for row in rows))))
+
+    def close(self) -> None:
+        """Free its disk space."""
+        self._database.close()

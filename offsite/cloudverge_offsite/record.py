@@ -1,0 +1,147 @@
+"""What off-site backups keep in the cluster's database: their lock, their state, and their hold on contents."""
+
+import asyncio
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager
+from typing import Any, Final, NamedTuple
+
+import asyncpg
+
+from cloudverge_auth.keys import SigningKey
+from cloudverge_embedded.backup.make import connected
+from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.secretfiles import read_dsn
+from cloudverge_metaserver.chunks.rows import chunk_places
+from cloudverge_mount.process.pendingwork import size_in_words
+from cloudverge_offsite.formats import Writer
+from cloudverge_protocol.errors import Code, Refused, Unavailable
+from cloudverge_protocol.ids import ChunkId, SpaceId
+from cloudverge_protocol.jsontext import readable
+from cloudverge_protocol.messages import Place
+from cloudverge_wire.database import AWAY
+
+HOLD_S: Final = 3600.0  # after the last sign of life of a run
+ANSWER_WITHIN_S: Final = 60.0
+LOCK_WITHIN_S: Final = 3  # PostgreSQL may still have to end the connection of a killed run
+
+_SET: Final = """
+    insert into meta.offsite as o (target, history, is_same_disk, complete_at) values ($1, $2, $3, to_timestamp($4))
+    on conflict (one) do update set target = $1, history = $2, is_same_disk = $3, complete_at = to_timestamp($4),
+        trouble = '', running_at = null, set_at = case when o.target = $1 then o.set_at else now() end
+"""
+_STATE: Final = """
+    select o.history <> c.history, o.trouble, coalesce(o.running_at > now() - interval '1 min', false),
+        o.running_at is not null or o.trouble <> '', o.sent_bytes, o.wanted_bytes
+    from meta.offsite o, public.cluster c
+"""
+_RUNNING: Final = """
+    with held as (update meta.backups set keeps_until = now() + $2::float8 * interval '1 s' where name = $1)
+    update meta.offsite set running_at = now(), sent_bytes = $3, wanted_bytes = $4
+"""
+_ENDED: Final = """
+    with held as (delete from meta.backups where name = $1) update meta.offsite set running_at = null, trouble = $2
+"""
+_KEY: Final = (
+    "select private from meta.signing_keys where retired_at is null order by created_at desc, kid limit 1"
+)
+
+
+class State(NamedTuple):
+    """``is_paused``: the cluster was restored. ``was_cut``: the last run failed or was killed."""
+
+    is_paused: bool
+    trouble: str
+    is_running: bool
+    was_cut: bool
+    sent_bytes: int
+    wanted_bytes: int
+
+    @property
+    def progress(self) -> str:
+        """Of a running backup."""
+        return f"{size_in_words(self.sent_bytes)} of {size_in_words(self.wanted_bytes)} are sent"
+
+
+class Record:
+    """One connection. The lock ends with it, so each call also proves that the lock is still held."""
+
+    def __init__(self, connection: asyncpg.Connection) -> None:
+        self._connection, self._turn = connection, asyncio.Lock()
+
+    @asynccontextmanager
+    async def _asking(self) -> AsyncIterator[asyncpg.Connection]:
+        try:
+            async with self._turn, asyncio.timeout(ANSWER_WITHIN_S):
+                yield self._connection
+        except asyncpg.UndefinedTableError:
+            raise Unavailable(
+                Code.UNAVAILABLE,
+                "the running servers are older than this command: run cv down --force, then cv up",
+            ) from None
+        except AWAY:
+            raise Unavailable(
+                Code.UNAVAILABLE,
+                "the cluster's database stopped answering: run this again when the cluster is up",
+            ) from None
+
+    async def _rows(self, statement: str, *arguments: object) -> list[Any]:
+        async with self._asking() as connection:
+            return await connection.fetch(statement, *arguments)
+
+    async def lock(self) -> None:
+        """Be the only one that changes the target. Raises Refused(BUSY)."""
+        for _ in range(LOCK_WITHIN_S * 10):
+            if (await self._rows("select pg_try_advisory_lock(hashtext('cloudverge offsite'))"))[0][0]:
+                return
+            await asyncio.sleep(0.1)
+        state = await self.state()
+        how_far = f" ({state.progress})" if state and state.is_running else ""
+        raise Refused(Code.BUSY, f"another backup is running{how_far}: wait until it has ended")
+
+    async def writer(self) -> Writer:
+        """This cluster, as a target knows it."""
+        return Writer(*(await self._rows("select cluster, history from public.cluster"))[0])
+
+    async def state(self) -> State | None:
+        """None: no target is set."""
+        return next((State(*row) for row in await self._rows(_STATE)), None)
+
+    async def set_target(self, location: str, is_same_disk: bool, complete_at_s: float | None) -> None:
+        """Backups go to this target from now on."""
+        await self._rows(_SET, readable(location), (await self.writer()).history, is_same_disk, complete_at_s)
+
+    async def unset(self) -> None:
+        """There is no target any more."""
+        await self._rows("delete from meta.offsite")
+
+    async def running(self, hold: str, sent_bytes: int, wanted_bytes: int) -> None:
+        """A sign of life. Cleaning goes on sparing what the metadata backup ``hold`` needs."""
+        await self._rows(_RUNNING, hold, HOLD_S, sent_bytes, wanted_bytes)
+
+    async def completed(self, taken_at_s: float) -> None:
+        """The target has a complete backup of this time."""
+        await self._rows("update meta.offsite set complete_at = to_timestamp($1)", taken_at_s)
+
+    async def ended(self, hold: str, trouble: str) -> None:
+        """The run is over."""
+        await self._rows(_ENDED, hold, readable(trouble))
+
+    async def signing_key(self) -> SigningKey:
+        """The metaserver's key for tickets."""
+        return SigningKey.from_bytes((await self._rows(_KEY))[0][0])
+
+    async def places(self, space: SpaceId, chunk: ChunkId) -> Collection[Place]:
+        """Where the replicas of a chunk are now, the best first."""
+        async with self._asking() as connection:
+            found = await chunk_places(connection, space, (chunk,))
+        return found[chunk].places if found else ()
+
+
+@asynccontextmanager
+async def opened(folder: Folder, *, locked: bool = True) -> AsyncIterator[Record]:
+    """The record of a running cluster."""
+    async with connected(read_dsn(folder, "owner")) as connection:
+        record = Record(connection)
+        if locked:
+            await record.lock()
+        yield record

@@ -1,0 +1,192 @@
+"""``cv restore-backup`` and ``cv export``. Both take an off-site backup, or a folder that ``cv backup`` has made."""
+
+import os
+import shlex
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from cloudverge_embedded.backup import commands
+from cloudverge_embedded.backup.folders import DUMP, load_info
+from cloudverge_embedded.folder import Folder, default_root
+from cloudverge_mount.commands.tables import say
+from cloudverge_mount.commands.units import show_when
+from cloudverge_mount.process.pendingwork import size_in_words
+from cloudverge_offsite import exporting, formats
+from cloudverge_offsite.chunkfiles import DiskContents
+from cloudverge_offsite.contents import BackupContents, Source
+from cloudverge_offsite.flags import (
+    At,
+    CredentialsFile,
+    Endpoint,
+    KeyFile,
+    Region,
+    address_for,
+    chosen_head,
+    say_some,
+    unusable,
+    vault_at,
+)
+from cloudverge_offsite.formats import Head
+from cloudverge_offsite.namespace import files_with
+from cloudverge_offsite.progress import Progress
+from cloudverge_offsite.restoring import Restore
+from cloudverge_offsite.tables import Dump
+from cloudverge_offsite.vault import Damaged, Vault
+from cloudverge_protocol.errors import Code, Refused
+
+Backup = Annotated[
+    str,
+    typer.Argument(metavar="BACKUP", help="The target of cv offsite, or a folder that cv backup has made."),
+]
+NewFolder = Annotated[
+    Path | None,
+    typer.Option("--dir", help="The cluster's folder. It can be new.", show_default="your data folder"),
+]
+Listen = Annotated[
+    str | None,
+    typer.Option(metavar="ADDRESS", help="This machine's address, if it has another one than before."),
+]
+Disks = Annotated[
+    list[Path] | None,
+    typer.Option("--disk", metavar="DIR", help="Another disk for contents, as with cv add-disk."),
+]
+NoContents = Annotated[
+    bool,
+    typer.Option(
+        "--no-contents", help="Restore only the metadata, because the storage servers have survived."
+    ),
+]
+To = Annotated[
+    Path, typer.Option(metavar="DIR", help="A new or empty folder. Each space gets a folder in it.")
+]
+OnlyPath = Annotated[
+    str, typer.Option("--path", metavar="PATH", help="Only this path in a space.", show_default=False)
+]
+Snapshot = Annotated[
+    str, typer.Option(metavar="NAME", help="The state of this snapshot.", show_default=False)
+]
+Chunks = Annotated[
+    list[Path] | None,
+    typer.Option(metavar="DISK", help="Take the contents from this storage disk. Name all that you have."),
+]
+
+
+def restore_backup(
+    saved: Backup,
+    folder: NewFolder = None,
+    listen: Listen = None,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
+    at: At = "",
+    key_file: KeyFile = None,
+    endpoint: Endpoint = "",
+    region: Region = "",
+    credentials_file: CredentialsFile = None,
+    disks: Disks = None,
+    no_contents: NoContents = False,
+) -> None:
+    """Return the cluster to the state of a backup, and start it. All later changes are lost.
+
+    An off-site backup makes the whole cluster anew on an empty machine. If that is interrupted, run it again.
+    The exit status is 0 only if all files can be read afterwards.
+    """
+    if not _is_offsite(saved):
+        _refuse_options(saved, at=at, key_file=key_file, endpoint=endpoint, disk=disks)
+        return commands.restore_backup(Path(saved), folder, listen, yes)
+    cluster = Folder(folder.expanduser().absolute() if folder else default_root())
+    address = address_for(cluster, saved, endpoint, region, credentials_file)
+    vault = vault_at(cluster, address, key_file)
+    head = chosen_head(vault, at)
+    again = shlex.join([address.location, "--at", head.name, *(["--no-contents"] if no_contents else [])])
+    with _metadata(vault, head) as backup, closing(BackupContents(vault, head)) as contents:
+        restore = Restore(None if no_contents else contents, disks or (), again)
+        old = commands.replace_cluster(cluster, backup, listen, yes, restore.run)
+        say_some(contents.faults)
+        say(
+            "off-site backups are paused: if this cluster replaces the old one, run cv offsite set --take-over"
+        )
+        if restore.lacking:
+            count, names = files_with(Dump(backup / DUMP), restore.lacking)
+            say_some(names)
+            raise Refused(
+                Code.INVALID,
+                f"the cluster in {cluster.root} runs, but {count} files cannot be read, because the backup lacks their "
+                "contents. An older backup may have them: see cv offsite list and cv export",
+            )
+        commands.report_restore(cluster, backup, old)
+
+
+def export(
+    saved: Backup,
+    to: To,
+    space: Annotated[str, typer.Option(metavar="NAME", help="Only this space.", show_default=False)] = "",
+    path: OnlyPath = "",
+    snapshot: Snapshot = "",
+    chunks: Chunks = None,
+    at: At = "",
+    key_file: KeyFile = None,
+    endpoint: Endpoint = "",
+    region: Region = "",
+    credentials_file: CredentialsFile = None,
+) -> None:
+    """Write the files in a backup as plain files. This needs no servers, no FUSE and no root."""
+    exporting.check_empty(to := to.expanduser().absolute())
+    with ExitStack() as stack:
+        source: Source
+        if _is_offsite(saved):
+            cluster = Folder(default_root())
+            vault = vault_at(
+                cluster, address_for(cluster, saved, endpoint, region, credentials_file), key_file
+            )
+            backup = stack.enter_context(_metadata(vault, head := chosen_head(vault, at)))
+            source = stack.enter_context(closing(BackupContents(vault, head)))
+        else:
+            _refuse_options(saved, at=at, key_file=key_file, endpoint=endpoint)
+            load_info(backup := Path(saved).expanduser().absolute())
+            if not chunks:
+                raise Refused(
+                    Code.INVALID, f"{saved} has no file contents: name the storage disks with --chunks DISK"
+                )
+        info = load_info(backup)
+        if chunks:
+            source = DiskContents((each.expanduser() for each in chunks), info.cluster)
+        selection = exporting.Selection(space, os.fsencode(path), os.fsencode(snapshot))
+        with Progress() as progress:
+            done = exporting.export(Dump(backup / DUMP), source, selection, to, progress)
+    say_some([*source.faults, *done.faults])
+    told = f"{done.files} files and folders ({size_in_words(done.size_bytes)}) are in {to}"
+    if done.faults:
+        raise Refused(
+            Code.INVALID, f"the export is incomplete: {told}, but {len(done.faults)} are not as they were"
+        )
+    typer.echo(f"{told}, from the backup of {show_when(int(info.taken_at_s))}")
+
+
+def _is_offsite(saved: str) -> bool:
+    """An empty or missing folder counts, because the message about it names the likely cause."""
+    path = Path(saved).expanduser()
+    is_nothing = not path.exists() or (path.is_dir() and not any(path.iterdir()))
+    return is_nothing or any((path / name).exists() for name in (formats.WRITER, formats.DATA))
+
+
+def _refuse_options(saved: str, **options: object) -> None:
+    load_info(Path(saved).expanduser().absolute())
+    for name, value in options.items():
+        if value:
+            flag = name.replace("_", "-")
+            raise Refused(Code.INVALID, f"--{flag} is for off-site backups, and cv backup has made {saved}")
+
+
+@contextmanager
+def _metadata(vault: Vault, head: Head) -> Iterator[Path]:
+    """The metadata backup in an off-site backup, for the time of the block."""
+    with tempfile.TemporaryDirectory(prefix="cloudverge-") as folder:
+        try:
+            vault.unpack_metadata(head, Path(folder))
+        except Damaged as fault:
+            raise unusable(head.name, fault) from None
+        yield Path(folder)

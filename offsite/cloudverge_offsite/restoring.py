@@ -1,0 +1,55 @@
+"""Returns a stopped cluster, or an empty folder, to an off-site backup.
+
+The contents come first, and the database last. So until the last step, an existing cluster can start as it was, and a
+new one refuses to start: no client ever sees a name without its contents.
+"""
+
+import asyncio
+import os
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+
+from cloudverge_embedded.atomicfile import write_atomically
+from cloudverge_embedded.backup.folders import DUMP, restore_files
+from cloudverge_embedded.backup.restore import restore_database, settled
+from cloudverge_embedded.disks import attach_disk
+from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.settings import Wish
+from cloudverge_offsite.contents import Source
+from cloudverge_offsite.filling import Filling
+from cloudverge_offsite.needs import Needs
+from cloudverge_offsite.progress import Progress
+from cloudverge_offsite.ranges import Range
+from cloudverge_offsite.tables import Dump
+
+
+class Restore:
+    """``again``: the arguments with which the user continues it. ``source``: None restores no contents.
+
+    ``lacking``: the bytes that could not be restored, by chunk.
+    """
+
+    def __init__(self, source: Source | None, disks: Sequence[Path], again: str) -> None:
+        self._source, self._disks, self._again = source, disks, again
+        self.lacking: dict[int, list[Range]] = {}
+
+    def run(self, folder: Folder, backup: Path, wish: Wish) -> Path | None:
+        """Like ``restore_database``, for the metadata backup that was unpacked from the target."""
+        if not folder.settings_file.exists() or folder.unfinished_restore.exists():
+            write_atomically(folder.unfinished_restore, os.fsencode(self._again))
+        restore_files(folder, backup)
+        for disk in self._disks:
+            attach_disk(folder, disk.expanduser().absolute())
+        settings = settled(folder, wish)  # a wrong address fails before the long part
+        if self._source is None:
+            return restore_database(folder, backup, wish)
+        with (
+            Progress() as progress,
+            closing(Needs(Dump(backup / DUMP))) as needs,
+            closing(Filling(folder, settings, needs, self._source)) as filling,
+        ):
+            filling.write(progress)
+            self.lacking = filling.lacking
+            progress.begin("restoring the database")
+            return restore_database(folder, backup, wish, lambda dsn: asyncio.run(filling.write_rows(dsn)))

@@ -1,0 +1,84 @@
+"""Restores that are killed, lack room or objects, or go over a cluster that still exists."""
+
+import os
+import subprocess
+
+import pytest
+
+from tests.fixtures.cluster import program, try_program
+from tests.life.tree import expect_equal
+from tests.offsite.backups import MIB, Site, burn, save, tree_of
+
+PHASES = (
+    ("cloudverge_offsite.restoring:settled", 1),
+    ("cloudverge_chunkserver.posixdisk:PosixDisk.write", 5),
+    ("cloudverge_chunkserver.posixdisk:PosixDisk.publish", 2),
+    ("cloudverge_offsite.filling:Filling.write_rows", 1),
+    ("cloudverge_embedded.backup.restore:remember", 1),  # between the old data folder and the new one
+)
+
+
+def backed_up(make_cluster):
+    cluster = make_cluster(2, 2)
+    cluster.up()
+    mount, site = cluster.mount(), Site(cluster)
+    save(mount / "large", os.urandom(18 * MIB))
+    save(mount / "small", b"small")
+    site.set()
+    site.run()
+    return site, mount, tree_of(mount.path)
+
+
+def expect_restored(site, done, user, tree):
+    assert done.returncode == 0, done.stderr
+    expect_equal(tree_of(site.cluster.mount(user=user).path), tree, "the restored files")
+    assert "everything is right" in program("cv", "fsck", "--dir", site.cluster.home)
+
+
+@pytest.mark.timeout(900)
+def test_a_restore_that_is_killed_in_any_phase_keeps_clients_out_and_continues(make_cluster):
+    site, mount, tree = backed_up(make_cluster)
+    mount.umount()
+    burn(site.cluster)
+    for place, call in PHASES:
+        site.killed(place, call, *site.restoring)
+        assert (
+            "has not finished: run cv restore-backup"
+            in try_program("cv", "up", "--dir", site.cluster.home).stderr
+        )
+    expect_restored(site, site.restore(), mount.user, tree)
+
+
+def test_a_restore_over_a_cluster_mends_its_disks_and_keeps_newer_bytes(make_cluster, tmp_path):
+    site, mount, tree = backed_up(make_cluster)
+    cluster = site.cluster
+    save(mount / "newer", newer := os.urandom(MIB))
+    later = program("cv", "backup", "--dir", cluster.home, "--to", tmp_path).split()[-1]
+    mount.umount()
+    for path in cluster.home.glob("chunkserver-*/chunks/*/*.data"):
+        if path.stat().st_size > 10 * MIB:
+            with path.open("r+b") as file:
+                file.write(b"damage in all copies")
+    expect_restored(site, site.restore(), mount.user, tree)
+    program("cv", "export", later, "--chunks", cluster.home, "--to", tmp_path / "out")
+    assert (tmp_path / "out" / mount.user / "newer").read_bytes() == newer
+
+
+def test_a_restore_checks_the_room_first_and_names_the_files_that_the_backup_lacks(make_cluster):
+    site, mount, _ = backed_up(make_cluster)
+    cluster = site.cluster
+    mount.umount()
+    burn(cluster)
+    max(site.objects(), key=lambda path: path.stat().st_size).unlink()
+    cluster.use_small_disks(8 * MIB, 8 * MIB)
+    done = site.restore()
+    assert (done.returncode, "add disks with --disk" in done.stderr) == (4, True), done.stderr
+    assert not [*cluster.home.glob("chunkserver-*/chunks/*/*")]
+    (disk := cluster.new_path("disk")).mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=200M", "second", disk], check=True)
+    done = site.restore("--disk", disk)
+    assert (done.returncode, f"{mount.user}:/large" in done.stderr) == (1, True), done.stderr
+    restored = cluster.mount(user=mount.user)
+    assert (restored / "small").read_bytes() == b"small"
+    with pytest.raises(OSError, match="Input/output"):
+        (restored / "large").read_bytes()

@@ -1,0 +1,127 @@
+"""The decisions of off-site backups, without a cluster."""
+
+import codecs
+import time
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from cloudverge_offsite import keeping, ranges, targets
+from cloudverge_offsite.config import read_credentials, read_key
+from cloudverge_offsite.filling import choose
+from cloudverge_offsite.formats import Head, Piece, cover, head_name
+from cloudverge_offsite.vault import Damaged, RecoveryKey, Vault
+from cloudverge_protocol.errors import Refused
+
+DAY_S, PAGE = 24 * 3600, 4096
+sets = st.lists(st.tuples(st.integers(0, 60), st.integers(0, 60))).map(ranges.merged)
+
+
+def bytes_in(some):
+    return {byte for start, end in some for byte in range(start, end)}
+
+
+def head(at_s, lacking=0):
+    return Head(1, head_name(at_s), "cluster", at_s, "", (), (), 0, 0, lacking)
+
+
+@given(sets, sets)
+def test_ranges_behave_like_sets_of_bytes(one, other):
+    assert bytes_in(ranges.common(one, other)) == bytes_in(one) & bytes_in(other)
+    assert bytes_in(ranges.without(one, other)) == bytes_in(one) - bytes_in(other)
+
+
+@given(sets)
+def test_portions_have_all_bytes_and_begin_with_pages(some):
+    pages = ranges.whole_pages([(start * 3000, end * 3000) for start, end in some])
+    portions = list(ranges.portions(pages, 8 * PAGE))
+    assert ranges.merged(each for portion in portions for each in portion) == pages
+    assert all(ranges.size_of(portion) <= 8 * PAGE and not portion[0][0] % PAGE for portion in portions)
+
+
+def test_an_object_of_which_less_than_half_is_needed_is_the_last_choice():
+    old, new = Piece("old", 0, 1, ((0, 100),)), Piece("new", 0, 1, ((0, 40),))
+    assert cover([(0, 40)], [old], only_dense=True) == ([], [(0, 40)])
+    assert cover([(0, 40)], [old]) == ([old], [])
+    assert cover([(0, 40)], [old, new]) == ([new], [])
+
+
+def test_two_years_of_daily_backups_leave_days_weeks_and_months():
+    heads = []
+    for day in range(730):
+        heads.append(head(1_800_000_000 + day * DAY_S))
+        heads = [each for each in heads if each not in keeping.expired(heads, keeping.DEFAULT)]
+    ages = [round((heads[-1].taken_at_s - each.taken_at_s) / DAY_S) for each in reversed(heads)]
+    assert ages[:7] == list(range(7))
+    assert len({time.localtime(each.taken_at_s)[:2] for each in heads}) == 12
+    assert len(heads) < 23
+
+
+def test_incomplete_backups_never_push_out_the_last_complete_one():
+    heads = [head(0), *(head(day * DAY_S, lacking=1) for day in range(1, 4))]
+    assert keeping.expired(heads, dict.fromkeys(keeping.DEFAULT, 0)) == heads[1:3]
+
+
+def test_rules_that_are_not_named_stay():
+    assert keeping.changed(keeping.DEFAULT, "Daily = 2, yearly=1") == keeping.DEFAULT | {
+        "daily": 2,
+        "yearly": 1,
+    }
+    for wrong in ("daily=7d", "hourly=1", "daily=1,daily=2", "7", "daily=-1"):
+        with pytest.raises(Refused):
+            keeping.changed(keeping.DEFAULT, wrong)
+
+
+def test_copies_go_to_different_disks_that_have_room():
+    devices, free = ["a", "a", "b"], {"a": 100, "b": 15}
+    assert [choose({}, devices, free, 10, 2, turn) for turn in range(2)] == [[0, 2], [1, 0]]
+    assert choose({}, devices, free, 80, 1, 0) is None
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "[default]\r\naws_access_key_id = ID\r\naws_secret_access_key = a/b+c\r\n",
+        "# aws_access_key_id=OLD\nexport AWS_SECRET_ACCESS_KEY='a/b+c'\nexport AWS_ACCESS_KEY_ID=\"ID\"",
+        "Access key ID,Secret access key\r\nID,a/b+c\r\n",
+        '{"AccessKeyId": "ID", "SecretAccessKey": "a/b+c"}',
+        "access_key = ID\nsecret_key = a/b+c",
+        "ID:a/b+c\n",
+    ],
+)
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_access_keys_are_read_as_tools_and_consoles_save_them(tmp_path, text, encoding):
+    (tmp_path / "file").write_bytes(text.encode(encoding))
+    assert read_credentials(tmp_path / "file") == ("ID", "a/b+c")
+
+
+def test_a_file_with_two_access_keys_is_refused(tmp_path):
+    (tmp_path / "file").write_text("".join(f"[{n}]\naccess_key={n}\nsecret_key={n}\n" for n in "ab"))
+    with pytest.raises(Refused, match="several access keys"):
+        read_credentials(tmp_path / "file")
+
+
+def test_a_recovery_key_may_be_typed_in_groups_and_in_lower_case(tmp_path):
+    key = RecoveryKey()
+    typed = " ".join(key.text[at : at + 4] for at in range(0, len(key.text), 4)).lower()
+    (tmp_path / "file").write_bytes(codecs.BOM_UTF8 + f"my key:\r\n{typed}\r\nin the safe".encode())
+    assert read_key(tmp_path / "file").text == key.text
+
+
+def test_whoever_knows_only_the_public_key_cannot_make_a_backup(tmp_path):
+    key, forger = RecoveryKey(), RecoveryKey()
+    forger.encrypt = key.encrypt
+    Vault(targets.Directory(tmp_path), forger).put_head(head(0))
+    with pytest.raises(Damaged):
+        Vault(targets.Directory(tmp_path), key).head(head_name(0))
+
+
+def test_a_rate_limit_delays_each_object_by_its_size(tmp_path, monkeypatch):
+    waits = []
+    monkeypatch.setattr(targets.time, "monotonic", lambda: sum(waits))
+    monkeypatch.setattr(targets.time, "sleep", waits.append)
+    target = targets.Limited(targets.Directory(tmp_path), 1000)
+    target.put("one", bytes(3000))
+    target.put("two", bytes(500))
+    assert (target.get("one"), waits) == (bytes(3000), [3, 0.5, 3])
