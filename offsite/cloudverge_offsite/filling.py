@@ -17,7 +17,7 @@ from cloudverge_chunkserver.datafolder import Home
 from cloudverge_chunkserver.posixdisk import PosixDisk
 from cloudverge_chunkserver.sidecar import Header
 from cloudverge_embedded.backup.make import connected
-from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.folder import Folder, lacks_disk
 from cloudverge_embedded.settings import Settings, chunkserver_names
 from cloudverge_mount.process.pendingwork import size_in_words
 from cloudverge_offsite.chunkfiles import Replica, write_replicas
@@ -124,7 +124,7 @@ class Filling:
         self.lacking: dict[int, list[Range]] = {}
         for name in chunkserver_names(settings):
             path = folder.home_of(name)
-            if path.exists() or not path.is_symlink():  # else its disk is unplugged
+            if not lacks_disk(path):
                 home = self._stack.enter_context(closing(Home(path)))
                 disk = self._stack.enter_context(closing(PosixDisk(path, DESCRIPTORS)))
                 self._stores.append(Store(name, home, disk))
