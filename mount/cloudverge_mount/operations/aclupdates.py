@@ -4,15 +4,13 @@ The kernel checks permissions by them where it has agreed to (FUSE_POSIX_ACL); t
 umasks are left to us (FUSE_DONT_MASK). Other mounts neither show nor take lists (see ``xattrs``). A chmod keeps stored
 lists in step on these mounts too, or it would take nothing away on mounts that enforce them.
 
-No operation sets the attribute and the mode together. So after a crash, or for another device, one can be set without
-the other. The order of the operations guarantees that no user but the owner ever has a permission that this user has
-neither before nor after the change. For the owner, the kernel uses the mode. For all others it uses the list, if
-there is one and the group bits of the mode are not 0, and otherwise the mode. Therefore:
+No operation sets the attribute and the mode together. So after a crash, or after a chmod on a device that was offline,
+they can disagree. Then the mode counts (``shown_list``). The order of the operations guarantees that no user but the
+owner ever has a permission that this user has neither before nor after the change. For the owner, the kernel uses
+the mode. For all others it uses the list, if there is one and the group bits of the mode are not 0, and otherwise the
+mode. Therefore:
 
-- A new or changed list is set before its mode. In between, others have the new list if there are group bits, else the
-  old mode.
-- A list that the mode can replace is removed after its mode is set. In between, others have the old list, or without
-  group bits the new mode. (In the other order, the group would have the permissions of the mask.)
+- If a list is set or removed together with a change of the mode, only the owner has permissions in between.
 - A new file with a list has only the owner's permissions until the list is set. This takes three operations instead
   of one if the default list of the folder names a user or a group.
 
@@ -62,6 +60,12 @@ def _list(core: Core, ino: int, name: bytes) -> Acl | None:
         return None if value is None else parse_acl(value)
     except Refused:
         return None
+
+
+def shown_list(core: Core, ino: int, stored: bytes) -> bytes:
+    """The value of an access list, in agreement with the mode."""
+    acl = _list(core, ino, ACCESS)
+    return stored if acl is None else format_acl(after_chmod(acl, core.row(ino).mode))
 
 
 # --- making ------------------------------------------------------------------------------------------
@@ -126,11 +130,13 @@ def set_list(core: Core, ino: int, name: bytes, value: bytes, flags: int, kill_s
 def _set_access(core: Core, ino: int, acl: Acl, flags: int, mode: int) -> None:
     accept, now_ns = core.ledger.accept, core.clock_ns()
     has_one = ACCESS in core.ledger.local.xattrs(InodeId(ino))
+    if (has_one or is_extended(acl)) and (core.row(ino).mode ^ mode) & ~OWNER_ONLY:
+        accept(Setattr(InodeId(ino), now_ns, mode & OWNER_ONLY))
     if is_extended(acl):
         accept(Setxattr(InodeId(ino), ACCESS, format_acl(acl), flags, now_ns))
-    accept(Setattr(InodeId(ino), now_ns, mode))
-    if has_one and not is_extended(acl):
+    elif has_one:
         accept(Removexattr(InodeId(ino), ACCESS, now_ns))
+    accept(Setattr(InodeId(ino), now_ns, mode))
 
 
 def remove_list(core: Core, ino: int, name: bytes) -> None:

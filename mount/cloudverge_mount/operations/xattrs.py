@@ -9,7 +9,7 @@ from typing import Final
 
 from cloudverge_mount.metadata.database import HAS_XATTRS, XATTRS
 from cloudverge_mount.operations.acl import ACCESS, DEFAULT
-from cloudverge_mount.operations.aclupdates import remove_list, set_list
+from cloudverge_mount.operations.aclupdates import remove_list, set_list, shown_list
 from cloudverge_mount.operations.attributes import with_folder
 from cloudverge_mount.operations.context import Core
 from cloudverge_protocol.errors import Code, Refused
@@ -31,10 +31,13 @@ class Xattrs:
         node = self.core.rows.node(ino)
         if node is not None and node.known & (XATTRS | HAS_XATTRS) == XATTRS:
             raise Refused(Code.NO_ATTR, "no such attribute")
-        values = await self.core.retry(self._values, ino)
-        if name not in values:
+        return await self.core.retry(self._value, ino, name)
+
+    def _value(self, ino: int, name: bytes) -> bytes:
+        value = self._values(ino).get(name)
+        if value is None:
             raise Refused(Code.NO_ATTR, "no such attribute")
-        return values[name]
+        return shown_list(self.core, ino, value) if name == ACCESS else value
 
     async def listxattr(self, ino: int) -> Sequence[bytes]:
         """All names."""

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cloudverge_mount.kernel.refusals import errno_of
-from cloudverge_mount.operations.acl import ACCESS, DEFAULT, NAMED, format_acl, parse_acl
+from cloudverge_mount.operations.acl import ACCESS, DEFAULT, NAMED, after_chmod, format_acl, parse_acl
 from cloudverge_mount.operations.filesystem import Caller, SetattrRequest
 from cloudverge_mount.operations.startup import OwnerPolicy
 from cloudverge_protocol.errors import CloudVergeError, Code
@@ -70,6 +70,14 @@ async def test_chmod_changes_the_list_on_mounts_too_that_do_not_enforce_it(mount
         await vfs.setattr(ino, SetattrRequest(mode=mode), root)
         vfs.core.has_acls = True
         assert parse_acl(await vfs.getxattr(ino, ACCESS)) == acl(f"u6 U1000:6 g5 m{mask} o0")
+
+
+async def test_a_chmod_of_a_device_that_did_not_know_the_list_limits_it(mounts, root) -> None:
+    vfs = await heeding(mounts)
+    ino = (await mounts.file(1, b"f")).ino
+    await vfs.setxattr(ino, ACCESS, BOB, 0)
+    vfs.core.ledger.accept(Setattr(ino, vfs.core.clock_ns(), 0o640))
+    assert parse_acl(await vfs.getxattr(ino, ACCESS)) == acl("u6 U1000:6 g5 m4 o0")
 
 
 async def test_a_mount_that_does_not_enforce_lists_refuses_and_hides_them(mounts, root) -> None:
@@ -231,7 +239,8 @@ def assert_never_wider(ops: list, mode: int, value: bytes | None) -> None:
             assert isinstance(op, Setxattr | Removexattr)
         states.append((mode, value))
     for subject in ("owner", "named", "group", "other"):
-        grants = [may(mode, parse_acl(value) if value else None, subject) for mode, value in states]
+        shown = [(mode, after_chmod(parse_acl(value), mode) if value else None) for mode, value in states]
+        grants = [may(mode, access, subject) for mode, access in shown]
         assert all(grant in (grants[0], grants[-1], 0) for grant in grants), (subject, states)
 
 
