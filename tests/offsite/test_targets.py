@@ -160,10 +160,10 @@ PHASES = (
     ("os:posix_fadvise", 2),  # an object has no name yet
     ("cloudverge_offsite.catalog:Catalog.add", 4),
     ("cloudverge_offsite.backingup:_archive_of", 1),
-    ("cloudverge_offsite.vault:Vault.put_head", 1),
     ("cloudverge_offsite.keeping:expired", 1),
     ("cloudverge_offsite.catalog:Catalog.unneeded", 2),  # the heads are deleted
     ("cloudverge_offsite.catalog:Catalog.forget", 2),
+    ("cloudverge_offsite.vault:Vault.put_head", 1),  # all contents are sent
 )
 
 
