@@ -64,7 +64,7 @@ def add_disk(
     typer.echo(f"{disk} is now {name} of the cluster in {cluster.root}")
     when = "now" if is_running else "after cv up"
     typer.echo(
-        f"files that have several copies on one disk get one there {when}: cv nodes shows the progress"
+        f"files that have several copies on one disk get one there {when}: cv nodes shows how full it is"
     )
     if settings.replicas == 1:
         typer.echo("new spaces keep only one copy: for two, run cv up --replicas 2 and cv copies 2")

@@ -225,7 +225,7 @@ def _show(read: Callable[[], T], text: Callable[[T], str], *, watch: bool, as_js
 
 def in_gigabytes(size_bytes: float) -> str:
     """A size for people."""
-    return f"{size_bytes / 1e9:.1f} GB"
+    return f"{size_bytes / 1e6:.1f} MB" if size_bytes < 1e8 else f"{size_bytes / 1e9:.1f} GB"
 
 
 def aligned(lines: Sequence[Sequence[str]]) -> list[str]:

@@ -37,7 +37,9 @@ def ask(
         raise Unavailable(Code.UNREACHABLE, f"{url} cannot be reached: {error}") from None
     if answer.is_error:
         said = read_refusal(answer.content)
-        message = f"{said.message or 'the server refused this'} ({url} answered {answer.status_code})"
+        message = said.message or "the server refused this"
+        if said.code not in (Code.INVALID, Code.NO_SPACE):  # these are about the request, not the server
+            message += f" ({url} answered {answer.status_code})"
         raise make_error(said.code or Code.UNAVAILABLE, message)
     try:
         return msgspec.json.decode(answer.content, type=reply)

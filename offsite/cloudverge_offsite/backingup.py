@@ -20,11 +20,12 @@ from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.settings import Settings
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_mount.process.pendingwork import count_in_words
 from cloudverge_offsite import formats
 from cloudverge_offsite.catalog import Catalog
 from cloudverge_offsite.checking import read_back
 from cloudverge_offsite.clusterreader import ClusterReader
-from cloudverge_offsite.config import Config, stored_key
+from cloudverge_offsite.config import Config, shares_a_disk, stored_key
 from cloudverge_offsite.formats import Head, Piece, Stored, cover
 from cloudverge_offsite.namespace import files_with
 from cloudverge_offsite.needs import Need, Needs
@@ -175,11 +176,13 @@ class Backup:
         if self._lacking:
             count, outcome.lacking_files = await asyncio.to_thread(files_with, dump, self._lacking)
             outcome.trouble = (
-                f"the backup {outcome.head.name} is incomplete: {count} files cannot be read from any storage "
-                "server. Start those that are away (cv nodes), and run it again. No old backup was deleted"
+                f"the backup {outcome.head.name} is incomplete: {count_in_words(count, 'file')} cannot be read from "
+                "any storage server. Start those that are away (cv nodes), and run it again. No old backup was deleted"
             )
             return outcome
-        await self._record.completed(outcome.head.taken_at_s)
+        await self._record.completed(
+            outcome.head.taken_at_s, shares_a_disk(self._folder, self._config.address)
+        )
         try:
             self._progress.begin("deleting old backups")
             outcome.pruned = await self._writing.prune(self._config.keep, spare_contents=False)
@@ -187,7 +190,7 @@ class Backup:
             outcome.trouble = error.message
         if faults and not outcome.trouble:
             outcome.trouble = (
-                f"{len(faults)} files in {self._vault.location} were missing or damaged. The new backup is complete "
+                f"files in {self._vault.location} were missing or damaged ({len(faults)}). The new backup is complete "
                 "without them. Run cv offsite check --all, and replace that disk if it happens again"
             )
         return outcome

@@ -1,6 +1,5 @@
 """``cv offsite set``: gives a target to the cluster. A target has one writer, and one recovery key for ever."""
 
-import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -10,7 +9,7 @@ from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.folder import Folder
 from cloudverge_mount.process.runningmounts import all_mounts
 from cloudverge_offsite import formats
-from cloudverge_offsite.config import Config, save_config
+from cloudverge_offsite.config import Config, save_config, shares_a_disk
 from cloudverge_offsite.formats import Head, Writer
 from cloudverge_offsite.record import Record
 from cloudverge_offsite.targets import S3, open_target
@@ -51,8 +50,7 @@ async def set_target(
     save_config(folder, new, key)
     if old is None or old.address.location != location:
         OffsiteFiles(folder).last_backup.unlink(missing_ok=True)
-    disks = {path.stat().st_dev for path in folder.root.glob("chunkserver-*") if path.exists()}
-    is_same_disk = is_folder and os.stat(location).st_dev in disks
+    is_same_disk = shares_a_disk(folder, new.address)
     await record.set_target(
         location, is_same_disk, max((head.taken_at_s for head in heads if head.is_complete), default=None)
     )

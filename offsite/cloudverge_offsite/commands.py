@@ -253,7 +253,7 @@ def _say_state(cluster: Folder) -> None:
         elif state is not None and state.is_running:
             say(f"a backup is running: {state.progress}")
         elif state is not None and state.was_cut:
-            say(f"the last run failed: {state.trouble or 'it was interrupted'}")
+            say(f"the last run or check failed: {state.trouble or 'it was interrupted'}")
 
 
 @offsite.command()
@@ -282,15 +282,26 @@ def check(
         ]
     )
     if harmed := {name for names in found.faults.values() for name in names}:
-        raise ChunkFault(
-            Code.DAMAGED,
-            f"{len(harmed)} of {found.backups} backups are damaged: cv offsite run sends again what the cluster "
-            "still has",
-        )
+        trouble = f"a check has found damage in {len(harmed)} of {count_in_words(found.backups, 'backup')}"
+        _tell_cluster(cluster, vault.location, trouble)
+        raise ChunkFault(Code.DAMAGED, f"{trouble}: cv offsite run sends again what the cluster still has")
     if not found.backups:
         raise Refused(Code.NOT_FOUND, f"{vault.location} has no backup yet: cv offsite run makes one")
-    read = "all objects were read" if everything else f"{found.read} objects were read; --all reads every one"
-    typer.echo(f"no damage found in {count_in_words(found.backups, 'backup')}: {read}")
+    read = "all objects" if everything else f"{count_in_words(found.read, 'object')}; --all reads every one"
+    result = "nothing is lost" if found.faults else "no damage found"
+    typer.echo(f"{result} in {count_in_words(found.backups, 'backup')}: the check has read {read}")
+
+
+def _tell_cluster(cluster: Folder, location: str, trouble: str) -> None:
+    """Let ``cv status`` show the damage of the cluster's own target."""
+
+    async def tell() -> None:
+        async with opened(cluster, locked=False) as record:
+            await record.found_damage(trouble)
+
+    with suppress(CloudVergeError, OSError):  # it need not exist, run, or belong to this user
+        if needed_config(cluster).address.location == location:
+            asyncio.run(tell())
 
 
 @offsite.command()

@@ -57,6 +57,12 @@ def save_config(folder: Folder, config: Config, key: RecoveryKey) -> None:
     write_atomically(files.config, jsontext.encode(config))
 
 
+def shares_a_disk(folder: Folder, address: Address) -> bool:
+    """Whether a target is lost together with a disk of the cluster. It must exist."""
+    disks = {path.stat().st_dev for path in folder.root.glob("chunkserver-*") if path.exists()}
+    return not address.location.startswith(S3) and Path(address.location).stat().st_dev in disks
+
+
 def stored_key(folder: Folder) -> RecoveryKey | None:
     """The cluster's own copy of the recovery key, if this user can read it."""
     try:

@@ -35,11 +35,12 @@ class Selection(NamedTuple):
 
 
 class Exported(NamedTuple):
-    """``files``: with folders. ``faults``: those that are not as they were."""
+    """``files``: with folders. ``faults``: those that are not as they were. ``left_out``: deleted spaces."""
 
     files: int
     size_bytes: int
     faults: list[str]
+    left_out: list[str]
 
 
 def check_empty(to: Path) -> None:
@@ -53,13 +54,13 @@ def check_empty(to: Path) -> None:
 def export(dump: Dump, source: Source, selection: Selection, to: Path, progress: Progress) -> Exported:
     """Write each selected space into a folder of its name in ``to``."""
     progress.begin("reading the database")
-    spaces = _spaces(spaces_in(dump), selection)
+    spaces = _spaces(known := spaces_in(dump), selection)
     with closing(Namespace(dump, {space.id: _seq(space, selection) for space in spaces})) as namespace:
         ways = [way for space in spaces if (way := _way(namespace, space, selection.path))]
         if selection.path and not ways:
             raise Refused(
                 Code.NOT_FOUND,
-                f"this backup has no {os.fsdecode(selection.path)}: give a path inside a space",
+                f"this backup has no {os.fsdecode(selection.path)}: give a path from the top of a space",
             )
         for way in ways:
             namespace.want(way[-1][1])
@@ -78,7 +79,8 @@ def export(dump: Dump, source: Source, selection: Selection, to: Path, progress:
         for way in ways:
             writer.write(to, way)
     _finish(staging, {staged(staging, *each).name for each in damaged})
-    return Exported(writer.count, size, writer.faults)
+    left_out = [] if any(selection) else [space.label for space in known if space.is_deleted]
+    return Exported(writer.count, size, writer.faults, left_out)
 
 
 def _spaces(spaces: Sequence[Space], selection: Selection) -> list[Space]:

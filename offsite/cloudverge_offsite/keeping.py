@@ -30,7 +30,7 @@ def changed(rules: Mapping[str, int], text: str) -> dict[str, int]:
 
 def in_words(rules: Mapping[str, int]) -> str:
     """As ``changed`` takes them."""
-    return ",".join(f"{name}={count}" for name, count in rules.items() if count)
+    return ",".join(f"{name}={count}" for name, count in rules.items() if count) or "last=1"
 
 
 def expired(heads: Sequence[Head], rules: Mapping[str, int]) -> list[Head]:

@@ -17,7 +17,7 @@ from cloudverge_protocol.inodes import Extent
 NAMED_MAX: Final = 1000
 DEPTH_MAX: Final = 4096
 _SMALL: Final = {
-    "auth.spaces": ("id", "name", "deleted_at"),
+    "auth.spaces": ("id", "name", "deleted_at", "purged_at"),
     "meta.snapshots": ("space", "name", "number", "folder"),
     "meta.moments": ("space", "number", "seq"),
 }
@@ -74,7 +74,7 @@ class Node(NamedTuple):
 
 
 def spaces_in(dump: Dump) -> list[Space]:
-    """All spaces, also deleted ones."""
+    """All spaces, also deleted ones that can still be restored."""
     rows: dict[str, list[list[bytes]]] = {table: [] for table in _SMALL}
     for table, fields in dump.rows(_SMALL):
         rows[table].append(fields)
@@ -82,9 +82,10 @@ def spaces_in(dump: Dump) -> list[Space]:
     snapshots: dict[bytes, list[tuple[bytes, int, int]]] = {}
     for space, field, number, folder in rows["meta.snapshots"]:
         snapshots.setdefault(space, []).append((bytes_in(field), int(folder), seqs[space, number]))
-    uses = Counter(text_in(name) for _, name, deleted_at in rows["auth.spaces"] if deleted_at == NULL)
+    spaces = [row[:3] for row in rows["auth.spaces"] if row[3] == NULL]
+    uses = Counter(text_in(name) for _, name, deleted_at in spaces if deleted_at == NULL)
     found = []
-    for space, field, deleted_at in rows["auth.spaces"]:
+    for space, field, deleted_at in spaces:
         name, is_deleted = text_in(field), deleted_at != NULL
         is_plain = uses[name] == 1 and not is_deleted and not name.startswith(".") and "/" not in name
         label = name if is_plain else f"{name.replace('/', '_')} ({int(space)})"

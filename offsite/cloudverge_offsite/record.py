@@ -38,6 +38,7 @@ _RUNNING: Final = """
     with held as (update meta.backups set keeps_until = now() + $2::float8 * interval '1 s' where name = $1)
     update meta.offsite set running_at = now(), sent_bytes = $3, wanted_bytes = $4
 """
+_COMPLETED: Final = "update meta.offsite set complete_at = to_timestamp($1), is_same_disk = $2"
 _ENDED: Final = """
     with held as (delete from meta.backups where name = $1) update meta.offsite set running_at = null, trouble = $2
 """
@@ -118,9 +119,19 @@ class Record:
         """A sign of life. Cleaning goes on sparing what the metadata backup ``hold`` needs."""
         await self._rows(_RUNNING, hold, HOLD_S, sent_bytes, wanted_bytes)
 
-    async def completed(self, taken_at_s: float) -> None:
+    async def completed(self, taken_at_s: float, is_same_disk: bool) -> None:
         """The target has a complete backup of this time."""
-        await self._rows("update meta.offsite set complete_at = to_timestamp($1)", taken_at_s)
+        await self._rows(_COMPLETED, taken_at_s, is_same_disk)
+
+    async def restored(self, taken_at_s: float) -> None:
+        """This database comes from a complete backup, whose dump was made before its end."""
+        await self._rows(
+            "update meta.offsite set complete_at = to_timestamp($1), running_at = null", taken_at_s
+        )
+
+    async def found_damage(self, trouble: str) -> None:
+        """Backups count as failing until the next good run."""
+        await self._rows("update meta.offsite set trouble = $1", readable(trouble))
 
     async def ended(self, hold: str, trouble: str) -> None:
         """The run is over."""

@@ -3,7 +3,7 @@
 import os
 import shlex
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Annotated
@@ -15,7 +15,7 @@ from cloudverge_embedded.backup.folders import DUMP, load_info
 from cloudverge_embedded.folder import Folder, default_root
 from cloudverge_mount.commands.tables import say
 from cloudverge_mount.commands.units import show_when
-from cloudverge_mount.process.pendingwork import size_in_words
+from cloudverge_mount.process.pendingwork import count_in_words, size_in_words
 from cloudverge_offsite import exporting, formats
 from cloudverge_offsite.chunkfiles import DiskContents
 from cloudverge_offsite.contents import BackupContents, Source
@@ -65,10 +65,14 @@ To = Annotated[
     Path, typer.Option(metavar="DIR", help="A new or empty folder. Each space gets a folder in it.")
 ]
 OnlyPath = Annotated[
-    str, typer.Option("--path", metavar="PATH", help="Only this path in a space.", show_default=False)
+    str,
+    typer.Option(
+        "--path", metavar="PATH", help="Only this path, from the top of a space.", show_default=False
+    ),
 ]
 Snapshot = Annotated[
-    str, typer.Option(metavar="NAME", help="The state of this snapshot.", show_default=False)
+    str,
+    typer.Option(metavar="NAME", help="The whole space at the time of this snapshot.", show_default=False),
 ]
 Chunks = Annotated[
     list[Path] | None,
@@ -103,7 +107,9 @@ def restore_backup(
     head = chosen_head(vault, at)
     again = shlex.join([address.location, "--at", head.name, *(["--no-contents"] if no_contents else [])])
     with _metadata(vault, head) as backup, closing(BackupContents(vault, head)) as contents:
-        restore = Restore(None if no_contents else contents, disks or (), again)
+        _say_former_disks(cluster, load_info(backup).disks, disks or ())
+        complete_at_s = head.taken_at_s if head.is_complete else None
+        restore = Restore(None if no_contents else contents, disks or (), again, complete_at_s)
         old = commands.replace_cluster(cluster, backup, listen, yes, restore.run)
         say_some(contents.faults)
         say(
@@ -114,10 +120,21 @@ def restore_backup(
             say_some(names)
             raise Refused(
                 Code.INVALID,
-                f"the cluster in {cluster.root} runs, but {count} files cannot be read, because the backup lacks their "
-                "contents. An older backup may have them: see cv offsite list and cv export",
+                f"the cluster in {cluster.root} runs, but {count_in_words(count, 'file')} cannot be read, because the "
+                "backup lacks the contents. An older backup may have them: see cv offsite list and cv export",
             )
         commands.report_restore(cluster, backup, old)
+
+
+def _say_former_disks(cluster: Folder, former: Sequence[str], given: Sequence[Path]) -> None:
+    """They are never taken unasked: after a trial restore, the real cluster still uses them."""
+    known = {path.expanduser().resolve() for path in (*given, *cluster.root.glob("chunkserver-*"))}
+    for home in map(Path, former):
+        if not known & {home, home.parent}:
+            say(
+                f"the cluster had a disk at {home.parent}, which this restore does not use: name it or a new one "
+                "with --disk DIR, or run cv add-disk DIR afterwards"
+            )
 
 
 def export(
@@ -157,18 +174,27 @@ def export(
         selection = exporting.Selection(space, os.fsencode(path), os.fsencode(snapshot))
         with Progress() as progress:
             done = exporting.export(Dump(backup / DUMP), source, selection, to, progress)
+    _report(done, source, to, info.taken_at_s, from_disks=bool(chunks))
+
+
+def _report(
+    done: exporting.Exported, source: Source, to: Path, taken_at_s: float, *, from_disks: bool
+) -> None:
     say_some([*source.faults, *done.faults])
+    say_some([f"the deleted space {label} is left out: --space exports it" for label in done.left_out])
     told = f"{done.files} files and folders ({size_in_words(done.size_bytes)}) are in {to}"
     if done.faults:
-        raise Refused(
-            Code.INVALID, f"the export is incomplete: {told}, but {len(done.faults)} are not as they were"
-        )
-    typer.echo(f"{told}, from the backup of {show_when(int(info.taken_at_s))}")
+        advice = ". Other storage disks may have the rest: name all with --chunks" if from_disks else ""
+        faults = count_in_words(len(done.faults), "fault")
+        raise Refused(Code.INVALID, f"the export is incomplete, with {faults}: {told}{advice}")
+    typer.echo(f"{told}, from the backup of {show_when(int(taken_at_s))}")
 
 
 def _is_offsite(saved: str) -> bool:
     """An empty or missing folder counts, because the message about it names the likely cause."""
     path = Path(saved).expanduser()
+    if inside := next(path.glob(f"*/{formats.WRITER}"), None):
+        raise Refused(Code.INVALID, f"{saved} is no backup: name the one in it, {inside.parent}")
     is_nothing = not path.exists() or (path.is_dir() and not any(path.iterdir()))
     return is_nothing or any((path / name).exists() for name in (formats.WRITER, formats.DATA))
 

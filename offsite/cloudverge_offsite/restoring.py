@@ -12,6 +12,7 @@ from pathlib import Path
 
 from cloudverge_embedded.atomicfile import write_atomically
 from cloudverge_embedded.backup.folders import DUMP, restore_files
+from cloudverge_embedded.backup.make import connected
 from cloudverge_embedded.backup.restore import restore_database, settled
 from cloudverge_embedded.disks import attach_disk
 from cloudverge_embedded.folder import Folder
@@ -21,17 +22,22 @@ from cloudverge_offsite.filling import Filling
 from cloudverge_offsite.needs import Needs
 from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.ranges import Range
+from cloudverge_offsite.record import Record
 from cloudverge_offsite.tables import Dump
 
 
 class Restore:
     """``again``: the arguments with which the user continues it. ``source``: None restores no contents.
 
+    ``complete_at_s``: the time of the backup, if it is complete.
     ``lacking``: the bytes that could not be restored, by chunk.
     """
 
-    def __init__(self, source: Source | None, disks: Sequence[Path], again: str) -> None:
+    def __init__(
+        self, source: Source | None, disks: Sequence[Path], again: str, complete_at_s: float | None
+    ) -> None:
         self._source, self._disks, self._again = source, disks, again
+        self._complete_at_s = complete_at_s
         self.lacking: dict[int, list[Range]] = {}
 
     def run(self, folder: Folder, backup: Path, wish: Wish) -> Path | None:
@@ -43,7 +49,7 @@ class Restore:
             attach_disk(folder, disk.expanduser().absolute())
         settings = settled(folder, wish)  # a wrong address fails before the long part
         if self._source is None:
-            return restore_database(folder, backup, wish)
+            return restore_database(folder, backup, wish, lambda dsn: asyncio.run(self._adjust(dsn, None)))
         with (
             Progress() as progress,
             closing(Needs(Dump(backup / DUMP))) as needs,
@@ -52,4 +58,11 @@ class Restore:
             filling.write(progress)
             self.lacking = filling.lacking
             progress.begin("restoring the database")
-            return restore_database(folder, backup, wish, lambda dsn: asyncio.run(filling.write_rows(dsn)))
+            return restore_database(folder, backup, wish, lambda dsn: asyncio.run(self._adjust(dsn, filling)))
+
+    async def _adjust(self, dsn: str, filling: Filling | None) -> None:
+        if filling is not None:
+            await filling.write_rows(dsn)
+        if self._complete_at_s is not None:
+            async with connected(dsn) as connection:
+                await Record(connection).restored(self._complete_at_s)

@@ -64,6 +64,29 @@ def test_a_restore_over_a_cluster_mends_its_disks_and_keeps_newer_bytes(make_clu
     assert (tmp_path / "out" / mount.user / "newer").read_bytes() == newer
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_a_restore_names_a_former_disk_and_takes_it_only_on_request(make_cluster):
+    site, mount, tree = backed_up(make_cluster)
+    cluster, disk = site.cluster, site.cluster.new_path("disk")
+    disk.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1g", "disk", disk], check=True)
+    try:
+        program("cv", "add-disk", disk, "--dir", cluster.home)
+        taken_at_s = site.run()["taken_at"]
+        mount.umount()
+        assert "had a disk" not in site.restore().stderr, "the running cluster still has it"
+        burn(cluster)
+        assert f"had a disk at {disk}" in site.restore().stderr
+        burn(cluster)
+        done = site.restore("--disk", disk)
+        assert "had a disk" not in done.stderr
+        expect_restored(site, done, mount.user, tree)
+        assert (cluster.home / "chunkserver-3").resolve() == disk / "chunkserver-3"
+        assert cluster.sql(f"select from meta.offsite where complete_at = to_timestamp({taken_at_s})")
+    finally:
+        subprocess.run(["umount", "-l", disk], check=True)
+
+
 def test_a_restore_checks_the_room_first_and_names_the_files_that_the_backup_lacks(make_cluster):
     site, mount, _ = backed_up(make_cluster)
     cluster = site.cluster

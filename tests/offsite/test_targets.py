@@ -102,6 +102,7 @@ def test_a_lost_object_is_named_and_sent_again(site, mount, fault):
     {"changed": flip, "swapped": lambda path: shutil.copy(other, path), "missing": os.unlink}[fault](one)
     said = f"{one} is {'missing' if fault == 'missing' else 'damaged'}"
     assert f"{said}; needed by {first}" in site.refusal("check", "--all")
+    assert site.cluster.sql("select from meta.offsite where trouble like 'a check has found damage%'")
     to, done = site.try_export()
     assert (done.returncode, said in done.stderr, "large is damaged" in done.stderr) == (1, True, True), (
         done.stderr
@@ -109,7 +110,7 @@ def test_a_lost_object_is_named_and_sent_again(site, mount, fault):
     assert not (to / mount.user / "large").exists()
     assert (to / mount.user / "small").read_bytes() == b"small"
     try_program("cv", "offsite", "run", "--dir", site.cluster.home)
-    assert "no damage found in 2 backups" in site.offsite("check", "--all")
+    assert "nothing is lost in 2 backups" in site.offsite("check", "--all")
     expect_equal(site.export(mount.user, "--at", first), tree_of(mount.path), "the older backup")
 
 

@@ -26,6 +26,7 @@ class Info(msgspec.Struct, frozen=True):
     taken_at_s: float
     software: str
     automatic: bool = False
+    disks: tuple[str, ...] = ()  # the data folders on added disks, for messages
 
 
 class OffsiteFiles:

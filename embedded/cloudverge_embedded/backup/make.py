@@ -32,6 +32,7 @@ from cloudverge_embedded.processes import leash
 from cloudverge_embedded.secretfiles import read_dsn
 from cloudverge_embedded.settings import WEB, Settings
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, file_error
+from cloudverge_protocol.jsontext import readable
 
 NAME_FORMAT: Final = "%Y-%m-%d_%H%M%S"
 KEEP_DAYS: Final = 7.0  # the contents that a daily backup needs
@@ -76,7 +77,10 @@ def make_backup(
         binaries = client_binaries(folder, settings)
         run_client(binaries, "pg_dump", _DUMP_OPTIONS, dsn, unfinished / DUMP, yields=yields)
         _copy_files(folder, unfinished)
-        write_json(unfinished / INFO, Info(settings.cluster, now_s, version("cloudverge"), automatic))
+        disks = tuple(
+            readable(str(each.resolve())) for each in folder.root.glob("chunkserver-*") if each.is_symlink()
+        )
+        write_json(unfinished / INFO, Info(settings.cluster, now_s, version("cloudverge"), automatic, disks))
         size_bytes = sum(path.stat().st_size for path in unfinished.rglob("*") if path.is_file())
         for path in (*unfinished.rglob("*"), unfinished):
             sync_path(path)

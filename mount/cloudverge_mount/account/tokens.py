@@ -177,7 +177,7 @@ class SignIn:
         if not refusal.startswith(DELETED):
             return f"cv login signs {known.user} in again"
         if not refusal.endswith("for good"):
-            return f"ask for cv admin user restore {known.user}"
+            return f"ask for cv admin user restore {known.user}, then sign in and mount again"
         # Never by itself: an empty space in the place of the old one would look like lost files.
         first = f"remove {self._file.path}, then " if known.password else ""
         return f"{first}cv signup makes a new, empty account"

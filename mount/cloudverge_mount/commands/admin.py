@@ -186,7 +186,8 @@ def delete_user(
     async def ask(people: People) -> None:
         consequence = _consequence_of(name, await people.deletion_of(name))
         if yes:
-            say(consequence)
+            for line in consequence.splitlines():
+                say(line)
         prompts.approve(consequence, yes=yes)
         until = show_when((await people.delete_user(name)).restorable_until)
         typer.echo(f"{name} is deleted: cv admin user restore {name} undoes this until {until}")

@@ -63,8 +63,8 @@ def in_words(health: Health) -> list[str]:
             told.append(f"{clean(file.path)}: has too few good copies, and can be read")
     if any(each.lost_bytes for each in health.files):
         told.append(
-            "start the storage servers that are away (cv nodes); if none is, restore these files from a backup "
-            "of your own: those of cv backup have no file contents"
+            "start the storage servers that are away (cv nodes); if none is, get these files from an off-site "
+            "backup with cv export, or from a copy of your own"
         )
     elif health.files:
         told.append("the cluster makes new copies by itself (cv repairs)")
