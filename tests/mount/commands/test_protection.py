@@ -27,6 +27,7 @@ def said(monkeypatch, capsys):
     def run(verbose=False, **facts):
         monkeypatch.setattr(status, "all_mounts", lambda: [None])
         monkeypatch.setattr(status, "status_of", lambda record: MOUNT | facts)
+        monkeypatch.setattr(status, "unmounted", list)  # other tests leave unsent changes behind
         status.status(verbose=verbose)
         return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
 
