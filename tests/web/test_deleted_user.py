@@ -133,6 +133,9 @@ def test_a_new_user_of_the_name_does_not_send_the_unsent_work_of_the_old_one(
     boss.ask("DELETE", f"/v1/admin/users/{bob.name}")
     let_the_days_pass(cluster, bob.name)
     new = enter("signup")
-    assert os.listdir(new.path) == ["sent"]
+    assert new.cache != old.cache
+    new.sync()
+    # The name alone may have waited in the socket of the stopped metaserver.
+    assert {path.read_text() for path in new.path.iterdir()} - {""} == {"sent"}
     (left,) = json.loads(try_program("cv", "status", "--json", env=env).stdout)["unmounted"]
     assert (left["folder"], left["has_unsent"]) == (str(old.cache), True)

@@ -118,6 +118,7 @@ def test_a_refused_upload_gets_its_answer_and_blocks_nothing(web_url, ann):
         with contextlib.suppress(*closed):
             assert httpx.put(f"{web_url}/dav/x", content=bytes(5_000_000), timeout=10).status_code == 401
     headers = tus_headers("short", 10) | {"content-type": "application/offset+octet-stream"}
+    headers["connection"] = "close"  # else the next request can meet the server's closing
     with contextlib.suppress(*closed):
         assert ann.post(f"/upload/{ann.space}", content=bytes(5_000_000), headers=headers).status_code == 400
     assert ann.listed() == []
