@@ -12,7 +12,7 @@ import typer
 
 from cloudverge_embedded.certificates import fingerprint
 from cloudverge_embedded.clusterfile import load_report
-from cloudverge_embedded.folder import Folder, default_root
+from cloudverge_embedded.folder import Folder, chosen_folder
 from cloudverge_embedded.operatorclient import ask
 from cloudverge_embedded.settings import Settings
 from cloudverge_protocol.errors import Code, Refused, Unavailable
@@ -29,7 +29,7 @@ def add_node(
     ] = None,
 ) -> None:
     """Print the command that adds another machine's disk to this cluster. It works once, for 30 minutes."""
-    typer.echo(join_line(Folder(folder.expanduser().absolute() if folder else default_root())))
+    typer.echo(join_line(chosen_folder(folder)))
 
 
 def join_line(folder: Folder) -> str:

@@ -8,7 +8,7 @@ import msgspec
 import typer
 
 from cloudverge_embedded.backup.make import connected
-from cloudverge_embedded.folder import Folder, default_root
+from cloudverge_embedded.folder import Folder, chosen_folder
 from cloudverge_embedded.nodes import AsJson, aligned, in_gigabytes
 from cloudverge_embedded.operatorclient import ClusterFolder, RunningCluster
 from cloudverge_embedded.secretfiles import read_dsn
@@ -55,7 +55,7 @@ def copies(
     For spaces that are created later, see cv up --replicas.
     """
     cluster = RunningCluster(folder)
-    names = asyncio.run(_names(Folder(folder.expanduser().absolute() if folder else default_root())))
+    names = asyncio.run(_names(chosen_folder(folder)))
     found = _named(cluster.metaserver("GET", _PATH, _Copies), names, space)
     changed = [each for each in found.spaces if number and each.copies not in (0, number)]
     if number and space is not None and not found.spaces[0].copies:

@@ -16,7 +16,7 @@ import typer
 from msgspec.structs import replace
 
 from cloudverge_embedded.atomicfile import read_optional, sync_path, write_atomically, write_json
-from cloudverge_embedded.folder import Folder, default_root, lacks_disk
+from cloudverge_embedded.folder import Folder, chosen_folder, lacks_disk
 from cloudverge_embedded.launcher import bring_up
 from cloudverge_embedded.locks import holder_of, wait_for_lock
 from cloudverge_embedded.operatorclient import ClusterFolder
@@ -45,7 +45,7 @@ def add_disk(
 
     Also for a disk that this cluster has used before. cv remove-node takes a disk out again.
     """
-    cluster = Folder(folder.expanduser().absolute() if folder else default_root())
+    cluster = chosen_folder(folder)
     _settings(cluster)
     with wait_for_lock(cluster.up_lock, _LOCK_LIMIT_S):
         settings, disk = _settings(cluster), _checked(cluster, disk)

@@ -181,3 +181,8 @@ class Folder:
                 path.chmod(0o700)
         except OSError as error:
             raise file_error(error, f"cannot use the cluster folder {self.root}") from error
+
+
+def chosen_folder(folder: Path | None) -> Folder:
+    """The folder that ``--dir`` names, or the default one."""
+    return Folder(folder.expanduser().absolute() if folder else default_root())

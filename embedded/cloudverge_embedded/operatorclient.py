@@ -9,7 +9,7 @@ import msgspec
 import typer
 
 from cloudverge_embedded.clusterfile import load_report
-from cloudverge_embedded.folder import Folder, default_root
+from cloudverge_embedded.folder import Folder, chosen_folder
 from cloudverge_embedded.locks import holder_of
 from cloudverge_embedded.settings import Settings
 from cloudverge_protocol.errors import Code, Unavailable, make_error
@@ -51,7 +51,7 @@ class RunningCluster:
     """A running cluster of this machine. Raises Unavailable if there is none."""
 
     def __init__(self, folder: Path | None) -> None:
-        self._folder = Folder(folder.expanduser().absolute() if folder else default_root())
+        self._folder = chosen_folder(folder)
         settings, report = Settings.load(self._folder), load_report(self._folder)
         if settings is None or report is None or holder_of(self._folder.supervisor_lock) is None:
             raise Unavailable(

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from cloudverge_embedded.atomicfile import write_atomically
 from cloudverge_embedded.backup.commands import existing_cluster
 from cloudverge_embedded.backup.folders import OffsiteFiles
-from cloudverge_embedded.folder import Folder, default_root
+from cloudverge_embedded.folder import Folder, chosen_folder
 from cloudverge_embedded.operatorclient import ClusterFolder
 from cloudverge_mount.commands.flags import AsJson, Yes
 from cloudverge_mount.commands.tables import say, show
@@ -196,7 +196,7 @@ def list_(
     folder: ClusterFolder = None,
 ) -> None:
     """List the backups. With TARGET, this needs no cluster."""
-    cluster = _folder(folder)
+    cluster = chosen_folder(folder)
     if not target:
         _say_state(cluster)
     vault = vault_at(cluster, address_for(cluster, target, endpoint, region, credentials_file), key_file)
@@ -234,10 +234,6 @@ def list_(
         )
 
 
-def _folder(folder: Path | None) -> Folder:
-    return Folder(folder.expanduser().absolute() if folder else default_root())
-
-
 def _say_state(cluster: Folder) -> None:
     async def read() -> State | None:
         async with opened(cluster, locked=False) as record:
@@ -267,7 +263,7 @@ def check(
     folder: ClusterFolder = None,
 ) -> None:
     """Check that the target has all that its backups need. With TARGET, this needs no cluster."""
-    cluster = _folder(folder)
+    cluster = chosen_folder(folder)
     vault = vault_at(cluster, address_for(cluster, target, endpoint, region, credentials_file), key_file)
     with Progress() as progress, closing(Catalog()) as catalog:
         found = checking.check(vault, catalog, progress, everything=everything)

@@ -12,7 +12,7 @@ import typer
 
 from cloudverge_embedded.backup import commands
 from cloudverge_embedded.backup.folders import DUMP, load_info
-from cloudverge_embedded.folder import Folder, default_root
+from cloudverge_embedded.folder import Folder, chosen_folder, default_root
 from cloudverge_mount.commands.tables import say
 from cloudverge_mount.commands.units import show_when
 from cloudverge_mount.process.pendingwork import count_in_words, size_in_words
@@ -101,7 +101,7 @@ def restore_backup(
     if not _is_offsite(saved):
         _refuse_options(saved, at=at, key_file=key_file, endpoint=endpoint, disk=disks)
         return commands.restore_backup(Path(saved), folder, listen, yes)
-    cluster = Folder(folder.expanduser().absolute() if folder else default_root())
+    cluster = chosen_folder(folder)
     address = address_for(cluster, saved, endpoint, region, credentials_file)
     vault = vault_at(cluster, address, key_file)
     head = chosen_head(vault, at)

@@ -16,7 +16,7 @@ from cloudverge_embedded.backup.restore import check_backup, execute, only_postg
 from cloudverge_embedded.backup.upgrade import move_database
 from cloudverge_embedded.binaries import find_binaries, installed
 from cloudverge_embedded.database import check_dsn
-from cloudverge_embedded.folder import Folder, default_root
+from cloudverge_embedded.folder import Folder, chosen_folder
 from cloudverge_embedded.fsck import run_check
 from cloudverge_embedded.launcher import bring_down, bring_up, settle_folder, stopped
 from cloudverge_embedded.operatorclient import ClusterFolder, RunningCluster
@@ -110,7 +110,7 @@ def restore_backup(
     The exit status is 0 only if all files can be read afterwards.
     """
     saved = saved.expanduser().absolute()
-    cluster = Folder(folder.expanduser().absolute() if folder else default_root())
+    cluster = chosen_folder(folder)
     report_restore(cluster, saved, replace_cluster(cluster, saved, listen, yes, restore_database))
 
 
@@ -237,7 +237,7 @@ async def _begin_history(cluster: Folder, settings: Settings, dsn: str) -> None:
 
 def existing_cluster(folder: Path | None) -> tuple[Folder, Settings]:
     """The cluster in a folder, or in the default one. Raises Unavailable if there is none."""
-    cluster = Folder(folder.expanduser().absolute() if folder else default_root())
+    cluster = chosen_folder(folder)
     settings = Settings.load(cluster)
     if settings is None:
         raise Unavailable(Code.UNAVAILABLE, f"there is no cluster in {cluster.root}: create one with cv up")
