@@ -24,15 +24,15 @@ from pathlib import Path
 
 import trio
 
-from cloudverge_mount.account import credentials
-from cloudverge_mount.account.authserver import AuthClient
-from cloudverge_mount.account.clusteraddress import load_cluster
-from cloudverge_mount.account.credentials import user_name
-from cloudverge_mount.account.identity import Identity
-from cloudverge_mount.servers.chunktickets import TicketBook
-from cloudverge_mount.servers.metaserver import MetaClient
-from cloudverge_mount.servers.reconnect import Link
-from cloudverge_mount.servers.session import Session
+from cloudverge_client.account import credentials
+from cloudverge_client.account.authserver import AuthClient
+from cloudverge_client.account.clusteraddress import load_cluster
+from cloudverge_client.account.credentials import user_name
+from cloudverge_client.account.identity import Identity
+from cloudverge_client.servers.chunktickets import TicketBook
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.reconnect import Link
+from cloudverge_client.servers.session import Session
 from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.ids import BLOCK_BYTES, PROTOCOL_VERSION, ROOT_INODE, SpaceId
 from cloudverge_protocol.inodes import Extent

@@ -68,9 +68,9 @@ def serve_pyfuse3(mountpoint: str) -> None:
 def serve_direct(mountpoint: str) -> None:
     import trio
 
+    from cloudverge_client.operations.filesystem import Opened
     from cloudverge_mount.kernel import directmount
     from cloudverge_mount.kernel.handlers import Handlers
-    from cloudverge_mount.operations.filesystem import Opened
     from cloudverge_protocol.errors import Code, Refused
     from cloudverge_protocol.inodes import Inode, root_inode
 

@@ -3,12 +3,12 @@
 
   fsbench.py MOUNT [--label L] [--json OUT] [--remount-cmd CMD] [--barrier-cmd CMD] [--second MOUNT2]
                    [--cgroup DIR | --pids P,.. | --procs PATTERN,..] [--lock FILE]
-                   [--only GROUP,..] [--scale small|full] [--budget SECONDS]
+                   [--only GROUP,..] [--scale small|medium|full] [--budget SECONDS] [--user NAME]
 
 Python standard library only; calls tar, find, rsync, git, rm and fio.  Needs root (drop_caches).
 
 What to know when you read the numbers
- * MB/s is 10^6 bytes/s.  files/s counts regular files only (the tree has 6798 files in 3231 folders).
+ * MB/s is 10^6 bytes/s.  files/s counts regular files only (the full tree has 6798 files in 3231 folders).
  * cold = after --remount-cmd and drop_caches; warm = the same again at once, same mount.
  * Each group repeats 3 times and the median is reported.  A group that has used up --budget seconds
    does not start another repeat; the table shows the number of repeats where it is not 3.
@@ -18,6 +18,8 @@ What to know when you read the numbers
  * cpu_* is what all servers and clients of the system used (not the benchmark's own processes, and
    not kernel work done in the application's system calls) within the timed section: work that a
    system puts off until after fsync/close is not in it.
+ * rss_peak_* is the largest resident size (VmHWM) of the process that serves the mount, within that
+   group.  It needs --cgroup.  The kernel's page cache and the client's cache folder are not in it.
  * spin_ms in the JSON is a fixed pure-Python loop, timed before each repeat: it shows a disturbed run.
 """
 
@@ -36,14 +38,21 @@ import tarfile
 import time
 from pathlib import Path
 
+from asuser import become
 from measure import DATA, RAM, TREE, MiB, TooLong, sh, spin
 from report import fmt
 from workloads import GROUP_METRICS, GROUPS, SCALES
 
 
+def run_hook(cmd):
+    if cmd:
+        sh(cmd, timeout=120)
+
+
 class Bench:
     def __init__(self, a):
         self.a, self.mount, self.p, self.lock = a, Path(a.mount), SCALES[a.scale], None
+        self.locked, self.as_root = None, lambda function, *args: function(*args)
         self.dir = self.mount / f"fsbench-{os.getpid()}"
 
     # --- inputs -------------------------------------------------------------------------------
@@ -67,7 +76,12 @@ class Bench:
             src.mkdir(exist_ok=True)
             with tarfile.open(sdist) as t:
                 t.extractall(src)
-        self.tree = src / TREE / self.p["sub"]
+        self.tree = RAM / f"tree-{self.a.scale}"
+        if len(self.p["sub"]) == 1:
+            self.tree = src / TREE / self.p["sub"][0]
+        elif not self.tree.exists():
+            self.tree.mkdir()
+            sh(["cp", "-a", "--parents", *self.p["sub"], self.tree], cwd=src / TREE)
         self.nfiles = sum(len(fs) for _, _, fs in os.walk(self.tree))
         self.tar = RAM / f"tree-{self.a.scale}.tar"  # not compressed: we do not measure gzip
         if not self.tar.exists():
@@ -95,6 +109,26 @@ class Bench:
                     ticks += sum(map(int, (d / "stat").read_text().rsplit(")", 1)[1].split()[11:13]))
         return ticks / os.sysconf("SC_CLK_TCK")
 
+    def clients(self):
+        """The /proc folders of the processes under test that have /dev/fuse open."""
+        found = []
+        for pid in Path(self.a.cgroup, "cgroup.procs").read_text().split() if self.a.cgroup else ():
+            with contextlib.suppress(OSError):
+                for fd in Path("/proc", pid, "fd").iterdir():
+                    with contextlib.suppress(FileNotFoundError):  # closed meanwhile
+                        if os.readlink(fd) == "/dev/fuse":
+                            found.append(Path("/proc", pid))
+        return found
+
+    def reset_rss_peak(self):
+        for client in self.clients():
+            (client / "clear_refs").write_text("5")
+
+    def rss_peak(self):
+        """MiB, or None."""
+        kib = [int((c / "status").read_text().split("VmHWM:")[1].split()[0]) for c in self.clients()]
+        return max(kib) / 1024 if kib else None
+
     @contextlib.contextmanager
     def clock(self):
         m = argparse.Namespace(cpu=None)
@@ -112,11 +146,19 @@ class Bench:
     def cold(self):
         sh(["sync", "-f", str(self.mount)])
         if self.a.remount_cmd:
-            sh(self.a.remount_cmd, timeout=120)
+            self.as_root(run_hook, self.a.remount_cmd)
         else:
             os.sync()
-        Path("/proc/sys/vm/drop_caches").write_text("3")
+        self.as_root(Path.write_text, Path("/proc/sys/vm/drop_caches"), "3")
         os.stat(self.dir)
+
+    @contextlib.contextmanager
+    def second_mount(self):
+        self.as_root(run_hook, self.a.second_mount_cmd)
+        try:
+            yield
+        finally:
+            self.as_root(run_hook, self.a.second_umount_cmd)
 
     def untar(self, name):
         d = self.dir / name
@@ -133,12 +175,11 @@ class Bench:
 
     def take_turns(self):
         """Hold --lock while we measure, but let others in between two groups after 4 minutes."""
-        if not self.a.lock or (self.lock and time.monotonic() - self.locked < 240):
+        if not self.lock or (self.locked and time.monotonic() - self.locked < 240):
             return
-        if self.lock:
-            self.lock.close()
+        if self.locked:
+            fcntl.flock(self.lock, fcntl.LOCK_UN)
             time.sleep(1)
-        self.lock = open(self.a.lock, "w")  # not inherited by what we start
         fcntl.flock(self.lock, fcntl.LOCK_EX)
         self.locked = time.monotonic()
 
@@ -151,7 +192,7 @@ class Bench:
             for r in range(self.a.repeats):
                 spins.append(spin())
                 self.out = {}  # what is measured so far, also if we run out of time
-                signal.alarm(self.a.limit)
+                signal.alarm(self.a.limit * (3 if name == "crowd" else 1))  # it makes its mounts first
                 try:
                     self.out.update(func(self, r))
                 finally:
@@ -180,6 +221,12 @@ class Bench:
 
     def run(self):
         self.prepare()
+        if self.a.lock:
+            self.lock = open(self.a.lock, "w")  # not inherited by what we start
+        saved = Path(self.a.json) if self.a.json else None
+        old = json.loads(saved.read_text()) if saved and self.a.only and saved.exists() else None
+        if self.a.user:
+            self.as_root = become(self.a.user)
         self.dir.mkdir()
         print(f"== {self.a.label}: {self.mount} ({self.a.scale})", flush=True)
         report = dict(
@@ -192,20 +239,17 @@ class Bench:
             results={},
             groups={},
         )
-        saved = Path(self.a.json) if self.a.json else None
-        if saved and self.a.only and saved.exists():  # measure some groups again: keep the others
-            old = json.loads(saved.read_text())
+        if old:  # measure some groups again: keep the others
             report.update(results=old["results"], groups=old["groups"])
+        is_possible = dict(two_client=self.a.second, crowd=self.a.crowd_cmd)
         for name, func in GROUPS.items():
-            if (self.a.only and name not in self.a.only.split(",")) or (
-                name == "two_client" and not self.a.second
-            ):
+            if (self.a.only and name not in self.a.only.split(",")) or not is_possible.get(name, True):
                 continue
             self.take_turns()
             out, report["groups"][name] = self.group(name, func)
             report["results"].update(out)
             if saved:
-                saved.write_text(json.dumps(report, indent=1) + "\n")
+                self.as_root(Path.write_text, saved, json.dumps(report, indent=1) + "\n")
         if not self.a.keep:
             subprocess.run(["rm", "-rf", str(self.dir)])
         return report
@@ -222,6 +266,10 @@ def main():
         "--barrier-cmd", help="returns when all is durable: stops the clock of the *_durable rows"
     )
     ap.add_argument("--second", help="a second mount of the same file system, by another client process")
+    ap.add_argument("--second-mount-cmd", help="makes the second mount, before the group two_client")
+    ap.add_argument("--second-umount-cmd", help="ends it after that group")
+    ap.add_argument("--crowd-cmd", help="runs the group crowd and prints its metrics as JSON")
+    ap.add_argument("--user", help="run the workloads and --barrier-cmd as this user; root still mounts")
     ap.add_argument("--cgroup", help="cgroup folder (v1 cpuacct or v2) that holds all servers and clients")
     ap.add_argument("--pids")
     ap.add_argument("--procs", help="command-line patterns")

@@ -1,60 +1,72 @@
 """CloudVerge itself as a system under test, and the floor it stands on: a no-op pyfuse3 filesystem."""
 
+import json
 import os
+import pwd
+import shlex
 import shutil
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
-from peer import HERE, Peer, wait
+from measure import DATA, sh
+from peer import HERE, Peer, is_mounted, out, wait
 
 BIN = Path(sys.executable).parent
+RELEASE = "b9b78ce"
+SYSTEM_PYTHON = (
+    f"/usr/bin/python3.{sys.version_info.minor}"  # must fit the compiled packages of this environment
+)
 
 
 class CloudVerge(Peer):
-    """Three chunkservers, two replicas, PostgreSQL, auth and metaserver; one mount, unmounted by cvumount.
+    """Three chunkservers, two replicas, PostgreSQL, auth and metaserver; mounts are unmounted by cvumount.
 
     All stores (PostgreSQL's too) and the client's cache lie on tmpfs; "-disk": on the real disk, for fsync's
     sake; "-tls": every wire but PostgreSQL's is encrypted; "-pyfuse3": pyfuse3 serves the mount instead of the direct
     binding. A remount wipes the client's whole cache folder, so that "cold" is as cold as for a new device.
     """
 
-    second = False
+    python, programs, options = sys.executable, BIN, ("preserve_owner",)
+    bytecode = DATA / "bytecode"
 
     def __init__(self, name):
         super().__init__(name)
         self.is_secured = name.endswith("-tls")
         self.binding = "pyfuse3" if name.endswith("-pyfuse3") else "direct"
+        self.has_crowd = name in ("cloudverge", f"cloudverge-{RELEASE}")
         if name.endswith("-disk"):
             self.root = Path(f"/var/tmp/peer-{name}")
-        self.barrier = f"{BIN}/cv sync {self.mounts[0]}"
+        self.cluster = self.root / "cluster"
+        self.barrier = shlex.join(map(str, [*self.program("cv"), "sync", self.mounts[0]]))
+
+    def interpreter(self):
+        """The words that start this system's Python. It keeps compiled modules, as an installed package has them."""
+        return ["env", "PYTHONDONTWRITEBYTECODE=", f"PYTHONPYCACHEPREFIX={self.bytecode}", self.python]
+
+    def program(self, name):
+        return [*self.interpreter(), self.programs / name]
 
     def servers(self):
-        self.call(
-            BIN / "cv",
-            "up",
-            "--dir",
-            self.root / "cluster",
-            "--chunkservers",
-            "3",
-            "--replicas",
-            "2",
-            "--json",
-            *(("--tls",) if self.is_secured else ()),
-        )
+        shape = ("--chunkservers", "3", "--replicas", "2", *(("--tls",) if self.is_secured else ()))
+        self.call(*self.program("cv"), "up", "--dir", self.cluster, *shape, "--json")
 
-    def mount(self, m):
-        cache = self.root / "cache"
-        self.call(
-            BIN / "cvmount",
-            "--cluster",
-            self.root / "cluster",
-            "--cache-dir",
-            cache,
-            "-o",
-            f"preserve_owner,fuse={self.binding}",
-            m,
-        )
+    def metaserver_pids(self):
+        # On a running cluster, "up" changes nothing and reports the servers.
+        report = json.loads(sh([*self.program("cv"), "up", "--dir", self.cluster, "--json"]))
+        return [server["pid"] for server in report["servers"] if "meta" in server["name"]]
+
+    def cache(self, m):
+        return self.root / f"cache-{m.name}"
+
+    def mount(self, m, *more):
+        where = ("--cluster", self.cluster, "--cache-dir", self.cache(m))
+        options = ",".join([*self.options, f"fuse={self.binding}"])
+        self.call(*self.program("cvmount"), *where, "-o", options, *more, m)
+
+    def ready(self):
+        self.call(*shlex.split(self.barrier))  # its first run compiles modules, which must not be measured
 
     def remount(self):
         self.umount(self.mounts[0])
@@ -62,27 +74,90 @@ class CloudVerge(Peer):
         self.mount(self.mounts[0])
 
     def umount(self, m):
-        self.call(BIN / "cvumount", m)  # returns when all is uploaded and the process has ended
-        wait(f"end of the mount at {m}", lambda: not os.path.ismount(m), 110)
+        self.call(*self.program("cvumount"), m)  # returns when all is uploaded and the process has ended
+        wait(f"end of the mount at {m}", lambda: not is_mounted(m), 110)
 
     def forget(self):
-        shutil.rmtree(self.root / "cache")
+        shutil.rmtree(self.cache(self.mounts[0]))
 
     def stop(self):
-        if (self.root / "cluster").exists():
-            for m in self.mounts:
-                if os.path.ismount(m):
-                    subprocess.run(["umount", "-l", m])
-            self.call(BIN / "cv", "down", "--force", "--dir", self.root / "cluster", check=False)
+        if self.cluster.exists() and self.cgroup.exists():
+            self.detach_all()
+            self.call(*self.program("cv"), "down", "--force", "--dir", self.cluster, check=False)
         super().stop()
 
     def note(self):
         where = "the real disk" if self.name.endswith("-disk") else "tmpfs"
-        python = ".".join(map(str, sys.version_info[:3]))
+        python = out([self.python, "--version"]).removeprefix("Python ")
         return (
             f"CloudVerge: PostgreSQL, auth, metaserver, 3 chunkservers, 2 replicas, every acknowledged fsync "
             f"fsynced by both and committed; all stores and the client's cache on {where}; "
             f"{'TLS 1.3 on every wire but the database' if self.is_secured else 'plain text on loopback'}; FUSE: {self.binding}; CPython {python}"
+        )
+
+
+class Released(CloudVerge):
+    """A released commit. The speed of a machine drifts, so only one run can compare two versions."""
+
+    folder = DATA / f"cloudverge-{RELEASE}"
+    programs = folder / "venv/bin"
+    python = programs / "python"
+
+    def install(self):
+        super().install()
+        made_for = self.folder / "made-for"  # the release borrows the libraries of this environment
+        if made_for.exists() and made_for.read_text() == sys.prefix:
+            return
+        shutil.rmtree(self.folder, ignore_errors=True)
+        self.folder.mkdir(parents=True)
+        code = "import pathlib, sys, tests.releases.installed as i; i.install(sys.argv[1], pathlib.Path(sys.argv[2]))"
+        subprocess.run([sys.executable, "-c", code, RELEASE, self.folder], cwd=HERE.parent, check=True)
+        made_for.write_text(sys.prefix)
+
+    def note(self):
+        return f"the released commit {RELEASE} of {super().note()}"
+
+
+class Unprivileged(CloudVerge):
+    """Cluster, mounts and workloads belong to a user other than root, so the kernel checks permissions.
+
+    The Python of this environment may lie in root's home. So the system's Python runs this environment's packages.
+    """
+
+    user, options = "nobody", ()
+    venv = DATA / "cloudverge-user"
+    python, bytecode = venv / "bin/python", venv / "bytecode"
+
+    def interpreter(self):
+        environment = (f"HOME={self.root}/home", "PATH=/usr/bin:/bin", "LANG=C.UTF-8")
+        return ["env", "-i", *environment, *super().interpreter()]
+
+    def popen(self, cmd, **kw):
+        # Not Popen's user=: the child joins the cgroup after that, and needs root for it.
+        user = pwd.getpwnam(self.user)
+        become = ("setpriv", f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}", "--clear-groups")
+        return super().popen([*become, *cmd], cwd="/", **kw)
+
+    def install(self):
+        super().install()
+        if not os.access(SYSTEM_PYTHON, os.X_OK):
+            sys.exit(f"{self.name} needs {SYSTEM_PYTHON}")
+        subprocess.run([SYSTEM_PYTHON, "-m", "venv", "--without-pip", self.venv], check=True)
+        self.bytecode.mkdir(exist_ok=True)
+        shutil.chown(self.bytecode, self.user)
+        (site,) = self.venv.glob(f"lib/{Path(SYSTEM_PYTHON).name}/site-packages")
+        (site / "borrowed.pth").write_text(
+            f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n"
+        )
+
+    def servers(self):
+        shutil.chown(self.root, self.user)
+        super().servers()
+
+    def note(self):
+        return (
+            f"{super().note()}, the system's build, which can differ in speed from that of the other columns; servers, "
+            f"mount and workloads run as {self.user}, without preserve_owner, and tar and rsync set no owners"
         )
 
 

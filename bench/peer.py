@@ -1,5 +1,6 @@
 """A file system under test: how it is started, remounted and stopped, with all its processes in one cgroup."""
 
+import contextlib
 import os
 import shutil
 import signal
@@ -32,11 +33,21 @@ def wait(what, test, seconds=60):
 
 
 TOOLS = ("fio", "git", "rsync")  # used by fsbench.py
-WARMED_SHARE = 0.6  # of the memory that is available
+WARMED_KIB = 4 << 20  # about what one system stores and caches
+WARMED_SHARE = 0.6  # of the memory that is available, at most
+
+
+def mount_table():
+    """All mount points. Root cannot stat the FUSE mount of another user, and nobody can stat a dead one."""
+    return [Path(line.split()[1]) for line in Path("/proc/self/mounts").read_text().splitlines()]
+
+
+def is_mounted(path):
+    return path in mount_table()
 
 
 def warm_memory():
-    """Use most of the free memory once.
+    """Use once as much memory as a system will need.
 
     A virtual machine gets its memory from the host page by page, at the first use. Without this, the first system of a
     run pays for that, and its streams look up to seven times slower.
@@ -45,7 +56,7 @@ def warm_memory():
     file, piece = Path("/dev/shm/peer-warm"), bytes(16 << 20)
     try:
         with file.open("wb") as f:
-            for _ in range(int(available_kib * WARMED_SHARE) * 1024 // len(piece)):
+            for _ in range(min(WARMED_KIB, int(available_kib * WARMED_SHARE)) * 1024 // len(piece)):
                 f.write(piece)
     finally:
         file.unlink()
@@ -54,6 +65,8 @@ def warm_memory():
 class Peer:
     packages: tuple[str, ...] = ()
     netns, second, barrier = False, True, None
+    user = None  # who mounts and runs the workloads, if not root
+    has_crowd = False
 
     def __init__(self, name):
         self.name, self.root = name, Path(f"/dev/shm/peer-{name}")
@@ -115,18 +128,26 @@ class Peer:
             ):
                 subprocess.run(c, shell=True, check=True)
         self.servers()
-        for m in self.mounts:
-            m.mkdir(exist_ok=True)
-            self.mount(m)
-            wait(f"mount of {self.name}", lambda: os.path.ismount(m))
+        self.attach(self.mounts[0])
         self.ready()
+
+    def attach(self, m):
+        m.mkdir(exist_ok=True)
+        if self.user:
+            shutil.chown(m, self.user)
+        self.mount(m)
+        wait(f"mount of {self.name}", lambda: is_mounted(m))
+
+    def mount_second(self):
+        """Only for the group that needs it: even an idle second client changes who may cache what."""
+        self.attach(self.mounts[1])
+
+    def umount_second(self):
+        self.umount(self.mounts[1])
 
     def umount(self, m):
         for _ in range(100):
-            if (
-                not os.path.ismount(m)
-                or subprocess.run(["umount", m], stderr=subprocess.DEVNULL).returncode == 0
-            ):
+            if not is_mounted(m) or subprocess.run(["umount", m], stderr=subprocess.DEVNULL).returncode == 0:
                 return
             time.sleep(0.1)
         sys.exit(f"{m} stays busy")
@@ -136,13 +157,15 @@ class Peer:
         self.umount(self.mounts[0])
         wait("end of the old client", lambda: len(set(self.pids())) < len(before), 30)
         self.forget()
-        self.mount(self.mounts[0])
-        wait(f"mount of {self.name}", lambda: os.path.ismount(self.mounts[0]))
+        self.attach(self.mounts[0])
+
+    def detach_all(self):
+        for m in mount_table():
+            if m in self.mounts or m.is_relative_to(self.root):
+                subprocess.run(["umount", "-l", "--no-canonicalize", m])
 
     def stop(self):
-        for m in self.mounts:
-            if os.path.ismount(m):
-                subprocess.run(["umount", "-l", m])
+        self.detach_all()
         for sig in (signal.SIGTERM, signal.SIGKILL):
             for p in self.pids():
                 try:
@@ -155,6 +178,9 @@ class Peer:
         if self.cgroup.is_dir() and not self.pids():
             self.cgroup.rmdir()
         shutil.rmtree(self.root, ignore_errors=True)
+        for m in self.mounts:
+            with contextlib.suppress(OSError):
+                m.rmdir()
 
     # --- what a peer fills in ------------------------------------------------------------------
     def servers(self):

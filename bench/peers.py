@@ -2,30 +2,54 @@
 """Start, remount and stop the peers on this machine, and run fsbench.py on them.
 
   peers.py list
-  peers.py bench [NAME ..] [--rounds N] [--scale small|full] [--only GROUPS] [--out DIR]
-  peers.py start|remount|stop NAME
+  peers.py bench [NAME ..] [--rounds N] [--scale small|medium|full] [--only GROUPS] [--out DIR]
+  peers.py start|remount|mount_second|umount_second|stop NAME
+  peers.py crowd NAME [--scale ..]
   peers.py report DIR
+  peers.py chart DIR OUT.svg
 
-``bench`` takes the systems in turn, one after another, in each of N rounds (so a machine that slows down slows
-all), and prints medians and ranges over the rounds. All server storage, and the clients' own disk caches, lie
-on tmpfs in /dev/shm/peer-NAME; the clients mount at /tmp/mnt-NAME. Everything started is put in one cgroup per
-peer: it gives the CPU time of all servers and clients, and "stop" ends exactly the processes in it. MooseFS
-refuses 127.0.0.1 as the address of a storage server, so it runs in a network namespace whose only interface is
-loopback (with 10.77.0.1). Needs root, Debian 12, cgroup v1 cpuacct or v2; installs with apt and pip what is
-not there.
+``bench`` takes the systems in turn, one after another, in each of N rounds, and every second round backwards (so a
+machine that slows down slows all). It prints medians and ranges over the rounds, and writes DIR/chart.svg.
+
+All server storage, and the clients' own disk caches, lie on tmpfs in /dev/shm/peer-NAME; the clients mount at
+/tmp/mnt-NAME. Everything started is put in one cgroup per peer: it gives the CPU time of all servers and clients,
+and "stop" ends exactly the processes in it. MooseFS refuses 127.0.0.1 as the address of a storage server, so it
+runs in a network namespace whose only interface is loopback (with 10.77.0.1); so does SeaweedFS. Needs root,
+Debian 12, cgroup v1 cpuacct or v2; installs with apt, pip and micromamba what is not there.
 """
 
 import argparse
+import json
+import shlex
 import subprocess
 import sys
 import time
 from pathlib import Path
 
+from chart import chart
+from crowd import crowd
+from ours import RELEASE
 from peer import HERE, warm_memory
-from report import notes, table
+from report import competing_medians, notes, table
 from systems import PEERS, Local
+from workloads import GROUP_METRICS, SCALES
 
-DEFAULT = ["cloudverge", "moosefs-g2", "juicefs-pg", "sshfs", "floor-noop"]
+RELEASED = f"cloudverge-{RELEASE}"
+DEFAULT = [
+    "cloudverge",
+    RELEASED,
+    "cloudverge-tls",
+    "cloudverge-user",
+    "moosefs-g2",
+    "juicefs-pg",
+    "seaweedfs",
+    "floor-noop",
+]
+PEER_COMMANDS = ["start", "remount", "mount_second", "umount_second", "stop"]
+
+
+def own_command(*words):
+    return shlex.join([sys.executable, str(HERE / "peers.py"), *words])
 
 
 def fsbench_command(peer, a, result):
@@ -43,12 +67,13 @@ def fsbench_command(peer, a, result):
     ]
     cmd += ["--lock", a.lock, "--keep", "--repeats", "1", "--json", result]
     if not isinstance(peer, Local):
-        cmd += [
-            "--remount-cmd",
-            f"{sys.executable} {HERE}/peers.py remount {peer.name}",
-            "--cgroup",
-            peer.cgroup,
-        ]
+        cmd += ["--remount-cmd", own_command("remount", peer.name), "--cgroup", peer.cgroup]
+        cmd += ["--second-mount-cmd", own_command("mount_second", peer.name)]
+        cmd += ["--second-umount-cmd", own_command("umount_second", peer.name)]
+    if peer.has_crowd:
+        cmd += ["--crowd-cmd", own_command("crowd", peer.name, "--scale", a.scale)]
+    if peer.user:
+        cmd += ["--user", peer.user]
     if len(m) > 1:
         cmd += ["--second", m[1]]
     if peer.barrier:
@@ -59,17 +84,18 @@ def fsbench_command(peer, a, result):
 
 
 def run_round(names, a, number):
-    for name in names:
-        peer = PEERS[name]
+    warm_memory()
+    for name in names if number % 2 else reversed(names):
+        peer, began = PEERS[name], time.monotonic()
         print(f"--- round {number}: {name}", flush=True)
         try:
-            warm_memory()
             peer.start()
             subprocess.run(fsbench_command(peer, a, a.out / f"{name}.r{number}.json"))
         except (SystemExit, OSError, subprocess.SubprocessError) as error:
             print(f"== {name}: SKIPPED: {error}", flush=True)
         finally:
             peer.stop()
+        print(f"  [{name}, with start and stop: {time.monotonic() - began:.0f} s]", flush=True)
 
 
 def bench(names, a):
@@ -77,28 +103,51 @@ def bench(names, a):
     for number in range(1, a.rounds + 1):
         run_round(names, a, number)
     report(a.out)
+    write_chart(a.out, a.out / "chart.svg")
 
 
 def report(folder):
-    print("\n" + table(folder, subject="cloudverge", floor="floor-noop") + "\n\n" + notes(folder))
+    print("\n" + table(folder, "cloudverge", (RELEASED, "floor-noop")) + "\n\n" + notes(folder))
+
+
+def write_chart(folder, target):
+    if medians := competing_medians(folder):
+        target.write_text(chart(medians))
+    else:
+        print(f"no chart: {folder} has no results of CloudVerge or a competitor", file=sys.stderr)
 
 
 def main():
-    ap = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    ap.add_argument("command", choices=["list", "bench", "start", "remount", "stop", "report"])
+    ap = argparse.ArgumentParser(
+        prog="./dev bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    ap.add_argument("command", choices=["list", "bench", *PEER_COMMANDS, "crowd", "report", "chart"])
     ap.add_argument("names", nargs="*")
     ap.add_argument("--rounds", type=int, default=3)
-    ap.add_argument("--scale", default="full")
+    ap.add_argument("--scale", choices=SCALES, default="full")
     ap.add_argument("--only")
     ap.add_argument(
         "--lock", default="/tmp/bench.lock", help="measured runs take turns on this flock; empty: no lock"
     )
     ap.add_argument("--out", type=Path, default=HERE / "results" / time.strftime("%Y-%m-%d"))
     a = ap.parse_args()
+    expected = dict(report=["DIR"], chart=["DIR", "OUT.svg"], crowd=["NAME"]).get(a.command)
+    if expected and len(a.names) != len(expected):
+        ap.error(f"{a.command} takes {' '.join(expected)}")
+    if a.command not in ("report", "chart") and (unknown := [n for n in a.names if n not in PEERS]):
+        ap.error(f"unknown system {unknown[0]}: ./dev bench list names all")
+    if unknown := [g for g in (a.only or "").split(",") if g and g not in GROUP_METRICS]:
+        ap.error(f"unknown group {unknown[0]}: choose from {','.join(GROUP_METRICS)}")
     if a.command == "list":
         print(*PEERS, sep="\n")
+        print("\nGroups for --only, and their rows:")
+        print(*(f"  {group}: {' '.join(rows)}" for group, rows in GROUP_METRICS.items()), sep="\n")
     elif a.command == "report":
         report(Path(a.names[0].rstrip("/")))
+    elif a.command == "chart":
+        write_chart(*map(Path, a.names))
+    elif a.command == "crowd":
+        print(json.dumps(crowd(PEERS[a.names[0]], SCALES[a.scale]["crowd"])))
     elif a.command == "bench":
         bench(a.names or DEFAULT, a)
     else:

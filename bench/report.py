@@ -1,8 +1,8 @@
 """One Markdown table from saved results: medians over all rounds, their range, and ratios to a reference.
 
 A system's result files are NAME.rK.json, one a round. The best of each row is bold; systems whose name
-starts with ``floor-`` or ``limit-`` do not compete. With a subject (our own system) each row also gives the
-ratio of its median to that of the best competitor, above 1 where the subject is better.
+starts with ``floor-`` or ``limit-``, and our own variants (``cloudverge-``), do not compete. With a subject (our own
+system) each row also gives the ratio of its median to that of the best competitor, above 1 where the subject is better.
 """
 
 import json
@@ -36,7 +36,13 @@ def collect(folder):
 
 
 def competes(system):
-    return not system.startswith(("floor-", "limit-"))
+    return not system.startswith(("floor-", "limit-", "cloudverge-"))
+
+
+def competing_medians(folder):
+    """{system: {metric: median}} of the systems that compete."""
+    values, _, _ = collect(folder)
+    return {s: {m: statistics.median(v) for m, v in values[s].items()} for s in values if competes(s)}
 
 
 def cell(samples, error):
@@ -58,11 +64,18 @@ def ratio(subject, others, bigger):
     return mine / best if bigger else best / mine
 
 
-def table(folder, subject=None, floor=None):
-    """The Markdown table of all systems in ``folder``; columns in the order of their names, subject first."""
+def table(folder, subject=None, references=()):
+    """The Markdown table of all systems in ``folder``; columns in the order of their names, subject first.
+
+    Each of the ``references`` that took part gets a column with the subject's ratio to it.
+    """
     values, errors, _ = collect(folder)
     systems = sorted(values, key=lambda s: (s != subject, not competes(s), s))
-    extra = ["x best other"] * bool(subject) + [f"x {floor}"] * bool(floor)
+    rivals = {}
+    if subject in systems:
+        rivals["x best other"] = [s for s in systems if s != subject and competes(s)]
+        rivals |= {f"x {s.removeprefix(f'{subject}-')}": [s] for s in references if s in systems}
+    extra = list(rivals)
     lines = [
         "| workload | unit | " + " | ".join(systems + extra) + " |",
         "|---|---|" + "--:|" * len(systems + extra),
@@ -72,21 +85,13 @@ def table(folder, subject=None, floor=None):
             medians = {
                 s: statistics.median(values[s][metric]) for s in systems if values[s][metric] and competes(s)
             }
-            best = (max if bigger else min)(medians.values(), default=None)
+            best = (max if bigger else min)(medians.values()) if len(medians) > 1 else None
             cells = []
             for s in systems:
                 text = cell(values[s][metric], errors[s].get(group))
                 cells.append(f"**{text}**" if s in medians and medians[s] == best else text)
-            if subject:
-                others = [values[s][metric] for s in systems if s != subject and competes(s)]
-                r = ratio(values[subject][metric], others, bigger)
-                cells.append("-" if r is None else f"{r:.2f}")
-            if floor:
-                r = (
-                    ratio(values[subject][metric], [values[floor][metric]], bigger)
-                    if floor in systems
-                    else None
-                )
+            for others in rivals.values():
+                r = ratio(values[subject][metric], [values[s][metric] for s in others], bigger)
                 cells.append("-" if r is None else f"{r:.2f}")
             if any(values[s][metric] or errors[s].get(group) for s in systems):
                 lines.append(f"| {metric} | {unit} | " + " | ".join(cells) + " |")

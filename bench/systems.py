@@ -9,8 +9,9 @@ from pathlib import Path
 
 from juicefs import JuiceFS
 from measure import DATA
-from ours import CloudVerge, Noop
+from ours import RELEASE, CloudVerge, Noop, Released, Unprivileged
 from peer import ADDR, Peer, deb_version, out, wait
+from seaweedfs import SeaweedFS
 
 
 class MooseFS(Peer):
@@ -242,6 +243,8 @@ PEERS = {
     p.name: p
     for p in (
         CloudVerge("cloudverge"),
+        Released(f"cloudverge-{RELEASE}"),
+        Unprivileged("cloudverge-user"),
         CloudVerge("cloudverge-disk"),
         CloudVerge("cloudverge-tls"),
         CloudVerge("cloudverge-pyfuse3"),
@@ -249,6 +252,7 @@ PEERS = {
         MooseFS("moosefs-g3"),
         JuiceFS("juicefs-pg"),
         JuiceFS("juicefs-redis"),
+        SeaweedFS("seaweedfs"),
         Sshfs("sshfs"),
         Rclone("rclone"),
         Rclone("rclone-sync"),

@@ -3,21 +3,30 @@
 import json
 import multiprocessing
 import os
+import shlex
 import shutil
 import statistics
 import time
 from pathlib import Path
 
-from measure import PATIENCE, GiB, MiB, percentile, read_file, sh, write_file
+from measure import PATIENCE, GiB, MiB, TooLong, percentile, read_file, sh, write_file
 
+# sub: the folders of the source tree that are used. Those of "medium" have 977 files, and about as many for each
+# folder as the whole tree. crowd: the numbers of mounts.
 SCALES = {
     "full": dict(
-        seq=512 * MiB, rnd=256 * MiB, fio_s=6, fsyncs=200, sub="", md=5000, ren=2000, par=64 * MiB, vis=100
+        seq=512 * MiB, rnd=256 * MiB, fio_s=6, fsyncs=200, md=5000, ren=2000, par=64 * MiB, vis=100,
+        sub=("",), crowd=(4, 40),
+    ),
+    "medium": dict(
+        seq=256 * MiB, rnd=128 * MiB, fio_s=4, fsyncs=200, md=2000, ren=1000, par=64 * MiB, vis=40,
+        sub=("django/conf", "django/contrib/admin"), crowd=(4, 40),
     ),
     "small": dict(
-        seq=64 * MiB, rnd=32 * MiB, fio_s=3, fsyncs=50, sub="django/db", md=500, ren=200, par=8 * MiB, vis=20
+        seq=64 * MiB, rnd=32 * MiB, fio_s=3, fsyncs=50, md=500, ren=200, par=8 * MiB, vis=20,
+        sub=("django/db",), crowd=(2, 4),
     ),
-}
+}  # fmt: skip
 # group: {metric: (unit, bigger is better)}
 GROUP_METRICS = {
     "seq": {
@@ -26,6 +35,7 @@ GROUP_METRICS = {
         "seq_read_warm": ("MB/s", True),
         "cpu_write": ("CPU s/GiB", False),
         "cpu_read": ("CPU s/GiB", False),
+        "rss_peak_seq": ("MiB", False),
     },
     "rand": {
         "rand_read_4k_qd1": ("IOPS", True),
@@ -48,7 +58,11 @@ GROUP_METRICS = {
     "git": {"git_add_commit": ("s", False), "git_durable": ("s", False), "git_status_warm": ("s", False)},
     "mdtest": {"create": ("ops/s", True), "stat": ("ops/s", True), "unlink": ("ops/s", True)},
     "rename": {"mkdir": ("ops/s", True), "rename": ("ops/s", True)},
-    "parallel": {"parallel_write": ("MB/s", True), "parallel_read": ("MB/s", True)},
+    "parallel": {
+        "parallel_write": ("MB/s", True),
+        "parallel_read": ("MB/s", True),
+        "rss_peak_parallel": ("MiB", False),
+    },
     "two_client": {
         "visible_new_p50": ("ms", False),
         "visible_new_p99": ("ms", False),
@@ -57,19 +71,26 @@ GROUP_METRICS = {
         "new_not_at_once": ("%", False),
         "stale_reads": ("%", False),
     },
+    "crowd": {
+        **{f"saves_{n}_mounts": ("saves/s", True) for n in (2, 4, 40)},
+        **{f"cpu_meta_{n}_mounts": ("CPU ms/save", False) for n in (4, 40)},
+    },
 }
 
 
 def w_seq(b, r):
     f, size = b.dir / f"seq-{r}", b.p["seq"]
     data = b.data(size, r)
+    b.reset_rss_peak()
     with b.clock() as w:
         write_file(f, data)
+    writer_peak = b.rss_peak()  # the remount ends this process
     b.cold()
     with b.clock() as c:
         read_file(f)
     with b.clock() as h:
         read_file(f)
+    peak = max(filter(None, (writer_peak, b.rss_peak())), default=None)
     if r == 0:
         b.cold()
         read_file(f, data)  # not timed: is it what we wrote?
@@ -81,6 +102,7 @@ def w_seq(b, r):
         seq_read_warm=size / 1e6 / h.s,
         cpu_write=per(w),
         cpu_read=per(c),
+        rss_peak_seq=peak,
     )
 
 
@@ -248,6 +270,7 @@ def par_job(args):
 
 def w_parallel(b, r):
     ctx, size, out = multiprocessing.get_context("fork"), b.p["par"], {}
+    b.reset_rss_peak()
     for what in ("write", "read"):
         procs = [
             ctx.Process(
@@ -261,12 +284,26 @@ def w_parallel(b, r):
         if any(p.exitcode for p in procs):
             raise RuntimeError("a parallel worker failed")
         out[f"parallel_{what}"] = 4 * size / 1e6 / m.s
+    out["rss_peak_parallel"] = b.rss_peak()
     for i in range(4):
         (b.dir / f"par-{i}").unlink()
     return out
 
 
 def w_two_client(b, r):
+    with b.second_mount():
+        return visibility(b, r)
+
+
+def await_folder(path, seconds=30):
+    end = time.monotonic() + seconds
+    while not path.is_dir():
+        if time.monotonic() > end:
+            raise TooLong(f"{path} is not there after {seconds} s")
+        time.sleep(0.1)
+
+
+def visibility(b, r):
     """A writes and closes; how long until B, polling every 0.2 ms, reads exactly that?"""
     n = b.p["vis"]
     other, patience = Path(b.a.second) / b.dir.relative_to(b.mount) / f"two-{r}", PATIENCE
@@ -287,8 +324,7 @@ def w_two_client(b, r):
                 return t * 1000, first, wrong
             time.sleep(0.0002)
 
-    while not other.is_dir():
-        time.sleep(0.1)  # TooLong ends this if it never appears
+    await_folder(other)
     new, upd, stop = [], [], time.monotonic() + b.a.budget / 2
     for i in range(n):
         a, o = b.dir / f"two-{r}" / f"f{i}", other / f"f{i}"
@@ -311,6 +347,11 @@ def w_two_client(b, r):
     )
 
 
+def w_crowd(b, r):
+    """Many mounts save small files at once. Only the system's own harness can make them: see crowd.py."""
+    return json.loads(sh(shlex.split(b.a.crowd_cmd)))
+
+
 GROUPS = dict(
     seq=w_seq,
     rand=w_rand,
@@ -322,4 +363,5 @@ GROUPS = dict(
     rename=w_rename,
     parallel=w_parallel,
     two_client=w_two_client,
+    crowd=w_crowd,
 )

@@ -8,18 +8,23 @@ users, mountpoints and caches there. ``make_cluster`` is for tests that need ano
 its data.
 """
 
+import functools
+import gc
 import os
+import ssl
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 from hypothesis import HealthCheck, settings
 
 sys.path.insert(0, str(Path(__file__).parents[1]))  # for tests.fixtures, however pytest was started
 os.environ.setdefault("CLOUDVERGE_WEB", "no")  # a process less for each cluster; tests/web starts its own
 
+from tests import tiers
 from tests.fixtures.cluster import Cluster, is_running
 from tests.fixtures.postgres import database, postgres
 
@@ -38,13 +43,69 @@ settings.register_profile("ci", max_examples=100, deadline=None, suppress_health
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if os.environ.get("CI") else "dev"))
 
 
-def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
-    """Mark the tests that kill servers. With a cluster they need root."""
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--quick", action="store_true", help="only tests without a server: two minutes at most")
+    parser.addoption("--slow", action="store_true", help="the tests that a run without options leaves out")
+    parser.addoption("--soak", action="store_true", help="the long forms of tests: many hours")
+
+
+def _wanted_tiers(config: pytest.Config) -> set[str]:
+    if chosen := {tier for tier in ("quick", "slow", "soak") if config.getoption(tier)}:
+        return chosen
+    if "soak" in config.option.markexpr:
+        return set(tiers.ALL)
+    is_named = config.args_source == config.ArgsSource.ARGS or config.option.markexpr or config.option.keyword
+    return {"quick", "usual", "slow"} if is_named else {"quick", "usual"}
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Each worker imports all test files, so leave out those that have nothing to run."""
+    if collection_path.name.startswith("test_") and _wanted_tiers(config) == {"quick"}:
+        return not tiers.may_be_quick(collection_path.relative_to(config.rootpath).as_posix()) or None
+    return None
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """In CI, a missing prerequisite must not give a green run."""
+    report = yield
+    if report.skipped and os.environ.get("CI") and not hasattr(report, "wasxfail"):
+        report.outcome, report.longrepr = "failed", f"CI skips no test. {report.longrepr[-1]}"
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_report_to_serializable() -> Generator[None, Any, Any]:
+    """A worker cannot send a file name that is not UTF-8. The whole run would end, without the name of the test."""
+    return _sendable((yield))
+
+
+def _sendable(value: Any) -> Any:
+    if isinstance(value, str):
+        return value.encode(errors="backslashreplace").decode()
+    if isinstance(value, dict):
+        return {_sendable(key): _sendable(each) for key, each in value.items()}
+    return type(value)(map(_sendable, value)) if type(value) in (list, tuple) else value
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> Generator[None]:
+    """Choose the tiers. Mark the tests that kill servers: with a cluster they need root."""
     for item in items:
         if item.path.parent.name in KILLING:
             item.add_marker(pytest.mark.faults)
             if os.geteuid() != 0 and {"lasting_cluster", "make_cluster"} & {*item.fixturenames}:
                 item.add_marker(pytest.mark.skip("needs root"))
+    yield
+    wanted = _wanted_tiers(config)
+    config.hook.pytest_deselected(items=[item for item in items if tiers.tier_of(item) not in wanted])
+    items[:] = sorted((item for item in items if tiers.tier_of(item) in wanted), key=tiers.turn_of)
+
+
+def pytest_collection_finish() -> None:
+    """Thousands of tests and their modules stay until the end. Each full collection would go through all of them."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")
@@ -59,7 +120,22 @@ def own_sign_ins(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("config")))
         patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
+        patch.setenv("DBUS_SESSION_BUS_ADDRESS", "disabled:")  # nor notify that user's desktop
         patch.setenv("XDG_CACHE_HOME", str(tmp_path_factory.mktemp("cache")))  # mounts move folders out of it
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def authorities_read_once() -> Iterator[None]:
+    """httpx reads all public authorities for each client, which takes longer than most tests."""
+    make = httpx.create_ssl_context
+    usual = functools.cache(lambda: make(trust_env=False))
+
+    def context(verify: Any = True, cert: Any = None, trust_env: bool = True) -> ssl.SSLContext:
+        return usual() if verify is True and cert is None else make(verify, cert, trust_env)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("httpx._transports.default.create_ssl_context", context)
         yield
 
 

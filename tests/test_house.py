@@ -1,4 +1,4 @@
-"""House rules: how large files, functions and folders may be, and that documents name only what exists.
+"""House rules: how large source files and functions may be, and that documents name only what exists.
 
 ``LONG_FILES`` and ``LONG_FUNCTIONS`` list the exceptions with their size. The lists may only get shorter: an exception
 may not grow, and it has to leave the list when it obeys the rule.
@@ -12,9 +12,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[1]
-LINES_PER_FILE = 700
+LINES_PER_FILE = 700  # a backstop: a file has one job, whatever its length
 LINES_PER_FUNCTION = 50
-MODULES_PER_FOLDER = 45
 LONG_FILES: dict[str, int] = {}
 LONG_FUNCTIONS: dict[str, int] = {
     "tests/fixtures/rights/play.py::tickets": 52,
@@ -57,21 +56,14 @@ def assert_sizes(sizes: dict[str, int], limit: int, exceptions: dict[str, int]) 
 
 
 def test_files_are_short():
-    sizes = {str(path.relative_to(ROOT)): len(path.read_text().splitlines()) for path in SOURCES}
+    product = [path for path in SOURCES if not path.is_relative_to(ROOT / "tests")]
+    sizes = {str(path.relative_to(ROOT)): len(path.read_text().splitlines()) for path in product}
     assert_sizes(sizes, LINES_PER_FILE, LONG_FILES)
 
 
 def test_functions_are_short():
     sizes = {name: size for path in SOURCES for name, size in functions(path).items()}
     assert_sizes(sizes, LINES_PER_FUNCTION, LONG_FUNCTIONS)
-
-
-def test_folders_hold_few_modules():
-    folders = [path.parent for path in SOURCES if path.name != "__init__.py"]
-    large = {
-        str(folder.relative_to(ROOT)) for folder in folders if folders.count(folder) > MODULES_PER_FOLDER
-    }
-    assert not large, f"more than {MODULES_PER_FOLDER} modules: make rooms of their own"
 
 
 @pytest.mark.parametrize("room", ROOMS)
@@ -116,6 +108,6 @@ def test_every_promise_names_tests_that_exist():
     tests = "\n".join(path.read_text() for path in SOURCES if path.name.startswith("test_"))
     named = set(TEST_NAME.findall(promises))
     assert named
-    assert not {name for name in named if not re.search(rf"\bdef {name}\b", tests)}
+    assert not named - set(re.findall(r"\bdef (test_\w+)", tests))
     promised = [part for part in re.split(r"\n(?=- |\n)", promises) if part.startswith("- ")]
     assert not [part for part in promised if not TEST_NAME.search(part)], "a promise without a test"

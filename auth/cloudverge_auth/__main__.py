@@ -21,7 +21,12 @@ async def serve(settings: AuthSettings) -> AsyncIterator[Endpoints]:
     check_listener(settings.host, tls=settings.tls is not None, insecure=settings.insecure)
     async with open_services(settings, Passwords(settings.hashing_threads)) as services:
         server = await serve_http(
-            make_app(services), settings.host, settings.port, tls=settings.tls, insecure=settings.insecure
+            make_app(services),
+            settings.host,
+            settings.port,
+            tls=settings.tls,
+            insecure=settings.insecure,
+            join_token=services.join_token,
         )
         watching = asyncio.create_task(end_with_history(services.pool, services.ids))
         try:

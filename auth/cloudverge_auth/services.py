@@ -59,6 +59,7 @@ class Services:
     own_hosts: frozenset[GeneralName] = frozenset()  # the names of auth and the metaserver, except loopback
     now_s: Callable[[], float] = time.time
     meter: RequestMeter = field(default_factory=RequestMeter)
+    one_address: str = ""
 
 
 @asynccontextmanager
@@ -101,6 +102,7 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
             authority,
             _own_hosts(settings),
             meter=RequestMeter(settings.tls_certificate),
+            one_address=settings.url.rstrip("/"),
         )
     finally:
         for task in tasks:

@@ -20,7 +20,8 @@ class AuthSettings(DatabaseSettings):
     cluster_id: str = Field("", description="32 hex digits; an existing database must have the same id")
     sign_up: SignUp | None = Field(
         None,
-        description="who may sign up, unless an administrator has set it (default: open on loopback, else invite)",
+        description="who may sign up, unless an administrator has set it "
+        "(default: open on loopback without --url, else invite)",
     )
     invite_file: Path | None = Field(
         None, description="file (0600) with an invitation that any number of users may use"
@@ -39,6 +40,7 @@ class AuthSettings(DatabaseSettings):
         "", max_length=1024, description="beginning of all links (default: the metaserver's URL)"
     )
     web_url: str = Field("", max_length=1024, description="URL of the web page, for clients")
+    url: str = Field("", max_length=1024, description="the cluster's one address, for clients")
     ca_key_file: Path | None = Field(
         None, description="private key (PEM, 0600) of the CA of --tls-ca, to enrol storage nodes"
     )
@@ -62,4 +64,4 @@ class AuthSettings(DatabaseSettings):
         """The policy for sign-ups, unless an administrator has changed it."""
         if self.sign_up is not None:
             return self.sign_up
-        return "open" if is_loopback(self.host) else "invite"
+        return "open" if is_loopback(self.host) and not self.url else "invite"

@@ -27,7 +27,7 @@ from cloudverge_wire.arguments import parse
 from cloudverge_wire.bodylimit import LimitBody
 from cloudverge_wire.httpserve import serve_http
 from cloudverge_wire.jointoken import check_join_token, read_join_token
-from cloudverge_wire.listen import bracketed, client_tls, server_tls
+from cloudverge_wire.listen import bracketed, client_tls, server_tls, trust_for
 from cloudverge_wire.process import Endpoints, raise_file_limit, run
 from cloudverge_wire.tokencheck import RequireToken
 
@@ -49,7 +49,7 @@ def _security(settings: Settings) -> Security:
 
 
 def _client(settings: Settings) -> httpx.AsyncClient:
-    verify = client_tls(settings.tls_ca) if settings.tls_ca else True
+    verify = trust_for(settings.metaserver_url, client_tls(settings.tls_ca) if settings.tls_ca else None)
     return httpx.AsyncClient(
         base_url=settings.metaserver_url, timeout=HTTP_TIMEOUT_S, verify=verify, trust_env=False
     )

@@ -16,6 +16,7 @@ from typing import Final
 
 from cloudverge_chunkserver.descriptors import Descriptor, Descriptors
 from cloudverge_chunkserver.disk import Part, Room, Stored
+from cloudverge_protocol.bufferpool import buffer_of
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.ids import ChunkId
 
@@ -99,9 +100,9 @@ class PosixDisk:
             return None
         file = self._acquire(chunk, part)
         try:
-            buffer = bytearray(size)
+            buffer = buffer_of(size)
             got = os.preadv(file.fd, [buffer], offset, os.RWF_NOWAIT)
-            return memoryview(buffer) if got == size else None
+            return buffer if got == size else None
         except OSError as error:
             if error.errno in _NOT_AT_ONCE:
                 return None

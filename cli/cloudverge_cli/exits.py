@@ -4,7 +4,7 @@
 |---|---|
 | 0 | success |
 | 1 | refused: impossible, or not permitted; or an extra is not installed |
-| 2 | wrong usage (typer's own) |
+| 2 | wrong usage: an unknown command or flag, or a missing argument |
 | 4 | no space: a quota or the disks are full |
 | 5 | stored data is damaged or missing |
 | 6 | protocol error: another version or another cluster |
@@ -12,10 +12,13 @@
 | 130 | interrupted |
 
 A missing right has the same code as other refusals. Servers often do not tell which of the two it was, so that
-callers cannot find out what exists. (3 had this meaning once and is not used any more.)
+callers cannot find out what exists. ``cv doctor`` has meanings of its own for 3 and 4.
 """
 
+import importlib.util
 import json
+import shlex
+import sys
 from importlib.metadata import distribution
 
 from cloudverge_protocol.errors import (
@@ -38,6 +41,8 @@ _EXITS: tuple[tuple[type[CloudVergeError], int], ...] = (
     (Unavailable, 7),
 )
 _EXTRA_OF_ROOM = {
+    "cloudverge_cli": "mount",
+    "cloudverge_client": "client",
     "cloudverge_mount": "mount",
     "cloudverge_embedded": "embedded",
     "cloudverge_offsite": "embedded",
@@ -58,7 +63,18 @@ def is_foreign(error: ModuleNotFoundError) -> bool:
 def missing_extra(command: str, module: str, missing: str | None) -> str:
     """The message for a command whose library is not installed."""
     extra = _EXTRA_OF_ROOM.get(module.partition(".")[0], "server")
-    return f'{command} needs {missing}, which is not installed: pip install "cloudverge[{extra}]{_origin()}"'
+    install = f'{_installer()} "cloudverge[{extra}]{_origin()}"'
+    return f"{command} needs {missing}, which is not installed: {install}"
+
+
+def _installer() -> str:
+    """The command that installs in this program's environment, which need not be the active one, nor have pip."""
+    python = shlex.quote(sys.executable)
+    if importlib.util.find_spec("pip") is not None:
+        return f"{python} -m pip install"
+    if (distribution("cloudverge").read_text("INSTALLER") or "").strip() == "uv":
+        return f"uv pip install --python {python}"
+    return f"pip --python {python} install"
 
 
 def _origin() -> str:

@@ -1,30 +1,28 @@
 """``cv install-helper``: installs files outside the Python environment of CloudVerge.
 
-Manual pages and completions are installed for the user, or by root for all users. Only root can install the helper
-for mount(8).
+Manual pages, completions and the extension for Nautilus are installed for the user, or by root for all users. Only
+root can install the helper for mount(8).
 """
 
 import os
 import shutil
-import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 from typer.completion import get_completion_script  # type: ignore[attr-defined]
-from typer.core import TyperGroup
 
+from cloudverge_cli import commandtree
 from cloudverge_cli.catalog import installed_verbs
 from cloudverge_cli.main import build_app
-from cloudverge_cli.manpages import HELP_WIDTH, manual_page
+from cloudverge_cli.manpages import troff
+from cloudverge_cli.nautilusfiles import THEME, nautilus_files
 from cloudverge_cli.programs import command_app
-from cloudverge_cli.running import Command, finished
 from cloudverge_protocol.errors import Code, Denied, Unavailable
 
 HELPER: Final = "mount.fuse.cloudverge"
-SERVERS: Final = ("cloudverge-auth", "cloudverge-metaserver", "cloudverge-chunkserver", "cloudverge-web")
+SERVERS: Final = tuple(commandtree.SETTINGS)
 COMPLETIONS: Final = {
     "bash": "bash-completion/completions/{}",
     "zsh": "zsh/site-functions/_{}",
@@ -34,6 +32,9 @@ FSTAB: Final = """\
 To mount your space at every start, run cv autostart, or add this line to /etc/fstab:
   cloudverge  /mnt/cloud  fuse.cloudverge  nofail,_netdev  0  0
 For a cluster on another machine, write https://SERVER instead of cloudverge. Append #NAME to select a space."""
+NAUTILUS: Final = """\
+It needs Nautilus 43 or later, and on Debian the packages python3-nautilus and gir1.2-gtk-4.0.
+To load it, run nautilus -q, and open Files again."""
 
 
 def install_helper(
@@ -44,13 +45,23 @@ def install_helper(
         Path | None,
         typer.Option(
             metavar="DIR",
-            help="Folder for manual pages and completions.",
+            help="Folder for manual pages, completions and the extension.",
             show_default="/usr/local/share for root, else ~/.local/share",
         ),
     ] = None,
+    nautilus: Annotated[
+        bool,
+        typer.Option(
+            "--nautilus",
+            help="Instead, install the extension for the file manager Nautilus (GNOME Files). It needs no root.",
+        ),
+    ] = False,
 ) -> None:
     """Install manual pages and Tab completion, and the helper that mount(8) needs for /etc/fstab."""
     target = share or _default_share()
+    if nautilus:
+        _install_extension(target)
+        return
     pages, apps = manual_pages(), _apps()
     for page, text in pages.items():
         _write(target / "man" / f"man{page[-1]}" / page, text)
@@ -63,6 +74,13 @@ def install_helper(
             Code.FORBIDDEN, f"you cannot write to {folder}: to use /etc/fstab, run this command as root"
         )
     typer.echo(f"mount(8) finds CloudVerge through {_link_helper(folder)}\n\n{FSTAB}")
+
+
+def _install_extension(target: Path) -> None:
+    for place, text in nautilus_files(os.path.abspath(_program("cv"))).items():
+        _write(target / place, text)
+    os.utime(target / THEME)  # GTK ignores a cache of icons that is older than this folder
+    typer.echo(f"the extension for Nautilus is in {target}\n\n{NAUTILUS}")
 
 
 def _default_share() -> Path:
@@ -106,43 +124,12 @@ def _completion(program: str, shell: str) -> str:
     return f"{script}{first_tab}\n"
 
 
-# --- the texts of the manual -------------------------------------------------------------------------------
-
-
 def manual_pages() -> dict[str, str]:
     """The page of every program whose libraries are installed, by file name."""
-    pages = {}
-    for program, app in _apps().items():
-        texts = dict(_help_texts(finished(app), program))
-        if program == "cv":
-            texts = {program: texts[program]} | dict(_texts_of_verbs())
-        pages[f"{program}.1"] = manual_page(program, 1, texts)
-    for server in SERVERS:
-        told = subprocess.run(
-            [_program(server), "--help"],
-            capture_output=True, text=True, check=False, env=os.environ | {"COLUMNS": str(HELP_WIDTH)},
-        )  # fmt: skip
-        if told.returncode == 0:
-            pages[f"{server}.8"] = manual_page(server, 8, {server: told.stdout})
-    return pages
-
-
-def _texts_of_verbs() -> Iterator[tuple[str, str]]:
-    for verb in installed_verbs().values():
-        try:
-            app = build_app({verb.name: verb}, verb)
-        except ModuleNotFoundError:
-            continue
-        yield from list(_help_texts(finished(app), "cv"))[1:]
-
-
-def _help_texts(command: Command, path: str) -> Iterator[tuple[str, str]]:
-    """The help of the command ``path`` and of all its sub-commands."""
-    context = command.make_context(
-        path, [], resilient_parsing=True, terminal_width=HELP_WIDTH, max_content_width=HELP_WIDTH
-    )
-    yield path, command.get_help(context)
-    if isinstance(command, TyperGroup):
-        for name, inner in command.commands.items():
-            assert isinstance(inner, Command)
-            yield from _help_texts(inner, f"{path} {name}")
+    general = {"Environment": list(commandtree.ENVIRONMENT.items()), "Exit status": commandtree.exit_codes()}
+    mount_options = {"Mount options": commandtree.mount_options()}
+    return {
+        "cv.1": troff(commandtree.cv(installed_verbs()), 1, general),
+        "cvmount.1": troff(commandtree.mount_program("cvmount"), 1, mount_options | general),
+        "cvumount.1": troff(commandtree.mount_program("cvumount"), 1, general),
+    } | {f"{server.name}.8": troff(server, 8) for server in commandtree.servers()}

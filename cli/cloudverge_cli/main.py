@@ -10,6 +10,7 @@ import typer
 from cloudverge_cli.catalog import Verb, installed_verbs
 from cloudverge_cli.exits import INTERRUPTED, is_foreign, missing_extra
 from cloudverge_cli.running import complain, new_app, run_app
+from cloudverge_cli.tasks import VerbsByTask
 
 
 def main() -> None:
@@ -20,8 +21,9 @@ def main() -> None:
 def run(arguments: Sequence[str], verbs: dict[str, Verb]) -> int:
     """Run one command line; returns the exit code. Errors are one line on stderr."""
     chosen = verbs.get(_verb_among(arguments or _being_completed()))
+    is_listed = chosen is None or not arguments or arguments[0] != chosen.name
     try:
-        return run_app(build_app(verbs, chosen), "cv", arguments)
+        return run_app(build_app(verbs, chosen, is_listed=is_listed), "cv", arguments)
     except ModuleNotFoundError as error:
         if chosen is None or not is_foreign(error):
             raise
@@ -40,15 +42,15 @@ def _being_completed() -> list[str]:
     return typed.split()[1:]
 
 
-def build_app(verbs: dict[str, Verb], chosen: Verb | None) -> typer.Typer:
+def build_app(verbs: dict[str, Verb], chosen: Verb | None, *, is_listed: bool = True) -> typer.Typer:
     """The typer app: the chosen verb completely, the others only with name and help."""
     app = new_app("CloudVerge: a network filesystem. cvmount ~/cloud mounts your space; cv does the rest.")
-    app.callback()(_nothing)
+    app.callback(cls=VerbsByTask)(_nothing)
     for verb in verbs.values():
         if verb is chosen:
             _add(app, verb.name, verb.load())
-        else:
-            app.command(verb.name, help=verb.summary())(_not_chosen(verb))
+        else:  # reading the help of all verbs takes longer than most commands
+            app.command(verb.name, help=verb.summary() if is_listed else "")(_not_chosen(verb))
     return app
 
 

@@ -1,56 +1,65 @@
-"""Makes manual pages from the help texts of the programs. Pure.
-
-Both typer and argparse print paragraphs, then headings that end with a colon, each followed by a list. A list item is
-a term and its meaning, either on the same line after two spaces, or on the next lines, indented further.
-"""
+"""Writes manual pages in troff. Pure."""
 
 import re
+from dataclasses import replace
 from typing import Final
 
-_TERM: Final = re.compile(r"  (\S.*?)(?:  +(.*))?")
-HELP_WIDTH: Final = 200  # wide enough to keep each meaning on the line of its term
+from cloudverge_cli.commandtree import Rows, Topic
+
+_ITEM: Final = re.compile(r"^  (\S.*?)(?:  +(.*))?$((?:\n   +.*)*)", re.MULTILINE)
+HELP_WIDTH: Final = 200  # for ``manual_page``: wide enough to keep each meaning on the line of its term
 
 
-def manual_page(name: str, section: int, texts: dict[str, str]) -> str:
-    """The page of a program, from its help text and those of its commands ("cv status"); the first is its own."""
-    (usage, text), *others = (_split(text) for text in texts.values())
-    summary = " ".join(text.partition("\n\n")[0].split()).rstrip(".")
+def troff(program: Topic, section: int, appendices: dict[str, Rows] | None = None) -> str:
+    """The page of a program and all its commands. Each appendix becomes a section at the end."""
     lines = [
-        f'.TH "{name.upper()}" {section} "" CloudVerge',
+        f'.TH "{program.name.upper()}" {section} "" CloudVerge',
         ".SH NAME",
-        f"{_plain(name)} \\- {_plain(summary)}",
+        f"{_plain(program.name)} \\- {_plain(program.summary.rstrip('.'))}",
+        *(".SH SYNOPSIS", _plain(program.usage), ".SH DESCRIPTION", *_body(program)),
     ]
-    lines += [".SH SYNOPSIS", _plain(usage), ".SH DESCRIPTION", *_body(text)]
-    for command, (usage, text) in zip([*texts][1:], others, strict=True):
-        lines += [f'.SH "{command.upper()}"', f".B {_plain(usage)}", ".PP", *_body(text)]
+    for command in program.descendants():
+        lines += [f'.SH "{command.name.upper()}"', f".B {_plain(command.usage)}", *_body(command)]
+    for heading, rows in (appendices or {}).items():
+        lines += [f'.SH "{heading.upper()}"', *_list(rows)]
     return "\n".join(lines) + "\n"
 
 
-def _split(text: str) -> tuple[str, str]:
-    """The usage, without the word "usage", and the rest."""
-    usage, _, rest = text.partition("\n\n")
-    return usage.partition(": ")[2], rest.strip("\n")
-
-
-def _body(text: str) -> list[str]:
-    lines: list[str] = []
-    in_list = False
-    for line in text.splitlines():
-        term = _TERM.fullmatch(line) if in_list else None
-        if line.endswith(":") and not line.startswith(" "):
-            in_list = True
-            lines.append(f'.SS "{line[:-1].capitalize()}"')
-        elif term is not None:
-            lines += [".TP", f".B {_plain(term[1])}", *([_plain(term[2])] if term[2] else [])]
-        elif not line.strip():
-            lines.append(".PP")
-        else:
-            in_list = in_list and line.startswith(" ")
-            lines.append(_plain(line.strip()))
+def _body(topic: Topic) -> list[str]:
+    lines = []
+    for paragraph in filter(str.strip, topic.text.split("\n\n")):
+        lines += [".PP", _plain(paragraph)]
+    for heading, rows in topic.lists.items():
+        lines += [f'.SS "{heading}"', *_list(rows)]
     return lines
 
 
+def _list(rows: Rows) -> list[str]:
+    return [line for term, meaning in rows for line in (".TP", f".B {_plain(term)}", _plain(meaning)) if line]
+
+
 def _plain(text: str) -> str:
-    """Text with the special characters of troff escaped."""
-    escaped = text.replace("\\", "\\e").replace("-", "\\-")
+    """One line, with the special characters of troff escaped."""
+    escaped = " ".join(text.split()).replace("\\", "\\e").replace("-", "\\-").replace('"', "\\(dq")
     return f"\\&{escaped}" if escaped.startswith((".", "'")) else escaped
+
+
+def manual_page(name: str, section: int, texts: dict[str, str]) -> str:
+    """The page of a program of which only the output of ``--help`` is known: first its own, then its commands'."""
+    program, *commands = (_from_help(command, text) for command, text in texts.items())
+    return troff(replace(program, name=name, below=tuple(commands)), section)
+
+
+def _from_help(name: str, text: str) -> Topic:
+    """typer and argparse print the usage, paragraphs, and lists below headings that end with a colon."""
+    usage, *blocks = text.split("\n\n")
+    paragraphs, lists = [], {}
+    for block in blocks:
+        heading, _, items = block.partition("\n")
+        if heading.endswith(":") and not heading.startswith(" "):
+            lists[heading[:-1].capitalize()] = [
+                (term, own + more) for term, own, more in _ITEM.findall(items)
+            ]
+        else:
+            paragraphs.append(block)
+    return Topic(name, usage.partition(": ")[2], "\n\n".join(paragraphs), lists)

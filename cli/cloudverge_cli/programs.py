@@ -15,7 +15,7 @@ import typer
 from cloudverge_cli.exits import is_foreign, missing_extra
 from cloudverge_cli.running import new_app, run_app
 
-COMMAND_LINES: Final = "cloudverge_mount.commands.commandline"
+COMMAND_LINES: Final = "cloudverge_cli.commands.commandline"
 
 
 def _run(program: str, module: str) -> None:
@@ -78,4 +78,4 @@ def cvumount() -> None:
 
 def fstab() -> None:
     """``mount.fuse.cloudverge``."""
-    _run("mount.fuse.cloudverge", "cloudverge_mount.commands.mounthelper")
+    _run("mount.fuse.cloudverge", "cloudverge_cli.commands.mounthelper")

@@ -15,11 +15,10 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
-import trio
-
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 
 ROOM_BYTES: Final = 1024 * 1024  # a disk with this much free space is not full
+CACHEDIR_TAG: Final = "Signature: 8a477f597d28d172789f06886806bc55\n"
 Segments = Callable[[], Sequence[Path]]  # the files of one folder, the newest last
 
 
@@ -52,7 +51,10 @@ class LocalDisk:
     """``segments``: the files of the spill and of the journal."""
 
     def __init__(self, segments: Iterable[Segments]) -> None:
+        import trio  # cv status needs only the functions of this module, and must start quickly
+
         self._segments = tuple(segments)
+        self._in_thread = trio.to_thread.run_sync
         self._synced: set[Path] = set()
         self._syncing = trio.Lock()
         self._begun = self._done = 0  # number of the last sync that began, and of the last that succeeded
@@ -80,7 +82,7 @@ class LocalDisk:
             if not self._done:  # the folders may be new
                 folders.update(above for path in todo for above in path.parents)
             try:
-                gone = await trio.to_thread.run_sync(_sync_all, todo, sorted(folders, reverse=True))
+                gone = await self._in_thread(_sync_all, todo, sorted(folders, reverse=True))
                 for path in gone.intersection(path for segments in self._segments for path in segments()):
                     raise FileNotFoundError(errno.ENOENT, "another program has deleted this file", str(path))
             except OSError as error:
@@ -109,6 +111,23 @@ def _sync_all(files: Iterable[Path], folders: Iterable[Path]) -> set[Path]:
         with contextlib.suppress(FileNotFoundError, PermissionError):
             sync_path(path)
     return gone
+
+
+def write_durably(path: Path, data: bytes) -> None:
+    """Replace a file atomically. Raises OSError."""
+    scratch = path.with_suffix(".new")
+    with scratch.open("wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+    scratch.replace(path)
+    sync_path(path.parent)
+
+
+def tag_as_cache(folder: Path) -> None:
+    """Tell backup programs to skip this folder."""
+    with contextlib.suppress(OSError):
+        (folder / "CACHEDIR.TAG").write_text(CACHEDIR_TAG)
 
 
 def sync_tree(top: Path) -> None:

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives import serialization
 
 from cloudverge_embedded.settings import Wish
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_wire.publicurl import networks_in, public_url
 
 
 def with_links(wish: Wish, certificate: Path | None, key: Path | None, url: str | None) -> Wish:
@@ -29,6 +30,40 @@ def with_links(wish: Wish, certificate: Path | None, key: Path | None, url: str 
     name = name_for_links(certificate, key, urlsplit(url or "").hostname or wish.listen or "")
     files = {"certificate": str(certificate), "certificate_key": str(key)}
     return msgspec.structs.replace(wish, links_url=url or f"https://{name}", **files)
+
+
+def with_one_address(wish: Wish, certificate: Path | None, key: Path | None, stored_url: str) -> Wish:
+    """``with_links`` for a cluster that has or gets a one address. Raises Refused if the options cannot work."""
+    if (certificate is None) != (key is None):
+        raise Refused(Code.INVALID, "--certificate and --key belong together: one is missing")
+    if certificate is None or key is None:
+        without = None if wish.public_url is None else ""  # a proxy has the certificate
+        return msgspec.structs.replace(wish, certificate=without, certificate_key=without)
+    certificate, key = certificate.expanduser().absolute(), key.expanduser().absolute()
+    host, names = urlsplit(wish.public_url or stored_url).hostname or "", _names_in(_load(certificate, key))
+    if host not in names and f"*.{host.partition('.')[2]}" not in names:
+        raise Refused(
+            Code.INVALID,
+            f"the certificate {certificate} is for {', '.join(names) or 'no host'}, not for {host}",
+        )
+    name_for_links(certificate, key, host)
+    return msgspec.structs.replace(wish, certificate=str(certificate), certificate_key=str(key))
+
+
+def with_addresses(
+    wish: Wish, certificate: Path | None, key: Path | None, links_url: str | None, stored_url: str
+) -> Wish:
+    """The wish with checked addresses, and with the certificate for them. Raises Refused."""
+    try:
+        networks_in(wish.trusted_proxy or "")
+        wish = msgspec.structs.replace(wish, public_url=wish.public_url and public_url(wish.public_url))
+    except ValueError as error:
+        raise Refused(Code.INVALID, str(error)) from None
+    if not (stored_url if wish.public_url is None else wish.public_url):
+        return with_links(wish, certificate, key, links_url or ("" if stored_url else links_url))
+    if links_url:
+        raise Refused(Code.INVALID, "links begin with the address of --url: leave out --links-url")
+    return with_one_address(msgspec.structs.replace(wish, links_url=links_url), certificate, key, stored_url)
 
 
 def name_for_links(certificate: Path, key: Path, host: str, now: datetime.datetime | None = None) -> str:

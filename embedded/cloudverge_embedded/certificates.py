@@ -14,6 +14,7 @@ import socket
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -44,7 +45,10 @@ def ensure_certificates(
     now = now or datetime.datetime.now(datetime.UTC)
     authority = _Authority.load(folder) or _Authority.make(folder, settings.cluster, now)
     names = {settings.host, LOOPBACK, "::1", "localhost", socket.gethostname()}
-    return [name for name in server_names(settings) if _ensure(folder, name, authority, names, now)]
+    # Inside a tunnel, clients know auth by the name of the one address.
+    more = {"auth": {urlsplit(settings.public_url).hostname or settings.host}}
+    wanted = {name: names | more.get(name, set()) for name in server_names(settings)}
+    return [name for name, its_names in wanted.items() if _ensure(folder, name, authority, its_names, now)]
 
 
 def fingerprint(certificate: bytes) -> str:

@@ -16,7 +16,7 @@ import msgspec
 from cloudverge_embedded.atomicfile import read_optional
 from cloudverge_embedded.folder import lacks_disk
 from cloudverge_embedded.logs import tail
-from cloudverge_embedded.plan import PASSED_FOLDER, ChildSpec, Finished, PostmasterFile, ReadyFile
+from cloudverge_embedded.plan import HOLD, PASSED_FOLDER, ChildSpec, Finished, PostmasterFile, ReadyFile
 from cloudverge_embedded.postgres import evict_leftovers
 from cloudverge_embedded.processes import Identity, leash
 from cloudverge_embedded.restarts import PROVEN_AFTER_S, Phase, Standing, pause_s
@@ -39,6 +39,7 @@ class Child:
         self.requested = False
         self.trouble: str | None = None  # why the last start failed; None: it did not
         self._process: subprocess.Popen[bytes] | None = None
+        self._held: subprocess.Popen[bytes] | None = None  # it has done nothing yet, so it does not count
         self._started_s = 0.0
         self._failures = 0
         self._due_s = 0.0
@@ -72,6 +73,7 @@ class Child:
 
     def end(self, now_s: float) -> None:
         """Ask the process to stop. ``poll`` kills it if that takes too long."""
+        self.drop_held()
         if self._process:
             self._replaced_by_s = now_s + _REPLACE_LIMIT_S
             self.signal_stop()
@@ -82,12 +84,34 @@ class Child:
             self.requested, self.trouble = True, None
             self._failures, self._due_s = 0, 0.0
 
+    def hold(self) -> None:
+        """Let the process load its modules, which is most of its start, and then wait for ``start``."""
+        if self._held is None:
+            with contextlib.suppress(OSError, subprocess.SubprocessError):  # ``start`` reports it
+                self._held = self._launch(is_held=True)
+
+    def drop_held(self) -> None:
+        """End the process that waits for ``start``."""
+        held, self._held = self._held, None
+        if held and held.stdin:
+            held.stdin.close()
+            held.kill()
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                held.wait(_KILL_LIMIT_S)
+
+    def _release(self) -> subprocess.Popen[bytes] | None:
+        """Let the held process go on, and return it."""
+        held, self._held = self._held, None
+        if held and held.stdin:
+            with held.stdin, contextlib.suppress(BrokenPipeError):  # ``poll`` reports its end
+                os.write(held.stdin.fileno(), b"\n")
+        return held
+
     def start(self, now_s: float) -> None:
         """Start the process. If it cannot be started, this counts as a failure."""
         self._started_s = now_s
         try:
-            self._prepare()
-            self._process = _spawn(self.spec)
+            self._process = self._release() or self._launch(is_held=False)
         except (OSError, subprocess.SubprocessError) as error:
             self._failed(f"{self.spec.name} could not be started: {error}", now_s)
             return
@@ -126,7 +150,7 @@ class Child:
                 self._process.wait(_KILL_LIMIT_S)
             self._process = self.identity = None
 
-    def _prepare(self) -> None:
+    def _launch(self, is_held: bool) -> subprocess.Popen[bytes]:
         ready = self.spec.ready
         if isinstance(ready, ReadyFile):
             ready.path.unlink(missing_ok=True)
@@ -134,6 +158,7 @@ class Child:
             evict_leftovers(ready.path.parent)
         else:
             self.spec.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        return _spawn(self.spec, is_held)
 
     def _became_ready(self) -> None:
         self.phase, self.requested, self.trouble = Phase.READY, False, None
@@ -174,18 +199,18 @@ def _is_ready(spec: ChildSpec, pid: int) -> bool:
             return False
 
 
-def _spawn(spec: ChildSpec) -> subprocess.Popen[bytes]:
+def _spawn(spec: ChildSpec, is_held: bool) -> subprocess.Popen[bytes]:
     log = os.open(spec.log, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
     shared = _open_folder(spec.shared_folder)
     account = spec.account
     try:
         return subprocess.Popen(
             _with_folder(spec.argv, shared),
-            stdin=subprocess.DEVNULL,
+            stdin=subprocess.PIPE if is_held else subprocess.DEVNULL,
             stdout=log,
             stderr=log,
             cwd=spec.working_folder,
-            env=_environment() | spec.environment,
+            env=_environment() | spec.environment | ({HOLD: "1"} if is_held else {}),
             pass_fds=shared,
             user=account.uid if account else None,
             group=account.gid if account else None,

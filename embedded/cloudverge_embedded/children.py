@@ -12,6 +12,7 @@ from cloudverge_embedded.restarts import Phase, to_start
 from cloudverge_embedded.settings import Restart
 
 _POLL_S = 0.02
+_HELD_MAX = 8  # more would only delay those that they wait for
 
 
 class Fleet:
@@ -50,6 +51,17 @@ class Fleet:
         standings = [child.standing for child in self._able]
         for name in to_start(standings, self.restart, now_s):
             self.children[name].start(now_s)
+        self._hold_waiting()
+
+    def _hold_waiting(self) -> None:
+        """Requested children that wait for others load meanwhile."""
+        waiting = [child for child in self._able if child.requested and child.phase is Phase.DOWN]
+        early = [child for child in waiting if child.spec.loads_early and not child.trouble][:_HELD_MAX]
+        for child in self.children.values():
+            if child in early:
+                child.hold()
+            else:
+                child.drop_held()
 
     @property
     def _able(self) -> list[Child]:
@@ -78,6 +90,8 @@ class Fleet:
 
     def stop(self, grace_s: float) -> None:
         """Stop all children: first those on which no others depend."""
+        for child in self.children.values():
+            child.drop_held()
         first = [child for child in self.children.values() if child.spec.stops_first]
         _stop_group([*first, *self._leaving], grace_s)
         depths = {name: self._depth(name) for name in self.children}

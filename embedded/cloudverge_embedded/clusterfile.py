@@ -9,7 +9,7 @@ import msgspec
 from cloudverge_embedded.atomicfile import read_optional, write_json
 from cloudverge_embedded.folder import CA_NAME, Folder
 from cloudverge_embedded.plan import AUTH, DATABASE, METASERVER, ChildSpec
-from cloudverge_embedded.settings import WEB, Settings
+from cloudverge_embedded.settings import Settings
 
 Report = dict[str, object]
 _KEPT = ("auth_url", "metaserver_url", "metaserver_frames", "dsn")
@@ -40,7 +40,8 @@ def build_report(
         "auth_url": settings.url(AUTH),
         "metaserver_url": settings.url(METASERVER),
         "metaserver_frames": settings.frames(METASERVER),
-        "web_url": settings.url(WEB) if settings.web else None,
+        "web_url": settings.web_url if settings.web else None,
+        "url": settings.public_url or None,
         "dsn": dsn,
         "ca": CA_NAME if settings.tls else None,
         "replicas": settings.replicas,

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import msgspec
@@ -27,7 +27,7 @@ from cloudverge_embedded.locks import holder_of, wait_for_lock
 from cloudverge_embedded.logs import tail
 from cloudverge_embedded.owndatabase import check_data_folder
 from cloudverge_embedded.plan import POSTGRES
-from cloudverge_embedded.ports import check_host, check_reachable, settle_ports, worth_keeping
+from cloudverge_embedded.ports import Reserved, check_host, check_reachable, settle_ports, worth_keeping
 from cloudverge_embedded.postgresuser import postgres_account
 from cloudverge_embedded.secretfiles import (
     external_dsn,
@@ -57,8 +57,8 @@ def bring_up(root: Path, wish: Wish) -> Report:
         with wait_for_lock(folder.up_lock, _LOCK_LIMIT_S):
             _prepare(folder, wish)
         tell_systemd(folder, "restart", unit)  # "start" does nothing while systemd takes the unit for active
-    with wait_for_lock(folder.up_lock, _LOCK_LIMIT_S):
-        supervisor = _prepare(folder, wish)
+    with wait_for_lock(folder.up_lock, _LOCK_LIMIT_S), closing(Reserved()) as reserved:
+        supervisor = _prepare(folder, wish, reserved)
         request = Request(secrets.token_hex(8))
         write_json(folder.request_file, request)
         if supervisor is None or not _ask_running(folder, supervisor, request):
@@ -69,7 +69,7 @@ def bring_up(root: Path, wish: Wish) -> Report:
     return report
 
 
-def _prepare(folder: Folder, wish: Wish) -> int | None:
+def _prepare(folder: Folder, wish: Wish, reserved: Reserved | None = None) -> int | None:
     """Check the cluster's data and store the wish; returns the pid of a running supervisor."""
     supervisor = holder_of(folder.supervisor_lock)
     if supervisor is None:
@@ -79,7 +79,7 @@ def _prepare(folder: Folder, wish: Wish) -> int | None:
     old, given = Settings.load(folder), external_dsn()
     if old and old.external_database and given and given.encode() != read_optional(folder.dsn_file("owner")):
         asyncio.run(check_dsn(folder, old, given))  # before it replaces the DSN that works
-    settle_folder(folder, wish, is_running=supervisor is not None)
+    settle_folder(folder, wish, is_running=supervisor is not None, reserved=reserved)
     if supervisor is None and not (old.external_database if old else given):
         remember(folder.postgres_data, find_binaries(folder.postgres_data, postgres_account(folder.postgres)))
     return supervisor
@@ -133,7 +133,7 @@ def check_free(folder: Folder) -> None:
         )
 
 
-def settle_folder(folder: Folder, wish: Wish, is_running: bool) -> None:
+def settle_folder(folder: Folder, wish: Wish, is_running: bool, reserved: Reserved | None = None) -> None:
     """Update the settings, secrets and ports on disk according to the wish."""
     old = Settings.load(folder)
     given = external_dsn()
@@ -150,7 +150,9 @@ def settle_folder(folder: Folder, wish: Wish, is_running: bool) -> None:
     if new.listen and (old is None or old.listen != new.listen):
         check_reachable(new.listen)
     kept = new.ports if is_running else worth_keeping(old, new) if old else {}
-    ports = settle_ports(new, kept, random.SystemRandom())
+    ports = settle_ports(new, kept, random.SystemRandom(), reserved)
+    if reserved is not None:
+        reserved.keep(ports.values())
     new = msgspec.structs.replace(new, ports=ports)
     make_secrets(folder)
     if not new.external_database:

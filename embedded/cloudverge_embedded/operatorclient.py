@@ -29,7 +29,9 @@ def ask(
 ) -> T:
     """The answer of a server. Raises the server's refusal as an error, or Unavailable."""
     headers = {"Authorization": f"Bearer {folder.join_token.read_text().strip()}"}
-    trusted = ssl.create_default_context(cafile=folder.ca_certificate) if url.startswith("https:") else True
+    trusted = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # trusts nobody; httpx would load all authorities
+    if url.startswith("https:"):
+        trusted = ssl.create_default_context(cafile=folder.ca_certificate)
     try:
         with httpx.Client(verify=trusted, timeout=timeout_s, trust_env=False) as http:
             answer = http.request(method, url, json=body, headers=headers)

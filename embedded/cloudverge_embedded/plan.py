@@ -11,7 +11,7 @@ from pathlib import Path
 
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.postgresuser import Account
-from cloudverge_embedded.settings import LINKS, WEB, Settings, chunkserver_names
+from cloudverge_embedded.settings import FRONT, LINKS, LOOPBACK, WEB, Settings, chunkserver_names
 
 POSTGRES = "postgres"
 DATABASE = "database"
@@ -19,6 +19,7 @@ AUTH = "auth"
 METASERVER = "metaserver-1"
 
 PASSED_FOLDER = "{folder}"  # in argv: stands for the path of the shared folder in the child
+HOLD = "CLOUDVERGE_HOLD"  # with this variable, a server does nothing until its stdin has a byte
 
 START_LIMIT_S = 90.0  # after a reboot, a slow machine starts all of them at once
 POSTGRES_START_LIMIT_S = 120.0  # it may have a long log to recover from
@@ -65,6 +66,9 @@ class ChildSpec:
     stop_signal: signal.Signals = signal.SIGTERM
     start_limit_s: float = START_LIMIT_S
     stops_first: bool = False  # it sends its last changes to all the others
+    loads_early: bool = (
+        False  # it obeys HOLD, so it can load its modules before those that it needs are ready
+    )
 
 
 def server_plan(folder: Folder, settings: Settings, python: str) -> list[ChildSpec]:
@@ -88,6 +92,7 @@ def server_plan(folder: Folder, settings: Settings, python: str) -> list[ChildSp
 
 
 def _auth(folder: Folder, settings: Settings, python: str) -> ChildSpec:
+    links_url = settings.public_url or settings.links_url
     options = (
         "--dsn-file", str(folder.dsn_file("auth")),
         "--cluster-id", settings.cluster,
@@ -95,8 +100,9 @@ def _auth(folder: Folder, settings: Settings, python: str) -> ChildSpec:
         "--admin-invite-file", str(folder.admin_invitation),
         "--metaserver", settings.frames(METASERVER) or "",
         "--metaserver-url", settings.url(METASERVER),
-        *(("--links-url", settings.links_url) if settings.links_url else ()),
-        *(("--web-url", settings.url(WEB)) if settings.web else ()),
+        *(("--links-url", links_url) if links_url else ()),
+        *(("--web-url", settings.web_url) if settings.web else ()),
+        *(("--url", settings.public_url) if settings.public_url else ()),
         *(("--ca-key-file", str(folder.ca_key)) if settings.tls else ()),
     )  # fmt: skip
     return _server(folder, settings, AUTH, (python, "-P", "-m", "cloudverge_auth", *options), (DATABASE,))
@@ -110,7 +116,7 @@ def _metaserver(folder: Folder, settings: Settings, python: str) -> ChildSpec:
         "--mark-file", str(folder.home_of(METASERVER) / "mark.json"),
         "--replicas", str(settings.replicas),
         *(("--retention", settings.retention) if settings.retention else ()),
-        *(("--links-port", str(settings.ports[LINKS])) if settings.links_url else ()),
+        *(("--links-port", str(settings.ports[LINKS])) if settings.has_links_port else ()),
         *(("--links-certificate", settings.certificate, "--links-key", settings.certificate_key)
           if settings.certificate else ()),
     )  # fmt: skip
@@ -124,8 +130,25 @@ def _web(folder: Folder, settings: Settings, python: str) -> ChildSpec:
         "--data-dir", str(folder.home_of(WEB)),
         "--auth-url", settings.url(AUTH),
         "--join-token-file", str(folder.join_token),
+        *_front_flags(settings),
     )  # fmt: skip
     return _server(folder, settings, WEB, (python, "-P", "-m", "cloudverge_web", *options), (AUTH,))
+
+
+def _front_flags(settings: Settings) -> tuple[str, ...]:
+    """Without a certificate, only a proxy on this machine can reach the port of the one address."""
+    has_own_proxy = settings.public_url and not settings.certificate
+    proxies = ",".join(filter(None, (LOOPBACK if has_own_proxy else "", settings.trusted_proxy)))
+    trusted = ("--trusted-proxy", proxies) if proxies else ()
+    if not settings.public_url:
+        return trusted
+    return (
+        "--url", settings.public_url,
+        "--proxy-port" if has_own_proxy else "--public-port", str(settings.ports[FRONT]),
+        "--metaserver", settings.frames(METASERVER) or "",
+        "--metaserver-url", settings.url(METASERVER),
+        *trusted,
+    )  # fmt: skip
 
 
 def _chunkserver(folder: Folder, settings: Settings, python: str, name: str) -> ChildSpec:
@@ -158,6 +181,7 @@ def _server(
         frames=settings.frames(name),
         working_folder=folder.home_of(name),
         stops_first=name == WEB,
+        loads_early=True,
     )
 
 

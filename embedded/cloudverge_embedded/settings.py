@@ -22,6 +22,7 @@ DEFAULT_REPLICAS = 2
 LOOPBACK = "127.0.0.1"
 LINKS = "links"  # the port for browsers that open links
 WEB = "web"
+FRONT = "front"  # the port of the web server at which the requests for the one address arrive
 HOST_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?(\.[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?)*")
 
 
@@ -47,6 +48,8 @@ class Wish(msgspec.Struct, frozen=True):
     backups: str | None = None
     retention: str | None = None
     web: bool | None = None
+    public_url: str | None = None
+    trusted_proxy: str | None = None
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -68,6 +71,8 @@ class Settings(msgspec.Struct, frozen=True):
     retention: str = ""  # which earlier states of files to keep; "": the metaserver's default
     web: bool = True  # whether to serve the web page
     removed: tuple[int, ...] = ()  # numbers up to ``chunkservers`` whose disks were taken out
+    public_url: str = ""  # the one address; "": there is none
+    trusted_proxy: str = ""  # addresses or networks, with commas
 
     @property
     def host(self) -> str:
@@ -85,12 +90,26 @@ class Settings(msgspec.Struct, frozen=True):
             self.certificate_key,
             self.links_url,
             self.web,
+            self.public_url,
+            self.trusted_proxy,
         )
+
+    @property
+    def has_links_port(self) -> bool:
+        """Whether the metaserver listens for browsers. Earlier links work on, unless the one address has their port."""
+        ports = {urlsplit(url).port or 443 for url in (self.links_url, self.public_url)}
+        return bool(self.links_url) and not (self.public_url and self.certificate and len(ports) == 1)
+
+    @property
+    def web_url(self) -> str:
+        """The address of the web page for users."""
+        return self.public_url or self.url(WEB)
 
     def url(self, name: str) -> str:
         """The HTTP address of one server. Browsers reach the web page by the name in their certificate."""
         if name == WEB and self.certificate:
-            return f"https://{urlsplit(self.links_url).hostname}:{self.ports[name]}"
+            host = urlsplit(self.public_url or self.links_url).hostname or self.host
+            return f"https://{_bracketed(host)}:{self.ports[name]}"
         return f"{'https' if self.tls else 'http'}://{_bracketed(self.host)}:{self.ports[name]}"
 
     def frames(self, name: str) -> str | None:
@@ -149,14 +168,25 @@ def settle(old: Settings | None, wish: Wish, cluster: str, external_database: bo
 def _with_network(settings: Settings, wish: Wish) -> Settings:
     if wish.listen is not None:
         _check_address(wish.listen)
-    named = ("listen", "port", "certificate", "certificate_key", "links_url", "backups", "web")
+    named: tuple[str, ...] = (
+        "listen",
+        "port",
+        "certificate",
+        "certificate_key",
+        "links_url",
+        "backups",
+        "web",
+    )
+    named += ("public_url", "trusted_proxy")
     asked = {name: value for name in named if (value := getattr(wish, name)) is not None}
     new = msgspec.structs.replace(settings, **asked)
-    if new.certificate and not new.listen:
+    if new.public_url and not new.web:
+        raise Refused(Code.INVALID, "the web server answers at the address of --url: add --web")
+    if new.certificate and not new.listen and not new.public_url:
         raise Refused(
             Code.INVALID, "--certificate needs a cluster that other machines can reach: add --listen ADDRESS"
         )
-    return msgspec.structs.replace(new, tls=settings.tls or wish.tls or bool(new.listen))
+    return msgspec.structs.replace(new, tls=settings.tls or wish.tls or bool(new.listen or new.public_url))
 
 
 def _check_address(address: str) -> None:
@@ -195,6 +225,7 @@ def port_names(settings: Settings) -> list[str]:
     """The names of all ports of a cluster."""
     framed = ["metaserver-1", *chunkserver_names(settings)]
     own_database = [] if settings.external_database else ["postgres"]
-    links = [LINKS] if settings.links_url else []
+    links = [LINKS] if settings.has_links_port else []
     web = [WEB] if settings.web else []
+    web += [FRONT] if settings.public_url else []
     return [*own_database, "auth", *framed, *(f"{name}.frames" for name in framed), *links, *web]

@@ -26,6 +26,7 @@ from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.locks import wait_for_lock
 from cloudverge_embedded.logs import Forgiving, turn_over
 from cloudverge_embedded.plan import POSTGRES, ChildSpec, server_plan
+from cloudverge_embedded.ports import Reserved
 from cloudverge_embedded.postgres import create_data_folder, evict_leftovers, postgres_spec
 from cloudverge_embedded.postgresuser import postgres_account
 from cloudverge_embedded.processes import Identity, stop
@@ -73,6 +74,7 @@ class Supervisor:
     def __init__(self, folder: Folder) -> None:
         self._folder = folder
         self._fleet = Fleet()
+        self._reserved = Reserved()
         self._settings: Settings | None = None
         self._pending: str | None = None
         self._fault: str | None = None  # why there is no plan for the pending request
@@ -118,6 +120,7 @@ class Supervisor:
         except (CloudVergeError, OSError) as error:
             self._fault = str(error)
             return
+        self._reserved.keep(self._settings.ports.values())
         self._fleet.follow(specs, self._settings.restart)
         self._fleet.request()
 
@@ -180,6 +183,7 @@ class Supervisor:
     def _stop(self) -> None:
         log.warning("stopping")
         self._fleet.stop(_STOP_GRACE_S)
+        self._reserved.close()
         self._publish({}, None)
 
 

@@ -7,7 +7,7 @@ import asyncpg  # noqa: F401  report a missing extra here, not in a child's log
 import msgspec
 import typer
 
-from cloudverge_embedded.browsercertificate import with_links
+from cloudverge_embedded.browsercertificate import with_addresses
 from cloudverge_embedded.certificates import fingerprint
 from cloudverge_embedded.clusterfile import Report
 from cloudverge_embedded.disks import missing_disks
@@ -16,7 +16,7 @@ from cloudverge_embedded.launcher import bring_down, bring_up
 from cloudverge_embedded.openmounts import check_unused
 from cloudverge_embedded.operatorclient import ask
 from cloudverge_embedded.retentionchange import confirm_retention, with_all_rules
-from cloudverge_embedded.settings import LINKS, LOOPBACK, Restart, Settings, Wish
+from cloudverge_embedded.settings import FRONT, LINKS, LOOPBACK, Restart, Settings, Wish
 from cloudverge_embedded.storagenode import load_node, stop_node
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.retention import POLICY
@@ -54,6 +54,28 @@ _Listen = Annotated[
 _Certificate = Annotated[
     Path | None,
     typer.Option(help="Certificate that browsers trust, for the page and links: the whole chain, in PEM."),
+]
+_Url = Annotated[
+    str | None,
+    typer.Option(
+        "--url",
+        metavar="URL",
+        help="The one address for mounts, commands, the page, links and apps, such as https://files.example.org. "
+        "Turns TLS on. Without --certificate, a proxy on this machine must forward it.",
+    ),
+]
+_TrustedProxy = Annotated[
+    str | None,
+    typer.Option(
+        metavar="ADDRESSES",
+        help="Further proxies whose X-Forwarded-For is believed: addresses or networks, with commas.",
+    ),
+]
+_LinksUrl = Annotated[
+    str | None,
+    typer.Option(
+        help="Beginning of links to files.", show_default="the certificate's name, or the metaserver's URL"
+    ),
 ]
 _Web = Annotated[
     bool | None,
@@ -96,13 +118,9 @@ def up(
     ] = None,
     certificate: _Certificate = None,
     key: Annotated[Path | None, typer.Option(help="The certificate's private key, in PEM.")] = None,
-    links_url: Annotated[
-        str | None,
-        typer.Option(
-            help="Beginning of links to files.",
-            show_default="the certificate's name, or the metaserver's URL",
-        ),
-    ] = None,
+    url: _Url = None,
+    trusted_proxy: _TrustedProxy = None,
+    links_url: _LinksUrl = None,
     backups: _Backups = None,
     retention: _Retention = None,
     web: _Web = None,
@@ -119,9 +137,12 @@ def up(
     wish = Wish(
         chunkservers, replicas, restart, tls, listen, port, backups=saved, retention=retention, web=web
     )
-    wish = with_all_rules(root, with_links(wish, certificate, key, links_url))
-    confirm_retention(root, wish)
+    wish = msgspec.structs.replace(wish, public_url=url, trusted_proxy=trusted_proxy)
     old = Settings.load(Folder(root))
+    wish = with_all_rules(
+        root, with_addresses(wish, certificate, key, links_url, old.public_url if old else "")
+    )
+    confirm_retention(root, wish)
     report = bring_up(root, wish)
     _warn(Folder(root), old, replicas)
     if as_json:
@@ -165,8 +186,9 @@ def _summary(root: Path, report: Report) -> str:
         lines.append(f"in a browser: {report['web_url']} (cv web opens it and signs you in)")
     if ca := report.get("ca"):
         shown = fingerprint((root / str(ca)).read_bytes())
+        where = str(report.get("url") or "").removeprefix("https://") or f"--server {report['auth_url']}"
         lines += [
-            f"sign in on other machines: cv login --server {report['auth_url']} --user NAME",
+            f"sign in on other machines: cv login {where} --user NAME",
             f"fingerprint of its CA: {' '.join(shown[at : at + 4] for at in range(0, len(shown), 4))}",
         ]
         if _can_invite(Folder(root), str(report["auth_url"])):
@@ -174,7 +196,12 @@ def _summary(root: Path, report: Report) -> str:
                 f"invitation for the first administrator, valid once: {Folder(root).admin_invitation}"
             )
     settings = Settings.load(Folder(root))
-    if settings and settings.links_url:
+    if settings and settings.public_url:
+        if not settings.certificate:
+            lines.append(
+                f"let your proxy forward {settings.public_url} to http://{LOOPBACK}:{settings.ports[FRONT]}"
+            )
+    elif settings and settings.links_url:
         lines.append(f"links begin with {settings.links_url}")
         if not settings.certificate:
             lines.append(f"let your web server forward /l/ to http://{LOOPBACK}:{settings.ports[LINKS]}")

@@ -365,10 +365,13 @@ async def _listen(
         shares=Shares(caller_of, USER_BYTES),
         callers=Callers(caller_of),
         frame_bytes=FRAME_BYTES,
+        join_token=cluster.join_token,
     )
     stack.push_async_callback(frames.close)
     app = make_app(cluster, people)
-    http = await serve_http(app, settings.host, settings.port, tls=tls, insecure=settings.insecure)
+    http = await serve_http(
+        app, settings.host, settings.port, tls=tls, insecure=settings.insecure, join_token=cluster.join_token
+    )
     stack.push_async_callback(http.close)
     if settings.links_port:
         await _listen_for_browsers(stack, settings, app)
@@ -380,7 +383,9 @@ async def _listen_for_browsers(stack: AsyncExitStack, settings: MetaSettings, ap
     tls = settings.links_tls
     host = settings.host if tls else "127.0.0.1"
     try:
-        browsers = await serve_http(LinksOnly(app), host, settings.links_port, tls=tls)
+        browsers = await serve_http(
+            LinksOnly(app), host, settings.links_port, tls=tls, is_behind_proxy=tls is None
+        )
     except (ProtocolFault, OSError) as error:
         _log.error("the listener for browsers did not start", port=settings.links_port, why=str(error))
     else:

@@ -1,6 +1,9 @@
-"""The FUSE client: one process and one trio loop for one mount of one space.
+"""The FUSE layer: one process and one trio loop that give one open space to the kernel.
 
-Reading order, from the user to the servers: commands, process, kernel, operations, journal, metadata, filedata,
-account, servers; ``localdisk`` is for all of them. Of the other packages, the mount imports only
+Reading order: process, kernel. Of the other packages, the mount imports only ``cloudverge_client`` and
 ``cloudverge_protocol``. The invariants are in mount/README.md.
 """
+
+from cloudverge_protocol.moved import keep_released_names
+
+keep_released_names()

@@ -14,13 +14,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from cloudverge_client.words.pendingwork import count_in_words
 from cloudverge_embedded.backup.folders import DUMP, Info, OffsiteFiles, load_info
 from cloudverge_embedded.backup.make import client_binaries, make_backup
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.settings import Settings
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
-from cloudverge_mount.process.pendingwork import count_in_words
 from cloudverge_offsite import formats
 from cloudverge_offsite.catalog import Catalog
 from cloudverge_offsite.checking import read_back

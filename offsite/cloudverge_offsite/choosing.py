@@ -7,7 +7,7 @@ from typing import NamedTuple
 from cloudverge_embedded.atomicfile import sync_path
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.folder import Folder
-from cloudverge_mount.process.runningmounts import all_mounts
+from cloudverge_mount.process.runningmounts import all_mounts, with_shares
 from cloudverge_offsite import formats
 from cloudverge_offsite.config import Config, save_config, shares_a_disk
 from cloudverge_offsite.formats import Head, Writer
@@ -59,7 +59,7 @@ async def set_target(
 
 def check_outside(folder: Folder, path: Path, what: str) -> None:
     """Raise Refused if a path would be lost together with the cluster."""
-    for place in (folder.root, *(Path(mount.mountpoint) for mount in all_mounts())):
+    for place in (folder.root, *(Path(mount.mountpoint) for mount in with_shares(all_mounts()))):
         if path.resolve().is_relative_to(place.resolve()):
             raise Refused(
                 Code.INVALID, f"{what} in {place} would be lost with the cluster: choose another place"

@@ -11,15 +11,15 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
+from cloudverge_cli.commands.flags import AsJson, Yes
+from cloudverge_cli.commands.tables import say, show
+from cloudverge_client.words.pendingwork import count_in_words, size_in_words
+from cloudverge_client.words.units import parse_size
 from cloudverge_embedded.atomicfile import write_atomically
 from cloudverge_embedded.backup.commands import existing_cluster
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.folder import Folder, chosen_folder
 from cloudverge_embedded.operatorclient import ClusterFolder
-from cloudverge_mount.commands.flags import AsJson, Yes
-from cloudverge_mount.commands.tables import say, show
-from cloudverge_mount.commands.units import parse_size
-from cloudverge_mount.process.pendingwork import count_in_words, size_in_words
 from cloudverge_offsite import checking, keeping
 from cloudverge_offsite.backingup import back_up, writing
 from cloudverge_offsite.catalog import Catalog

@@ -5,8 +5,8 @@ import sys
 import time
 from pathlib import Path
 
+from cloudverge_cli.commands.terminal import clean
 from cloudverge_embedded.backup.commands import existing_cluster
-from cloudverge_mount.commands.terminal import clean
 from cloudverge_offsite.backingup import back_up
 from cloudverge_offsite.config import needed_config
 from cloudverge_protocol.errors import CloudVergeError

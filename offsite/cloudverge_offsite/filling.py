@@ -16,10 +16,10 @@ from cloudverge_chunkserver.chunks import SealedChunk
 from cloudverge_chunkserver.datafolder import Home
 from cloudverge_chunkserver.posixdisk import PosixDisk
 from cloudverge_chunkserver.sidecar import Header
+from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_embedded.backup.make import connected
 from cloudverge_embedded.folder import Folder, lacks_disk
 from cloudverge_embedded.settings import Settings, chunkserver_names
-from cloudverge_mount.process.pendingwork import size_in_words
 from cloudverge_offsite.chunkfiles import Replica, write_replicas
 from cloudverge_offsite.contents import Parts, Source, in_threads
 from cloudverge_offsite.needs import Need, Needs

@@ -10,9 +10,9 @@ from typing import Annotated, Final
 
 import typer
 
+from cloudverge_cli.commands.tables import say
+from cloudverge_client.words.units import parse_past, show_when
 from cloudverge_embedded.folder import Folder
-from cloudverge_mount.commands.tables import say
-from cloudverge_mount.commands.units import parse_past, show_when
 from cloudverge_offsite.config import address_of, load_config, needed_config, read_key, stored_key
 from cloudverge_offsite.formats import Head, head_name
 from cloudverge_offsite.targets import Address, Target, open_target

@@ -5,7 +5,7 @@ import threading
 import time
 from typing import Final
 
-from cloudverge_mount.process.pendingwork import size_in_words
+from cloudverge_client.words.pendingwork import size_in_words
 
 TERMINAL_EVERY_S: Final = 0.2
 PLAIN_EVERY_S: Final = 30.0

@@ -8,11 +8,11 @@ from typing import Any, Final, NamedTuple
 import asyncpg
 
 from cloudverge_auth.keys import SigningKey
+from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_embedded.backup.make import connected
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.secretfiles import read_dsn
 from cloudverge_metaserver.chunks.rows import chunk_places
-from cloudverge_mount.process.pendingwork import size_in_words
 from cloudverge_offsite.formats import Writer
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import ChunkId, SpaceId

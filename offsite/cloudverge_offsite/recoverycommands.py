@@ -10,12 +10,12 @@ from typing import Annotated
 
 import typer
 
+from cloudverge_cli.commands.tables import say
+from cloudverge_client.words.pendingwork import count_in_words, size_in_words
+from cloudverge_client.words.units import show_when
 from cloudverge_embedded.backup import commands
 from cloudverge_embedded.backup.folders import DUMP, load_info
 from cloudverge_embedded.folder import Folder, chosen_folder, default_root
-from cloudverge_mount.commands.tables import say
-from cloudverge_mount.commands.units import show_when
-from cloudverge_mount.process.pendingwork import count_in_words, size_in_words
 from cloudverge_offsite import exporting, formats
 from cloudverge_offsite.chunkfiles import DiskContents
 from cloudverge_offsite.contents import BackupContents, Source

@@ -5,6 +5,8 @@ Pure: no I/O, no clock, no event loop, no randomness. Time and bytes are passed 
 package may import this one; it imports no other.
 
 Reading order: ``ids``, ``errors``; ``inodes``, ``moments``, ``operations``; ``workset``, ``rules``, ``memoryset``;
-``packedextents``, ``extents``; ``keys``, ``touched``, ``tracking``; ``lockrules``; ``frames``, ``messages``, ``codec``;
-``checksum``, ``receipts``, ``refusals``, ``jsontext``, ``clocks``, ``retention``.
+``packedextents``, ``extents``; ``keys``, ``touched``, ``tracking``; ``lockrules``; ``bufferpool``, ``frames``,
+``messages``, ``codec``; ``checksum``, ``receipts``, ``refusals``, ``jsontext``, ``clocks``, ``retention``.
+
+``moved`` keeps the released names of modules that have moved.
 """

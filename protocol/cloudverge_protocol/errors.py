@@ -1,7 +1,7 @@
 """The errors: one code for each way in which a request can fail, the same in all protocols.
 
-A code never changes. Its class tells who can solve the problem. Packages raise only these errors to each other. One
-module of each program converts them: the mount to errno, HTTP servers to a status, the command line to an exit code.
+A code never changes. Its class tells who can solve the problem. Packages raise only these errors to each other. They
+are converted at the edges: to an errno by ``errno_of``, to a status by HTTP servers, to an exit code by commands.
 Messages are for users: what happened, to which path or server, and what to do next.
 """
 
@@ -129,6 +129,45 @@ def make_error(code: int, message: str = "") -> CloudVergeError:
     except ValueError:
         return Unavailable(Code.INTERNAL, f"unknown error code {code}: {message}")
     return class_of(known)(known, message)
+
+
+_ERRNOS = {
+    Code.NOT_FOUND: errno.ENOENT,
+    Code.EXISTS: errno.EEXIST,
+    Code.NOT_DIR: errno.ENOTDIR,
+    Code.IS_DIR: errno.EISDIR,
+    Code.NOT_EMPTY: errno.ENOTEMPTY,
+    Code.INVALID: errno.EINVAL,
+    Code.NAME_TOO_LONG: errno.ENAMETOOLONG,
+    Code.TOO_MANY_LINKS: errno.EMLINK,
+    Code.CROSS_SPACE: errno.EXDEV,
+    Code.LOOP: errno.ELOOP,
+    Code.NO_ATTR: errno.ENODATA,
+    Code.TOO_BIG: errno.E2BIG,
+    Code.FILE_TOO_BIG: errno.EFBIG,
+    Code.NOT_PERMITTED: errno.EPERM,
+    Code.NOT_SUPPORTED: errno.EOPNOTSUPP,
+    Code.BUSY: errno.EBUSY,
+    Code.STALE: errno.ESTALE,
+    Code.BAD_HANDLE: errno.EBADF,
+    Code.LOCKED: errno.EAGAIN,
+    Code.DEADLOCK: errno.EDEADLK,
+    Code.NO_LOCKS: errno.ENOLCK,
+    Code.BEYOND_END: errno.ENXIO,
+    Code.UNAUTHORIZED: errno.EACCES,
+    Code.FORBIDDEN: errno.EACCES,
+    Code.READ_ONLY: errno.EROFS,
+    Code.FENCED: errno.EIO,
+    Code.SPACE_IN_USE: errno.EIO,
+    Code.QUOTA: errno.EDQUOT,
+    Code.NO_SPACE: errno.ENOSPC,
+    Code.TIMEOUT: errno.ETIMEDOUT,
+}
+
+
+def errno_of(error: CloudVergeError) -> int:
+    """The errno for ``error``. EIO if its code has no errno of its own."""
+    return _ERRNOS.get(error.code, errno.EIO)
 
 
 def file_error(error: OSError, attempt: str = "") -> CloudVergeError:

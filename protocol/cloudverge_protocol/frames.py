@@ -5,21 +5,23 @@ A frame is a prefix of 24 bytes, a header (msgpack) and a body (raw)::
     type u16 | flags u16 | request id u32 | header length u32 | body length u32 |
     CRC-32C of the header u32 | CRC-32C of the 20 bytes before u32          (all little-endian)
 
-The prefix is checked before its lengths are used, and the buffer of a large frame grows with the bytes that arrive. So
-a peer that sends garbage, or announces more than it sends, costs little memory. The body is not covered here: the
-messages that have one carry a checksum per block, which is verified where the bytes are used.
+The prefix is checked before its lengths are used. A large frame gets its buffer from a bounded pool; if that has no
+room, the buffer grows with the bytes that arrive. So peers that send garbage, or announce more than they send, cost
+little memory. The body is not covered here: the messages that have one carry a checksum per block, which is verified
+where the bytes are used.
 
 ``FrameReader`` fits both loops: it says where the next received bytes should go (``get_buffer``), is told how many came
 (``buffer_updated``), and returns complete frames (``next_frame``). Small frames are parsed out of one staging buffer.
 The rest of a large one is received into the frame's own buffer.
 
-Invariants: a reader that has raised stays broken (framing is lost: close the connection); a frame's buffer
-is never reused, so views of it stay valid for as long as somebody holds them.
+Invariants: a reader that has raised stays broken (framing is lost: close the connection); views of a
+frame's buffer stay valid for as long as somebody holds them.
 """
 
 import struct
 from typing import Final, NamedTuple
 
+from cloudverge_protocol.bufferpool import BUFFERS, SMALL_BYTES, BufferPool
 from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.ids import MAX_FRAME_BODY_BYTES, MAX_FRAME_HEADER_BYTES
@@ -29,7 +31,7 @@ _FIXED: Final = struct.Struct("<HHIIII")
 _CRC: Final = struct.Struct("<I")
 PREFIX_BYTES: Final = PREFIX.size
 STAGING_BYTES: Final = 64 * 1024
-FIRST_BYTES: Final = 128 * 1024  # of a large frame's buffer
+FIRST_BYTES: Final = 128 * 1024  # of a buffer that is not from the pool
 GROWTH: Final = 4  # of that buffer, when it is full
 MAX_FRAME_BYTES: Final = MAX_FRAME_HEADER_BYTES + MAX_FRAME_BODY_BYTES
 
@@ -85,7 +87,8 @@ def _parse_prefix(view: memoryview, limit_bytes: int) -> _Prefix:
 class FrameReader:
     """Turns received bytes into frames; see the module's text for the three calls."""
 
-    def __init__(self, limit_bytes: int = MAX_FRAME_BYTES) -> None:
+    def __init__(self, limit_bytes: int = MAX_FRAME_BYTES, pool: BufferPool = BUFFERS) -> None:
+        self._pool = pool
         self.limit_bytes = limit_bytes  # of header and body; a server may start low and raise it after HELLO
         self._staging = memoryview(bytearray(STAGING_BYTES))
         self._start = 0  # staged bytes not yet parsed: [start, end)
@@ -152,7 +155,9 @@ class FrameReader:
         prefix = _parse_prefix(self._staging[self._start : self._start + PREFIX_BYTES], self.limit_bytes)
         self._start += PREFIX_BYTES
         size = prefix.header_bytes + prefix.body_bytes
-        payload = memoryview(bytearray(min(size, FIRST_BYTES)))
+        payload = self._pool.take(size) if size > SMALL_BYTES else None
+        if payload is None:
+            payload = memoryview(bytearray(min(size, FIRST_BYTES)))
         staged = min(size, self._end - self._start)
         payload[:staged] = self._staging[self._start : self._start + staged]
         self._start += staged

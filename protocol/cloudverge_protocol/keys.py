@@ -36,6 +36,7 @@ from cloudverge_protocol.operations import (
     Removexattr,
     Rename,
     Rmdir,
+    Setattr,
     Setxattr,
     Truncate,
     Unlink,
@@ -136,6 +137,9 @@ def then_all(ops: Iterable[Operation], found: Mapping[Name, Dentry]) -> Keys:
     another one needs the chain above the place it goes to.
     """
     keys = Keys()
+    ops = [op for op in ops if type(op) in (Create, Unlink, Rmdir, Rename)]
+    if all(type(op) is Create for op in ops):
+        return keys
     kinds = {dentry.ino: dentry.kind for dentry in found.values()}
     made: dict[InodeId, InodeId] = {}  # folders that this batch makes, and where
     possible, unclear = [op for op in ops if _is_possible(op)], set[InodeId]()
@@ -166,7 +170,14 @@ def _is_possible(op: Operation) -> bool:
 
 
 def _name(op: Operation, keys: Keys) -> None:
+    if type(op) is Setattr:  # the most frequent one: each case that does not match is slow for these classes
+        return keys.inodes.add(op.ino)
     match op:
+        case Write():
+            keys.inodes.add(op.ino)
+            for extent in op.extents:
+                keys.spans.add(_span(op.ino, extent.offset, extent.end))
+            keys.spans.add((op.ino, region_of(op.size), REGION_MAX))
         case Create() | Link() | Unlink() | Rmdir():
             keys.inodes.update((op.parent, op.ino))
             if op.name:
@@ -185,11 +196,6 @@ def _name(op: Operation, keys: Keys) -> None:
             keys.inodes.update((op.src, op.dst))
             keys.spans.add(_span(op.src, op.src_offset, op.src_offset + op.length))
             keys.spans.add(_span(op.dst, op.dst_offset, op.dst_offset + op.length))
-        case Write():
-            keys.inodes.add(op.ino)
-            for extent in op.extents:
-                keys.spans.add(_span(op.ino, extent.offset, extent.end))
-            keys.spans.add((op.ino, region_of(op.size), REGION_MAX))
         case Truncate():
             keys.inodes.add(op.ino)
             keys.spans.add((op.ino, region_of(op.size), REGION_MAX))
@@ -202,7 +208,7 @@ def _name(op: Operation, keys: Keys) -> None:
             keys.whole(op.ino)
         case ChunkDone():
             pass
-        case _:  # setattr, setxattr, removexattr
+        case _:  # setxattr, removexattr
             keys.inodes.add(op.ino)
             if isinstance(op, Setxattr | Removexattr):
                 keys.xattrs.add(op.ino)

@@ -1,17 +1,20 @@
 """The auth application on a real database with a fast password hasher, and users who send requests to it."""
 
 import contextlib
+import functools
 import time
 from collections.abc import AsyncIterator
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import argon2
 import asyncpg
 import httpx
 import pytest
 
-from cloudverge_auth.app import make_app
+from cloudverge_auth.app import make_api, make_app
 from cloudverge_auth.passwords import Passwords
 from cloudverge_auth.services import Services, open_services
 from cloudverge_auth.settings import AuthSettings
@@ -96,6 +99,31 @@ class User:
         return (await self.request("GET", "/v1/whoami")).status_code == 200
 
 
+class ServicesOfRequest:
+    """Lets all applications share their routes: making these takes longer than most tests."""
+
+    current: ContextVar[Services] = ContextVar("services")
+
+    def __getattr__(self, name):
+        return getattr(self.current.get(), name)
+
+
+@functools.cache
+def _routes():
+    return make_api(ServicesOfRequest())
+
+
+def _api_of(services):
+    async def api(scope, receive, send):
+        token = ServicesOfRequest.current.set(services)
+        try:
+            await _routes()(scope, receive, send)
+        finally:
+            ServicesOfRequest.current.reset(token)
+
+    return api
+
+
 class Auth:
     """A running application."""
 
@@ -103,7 +131,8 @@ class Auth:
         self.services = services
         self.join_token = services.join_token
         self.cluster = services.ids.cluster
-        self.app = make_app(services)
+        with mock.patch("cloudverge_auth.app.make_api", _api_of):
+            self.app = make_app(services)
         transport = httpx.ASGITransport(self.app, raise_app_exceptions=False)
         self.http = httpx.AsyncClient(transport=transport, base_url="http://auth")
 

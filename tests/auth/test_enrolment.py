@@ -150,7 +150,7 @@ class TestEnrolling:
     async def test_a_code_returns_everything_that_a_storage_node_needs(self, tls_auth, trust):
         before = datetime.now(UTC).timestamp()
         answer = (await tls_auth.as_server("POST", "/v1/nodes")).json()
-        assert 29 * 60 < answer["until"] - before <= 30 * 60 + 1
+        assert before + 29 * 60 < answer["until"] <= datetime.now(UTC).timestamp() + 30 * 60 + 1
         key = KEYS["EC"]()
         body = {"code": answer["code"], "csr": request_of(key), "host": "10.0.0.7", "name": "store7"}
         enrolled = await tls_auth.post("/v1/enrol", **body)

@@ -88,6 +88,7 @@ async def test_every_token_that_is_not_an_access_token_of_this_cluster_is_refuse
 async def test_public_routes_need_no_token(auth):
     assert (await auth.http.get("/healthz")).json() == {"status": "ok"}
     keys = (await auth.http.get("/v1/keys")).json()
+    assert keys.pop("history") == auth.services.ids.history
     assert keys == {"cluster": auth.cluster, "keys": auth.services.keys.ring.to_public(), "web_url": ""}
     assert (await auth.http.get("/docs")).status_code == 200
     assert (await auth.http.get("/openapi.json")).status_code == 200

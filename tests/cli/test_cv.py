@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 import typer
 
+from cloudverge_cli import commandtree
 from cloudverge_cli.catalog import Verb, installed_verbs
 from cloudverge_cli.exits import exit_code, missing_extra
 from cloudverge_cli.main import run
@@ -81,10 +83,24 @@ def test_help_lists_every_verb_with_a_line_and_imports_none(verbs, capsys):
     assert made["greet"].module not in sys.modules
 
 
+def test_help_groups_verbs_by_task_and_lists_unknown_ones_last(verbs, capsys):
+    made, ours = verbs(), installed_verbs()
+    assert run(["--help"], {"greet": made["greet"], "grant": ours["grant"], "sync": ours["sync"]}) == 0
+    listed = re.findall(r"^(\w.*):\n  (\w+)", capsys.readouterr().out, re.MULTILINE)
+    assert listed == [("Daily use", "sync"), ("Sharing", "grant"), ("Other commands", "greet")]
+
+
+def test_the_manual_has_the_commands_of_a_group_and_no_verb_without_its_library(verbs):
+    assert commandtree.cv(verbs("no_such_library")).below == ()
+    topics = {topic.name: topic for topic in commandtree.cv(verbs()).descendants()}
+    assert list(topics) == ["cv greet", "cv fail", "cv fetch", "cv boat", "cv boat row"]
+    assert topics["cv greet"].summary == "Say hello to somebody."
+
+
 def test_help_shows_whole_lines(verbs, capsys, monkeypatch):
     monkeypatch.setenv("COLUMNS", "40")
     assert run(["--help"], verbs()) == 0
-    assert "..." not in capsys.readouterr().out.partition("Commands:")[2]
+    assert "..." not in capsys.readouterr().out.split("Other commands:")[1]
 
 
 @pytest.mark.parametrize(
@@ -135,7 +151,7 @@ def test_a_verb_without_its_library_names_the_install_that_brings_it(verbs, caps
     assert run(["greet", "ann"], verbs("no_such_library")) == 1
     assert "no_such_library" in capsys.readouterr().err
     assert 'pip install "cloudverge[mount] @ file://' in missing_extra(
-        "cv sync", "cloudverge_mount.commands.status", "trio"
+        "cv sync", "cloudverge_cli.commands.status", "trio"
     )
     assert "cloudverge[embedded]" in missing_extra("cv up", "cloudverge_embedded.updown", "asyncpg")
 
@@ -178,7 +194,7 @@ def test_help_of_the_installed_program_imports_no_room(tmp_path: Path):
     code = (
         "import sys; from cloudverge_cli.catalog import installed_verbs; from cloudverge_cli.main import run;"
         "run(['--help'], installed_verbs());"
-        "bad = {'cloudverge_mount', 'cloudverge_embedded', 'trio', 'asyncpg', 'pyfuse3'} & set(sys.modules);"
+        "bad = {'cloudverge_client', 'cloudverge_embedded', 'trio', 'asyncpg', 'pyfuse3'} & set(sys.modules);"
         "sys.exit(str(bad) if bad else 0)"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, cwd=tmp_path)
@@ -194,9 +210,27 @@ def test_help_of_the_installed_program_imports_no_room(tmp_path: Path):
 )
 def test_after_an_install_from_git_the_hint_installs_the_same_commit(url, hint, monkeypatch):
     recorded = json.dumps({"url": url, "vcs_info": {"vcs": "git", "commit_id": "ab12"}})
-    installed = SimpleNamespace(read_text=lambda _: recorded)
+    installed = SimpleNamespace(read_text={"direct_url.json": recorded}.get)
     monkeypatch.setattr("cloudverge_cli.exits.distribution", lambda _: installed)
     assert missing_extra("cvmount", "cloudverge_mount", "trio").endswith(f'"cloudverge[mount] @ {hint}"')
+
+
+@pytest.mark.parametrize(
+    ("has_pip", "installer", "command"),
+    [
+        (True, "uv", "'/my env/python' -m pip install"),
+        (False, "uv", "uv pip install --python '/my env/python'"),
+        (False, "pip", "pip --python '/my env/python' install"),
+    ],
+)
+def test_the_hint_installs_in_the_environment_of_the_program(has_pip, installer, command, monkeypatch):
+    installed = SimpleNamespace(read_text={"INSTALLER": installer}.get)
+    with monkeypatch.context() as patch:
+        patch.setattr("cloudverge_cli.exits.distribution", lambda _: installed)
+        patch.setattr("sys.executable", "/my env/python")
+        patch.setattr("importlib.util.find_spec", lambda _: has_pip or None)
+        hint = missing_extra("cvmount", "cloudverge_mount", "trio")
+    assert hint.endswith(f': {command} "cloudverge[mount]"')
 
 
 def test_a_name_that_is_not_utf_8_is_printed_with_its_bytes_in_a_strict_locale(monkeypatch):

@@ -48,6 +48,8 @@ def test_every_program_has_a_manual_page(installed):
     assert {"cv.1", "cvmount.1", "cvumount.1", "cloudverge-auth.8", "cloudverge-chunkserver.8"} <= set(pages)
     assert '.SH "CV SPACE CREATE"' in pages["cv.1"]
     assert "\\-\\-cache\\-dir DIR" in pages["cvmount.1"]
+    assert ".B offline=strict\n" in pages["cvmount.1"].split('.SH "MOUNT OPTIONS"')[1]
+    assert ".B \\-\\-data\\-dir DIR\n" in pages["cloudverge-web.8"]
 
 
 def test_bash_completes_a_typed_word(installed):
@@ -65,3 +67,14 @@ def test_the_line_for_fstab_is_printed_and_its_helper_is_there(installed):
     folder, printed = installed
     assert "\n  cloudverge  /mnt/cloud  fuse.cloudverge  nofail,_netdev  0  0\n" in printed
     assert os.access(folder / "mount.fuse.cloudverge", os.X_OK)
+
+
+def test_the_extension_for_nautilus_needs_no_root_and_nothing_of_our_environment(tmp_path):
+    command = [BIN / "cv", "install-helper", "--nautilus", "--dir", tmp_path / "missing", "--share", tmp_path]
+    subprocess.run(command, check=True, capture_output=True)
+    extensions = tmp_path / "nautilus-python/extensions"
+    assert repr(str(BIN / "cv")) in (extensions / "cloudverge_extension.py").read_text()
+    script = "from cloudverge_nautilus import actions, marks; print(*marks.STATES)"
+    states = subprocess.check_output([sys.executable, "-S", "-c", script], cwd=extensions, text=True).split()
+    icons = {path.name for path in tmp_path.glob("icons/hicolor/scalable/emblems/*")}
+    assert icons == {f"emblem-cloudverge-{state}.svg" for state in states}

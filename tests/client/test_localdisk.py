@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from cloudverge_mount import localdisk
-from cloudverge_mount.localdisk import LocalDisk
+from cloudverge_client import localdisk
+from cloudverge_client.localdisk import LocalDisk
 from cloudverge_protocol.errors import CloudVergeError, Code
 
 pytestmark = pytest.mark.trio

@@ -2,6 +2,8 @@
 
 import os
 import signal
+import sys
+import time
 from dataclasses import replace
 from itertools import pairwise
 
@@ -123,3 +125,61 @@ def test_children_do_not_inherit_blocked_signals(fleet, stand_in, wait_for, numb
     with open(f"/proc/{fleet.children['a'].pid}/status") as status:
         blocked = next(line for line in status if line.startswith("SigBlk"))
     assert int(blocked.split()[1], 16) == 0
+
+
+HELD = """
+import sys
+from cloudverge_wire.arguments import ServerSettings, parse
+from cloudverge_wire.process import Endpoints, write_ready_file
+import os, pathlib, time
+ready = pathlib.Path(sys.argv[1])
+pathlib.Path(f"{ready}.loaded.{os.getpid()}").touch()
+parse(ServerSettings, [])
+write_ready_file(ready, Endpoints(""))
+time.sleep(600)
+"""
+
+
+@pytest.fixture
+def held(fleet, stand_in, wait_for):
+    """A server that has loaded, and waits for a child that is not ready. Returns the specs and its identity."""
+    late = stand_in("late", needs=("first",), limit_s=90)
+    late = replace(late, argv=(sys.executable, "-c", HELD, str(late.ready.path)), loads_early=True)
+    specs = [stand_in("first", "silent", limit_s=200), late]
+    fleet.follow(specs, Restart.NEVER)
+    fleet.request()
+    wait_for(fleet, lambda: any(late.ready.path.parent.glob("*.loaded.*")), 90)
+    (loaded,) = late.ready.path.parent.glob("*.loaded.*")
+    return specs, Identity.of(int(loaded.suffix[1:]))
+
+
+def test_a_server_loads_early_but_serves_only_after_those_that_it_needs(fleet, held, stand_in, wait_for):
+    (_, late), process = held
+    time.sleep(0.5)
+    assert not late.ready.path.exists()
+    fleet.follow([stand_in("first"), late], Restart.NEVER)
+    wait_for(fleet, lambda: fleet.is_ready, 90)
+    assert fleet.children["late"].identity == process
+
+
+@pytest.mark.parametrize("reason", ["given up", "stopped", "removed", "changed"])
+def test_a_server_that_has_loaded_early_ends_when_it_is_not_wanted(fleet, held, reason):
+    (first, late), process = held
+    if reason == "given up":
+        fleet.give_up()
+        fleet.tick(time.monotonic())
+    elif reason == "stopped":
+        fleet.stop(grace_s=1)
+    else:
+        others = [replace(late, argv=(*late.argv, "more"))] if reason == "changed" else []
+        fleet.follow([first, *others], Restart.NEVER)
+    assert not process.is_alive()
+    assert not late.ready.path.exists()
+
+
+def test_the_death_of_a_server_that_has_loaded_early_is_reported(fleet, held, stand_in, wait_for):
+    (_, late), process = held
+    process.send(signal.SIGKILL)
+    fleet.follow([stand_in("first"), late], Restart.NEVER)
+    wait_for(fleet, lambda: fleet.troubles, 90)
+    assert "late was killed by signal 9" in fleet.troubles[0]

@@ -2,6 +2,7 @@
 
 import random
 import socket
+from contextlib import closing
 
 import msgspec
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from cloudverge_embedded.clusterfile import build_report
 from cloudverge_embedded.launcher import settle_folder
 from cloudverge_embedded.plan import server_plan
-from cloudverge_embedded.ports import check_host, fixed_ports, is_free, settle_ports, worth_keeping
+from cloudverge_embedded.ports import Reserved, check_host, fixed_ports, is_free, settle_ports, worth_keeping
 from cloudverge_embedded.settings import Restart, Settings, Wish, port_names, settle
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 
@@ -73,6 +74,15 @@ def test_ports_are_distinct_free_and_kept():
     assert all(is_free(port) for port in ports.values())
     grown = settle(NEW, Wish(chunkservers=5), "", external_database=False)
     assert settle_ports(grown, ports, random.Random(2)).items() >= ports.items()
+
+
+def test_two_clusters_that_start_at_once_choose_different_ports():
+    with closing(Reserved()) as one, closing(Reserved()) as other:
+        first = settle_ports(NEW, {}, random.Random(4), one)
+        second = settle_ports(NEW, {}, random.Random(4), other)
+        assert set(first.values()).isdisjoint(second.values())
+        with socket.create_server(("127.0.0.1", first["auth"])) as listener:
+            socket.create_connection(listener.getsockname()).close()
 
 
 def test_a_port_taken_by_a_stranger_is_not_kept():

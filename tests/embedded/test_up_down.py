@@ -23,6 +23,8 @@ parser.add_argument("--port", type=int)
 known, _ = parser.parse_known_args()
 if os.path.exists(os.path.join(os.path.dirname(known.ready_file), "broken")):
     sys.exit("the stand-in is broken")
+if "CLOUDVERGE_HOLD" in os.environ:
+    os.read(0, 1)
 listener = socket.create_server(("127.0.0.1", known.port))
 with open(known.ready_file + ".new", "w") as file:
     json.dump({"pid": os.getpid()}, file)

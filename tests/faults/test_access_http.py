@@ -107,6 +107,7 @@ ROWS = {
         ("POST", "/v1/servers/{server}/keep"): JOIN,
         ("POST", "/v1/servers/{server}/drain"): JOIN,
         ("GET", "/v1/servers/copies"): JOIN,
+        ("GET", "/v1/servers/addresses"): JOIN,
         ("PUT", "/v1/servers/copies"): JOIN,
         ("GET", "/v1/repairs"): JOIN,
         ("GET", "/v1/check"): JOIN,

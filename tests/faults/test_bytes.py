@@ -12,12 +12,12 @@ import httpx
 import pytest
 import trio
 
-from cloudverge_mount.filedata.content import Content
-from cloudverge_mount.filedata.limits import Budgets
-from cloudverge_mount.servers import chunkservers as chunkclient
-from cloudverge_mount.servers.contact import Contact
-from cloudverge_mount.servers.metaserver import MetaClient
-from cloudverge_mount.servers.reconnect import Link
+from cloudverge_client.filedata.content import Content
+from cloudverge_client.filedata.limits import Budgets
+from cloudverge_client.servers import chunkservers as chunkclient
+from cloudverge_client.servers.contact import Contact
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.reconnect import Link
 from cloudverge_protocol import messages as m
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code
 from cloudverge_protocol.extents import clip, splice

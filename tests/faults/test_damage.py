@@ -125,8 +125,8 @@ def _damage(how: str, path: Path, offset: int) -> None:
         path.unlink()
 
 
-def _soak(how: str) -> object:
-    return pytest.param(how, marks=pytest.mark.soak)
+def _slow(how: str) -> object:
+    return pytest.param(how, marks=pytest.mark.slow)
 
 
 @pytest.fixture
@@ -134,7 +134,7 @@ def stored(cluster: Cluster) -> Stored:
     return Stored(cluster)
 
 
-@pytest.mark.parametrize("how", ["one flipped byte", _soak("truncated"), _soak("overwritten by zeroes")])
+@pytest.mark.parametrize("how", ["one flipped byte", _slow("truncated"), _slow("overwritten by zeroes")])
 def test_a_replica_damaged_under_a_running_server_is_passed_over_and_told(stored, how):
     spot = stored.spot("large", 1000)
     _damage(how, spot.paths[0], spot.offset)
@@ -144,7 +144,7 @@ def test_a_replica_damaged_under_a_running_server_is_passed_over_and_told(stored
     stored.assert_all_is_right()
 
 
-@pytest.mark.parametrize("how", [_soak("one flipped byte"), "truncated", "deleted"])
+@pytest.mark.parametrize("how", [_slow("one flipped byte"), "truncated", "deleted"])
 def test_a_replica_damaged_while_its_server_was_down_is_passed_over_and_told(stored, how):
     spot = stored.spot("large", 1000)
     stored.cluster.kill(spot.servers[0])
@@ -164,7 +164,7 @@ def test_each_replica_may_have_bad_blocks_as_long_as_no_block_is_bad_on_all(stor
     stored.assert_all_is_right()
 
 
-@pytest.mark.parametrize("how", ["one flipped byte", _soak("overwritten by zeroes")])
+@pytest.mark.parametrize("how", ["one flipped byte", _slow("overwritten by zeroes")])
 def test_a_block_that_is_bad_on_all_replicas_gives_eio_and_never_wrong_bytes(stored, how):
     spot = stored.spot("large", 1 << 20)
     for path in spot.paths:
@@ -226,7 +226,7 @@ def _pieces(stored: Stored, name: str) -> tuple[float, set[int]]:
     return good / len(data), refused
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 def test_a_checksum_file_that_is_gone_counts_as_damage(stored):
     spot = stored.spot("large")
     stored.cluster.kill(spot.servers[0])

@@ -141,7 +141,7 @@ def test_rm_makes_room_although_each_chunk_still_has_a_file_in_use(small_disks):
     assert cold.status()["degraded"] == []
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 def test_a_full_cluster_loses_nothing_that_was_closed_and_says_what_it_could_not_store(small_disks):
     cluster = small_disks(DISK_BYTES, DISK_BYTES, DISK_BYTES)
     mount = cluster.mount()
@@ -151,7 +151,12 @@ def test_a_full_cluster_loses_nothing_that_was_closed_and_says_what_it_could_not
     status = mount.status()
     assert error == errno.ENOSPC or status["pending_bytes"] > 0
     if status["pending_bytes"]:
-        assert status["degraded"]
+        # The mount tries a few times before it reports a problem.
+        wait_until(
+            lambda: (now := mount.status())["degraded"] or not now["pending_bytes"],
+            30,
+            "the status says why bytes are not sent",
+        )
     for path in mount.path.glob("file-*"):
         path.unlink()
     mount.sync(within_s=90)
@@ -182,3 +187,39 @@ def test_changes_that_fill_the_disk_of_a_device_without_servers_are_sent_when_th
     finally:
         cluster.end_mounts()
         subprocess.run(["umount", "--lazy", tmp_path], check=True)
+
+
+def _copy_until_full(path: Path) -> int:
+    """The number of pieces that were accepted. Closing the file must succeed."""
+    with path.open("wb", buffering=0) as file:
+        for count in range(200):
+            try:
+                file.write(PIECE)
+            except OSError as error:
+                assert error.errno == errno.ENOSPC  # noqa: PT017
+                return count
+    raise AssertionError("the spill has no limit")
+
+
+def test_with_a_full_spill_a_document_is_saved_and_rm_makes_room_without_the_servers(cluster):
+    mount = cluster.mount("-o", "unsent=64M")
+    (mount / "document").write_bytes(b"old")
+    mount.sync()
+    for name in ("metaserver-1", *cluster.chunkservers()):
+        cluster.kill(name)
+    wait_until(lambda: mount.status()["is_away"], 15, "the mount knows that it is offline")
+    assert _copy_until_full(mount / "film") > 40
+    (mount / "document").write_bytes(b"new")
+    (mount / "film").unlink()
+    count = _copy_until_full(mount / "other film")
+    assert count > 40
+    with (mount / "other film").open("r+b", buffering=0) as file:
+        for _ in range(100):
+            os.pwrite(file.fileno(), PIECE[::-1], 0)
+    assert sum(path.stat().st_blocks * 512 for path in mount.cache.glob("spill/*.spill")) <= 65 << 20
+    mount.end()
+    cluster.up()
+    mount = cluster.remount_cold(cluster.mount_again(mount))
+    assert sorted(path.name for path in mount.path.iterdir()) == ["document", "other film"]
+    assert (mount / "document").read_bytes() == b"new"
+    assert (mount / "other film").read_bytes() == PIECE[::-1] + PIECE * (count - 1)

@@ -129,14 +129,14 @@ def test_a_copy_survives_the_death_of_a_server_for_longer(cluster, tree, name, r
     _assert_it_ends_well(cluster, mount, tree, outcomes)
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 def test_a_copy_survives_the_death_of_everything(cluster, tree):
     mount = cluster.mount()
     outcomes = _copy_while_away(cluster, mount, tree, [*SERVERS, *cluster.chunkservers()[1:]], AWAY_IN_SOAK_S)
     _assert_it_ends_well(cluster, mount, tree, outcomes)
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 def test_a_mount_whose_chunkservers_have_all_died_fails_fsync_instead_of_lying(cluster):
     mount = cluster.mount()
     (mount / "before").write_bytes(b"before")
@@ -163,7 +163,7 @@ def test_a_mount_whose_chunkservers_have_all_died_fails_fsync_instead_of_lying(c
     assert (cold / "before").read_bytes() == b"before"
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 def test_a_mount_that_cannot_start_because_auth_is_away_says_so_in_words(cluster):
     cluster.kill("auth")
     started = time.monotonic()

@@ -25,7 +25,7 @@ SLOWEST_CALL_S = 30.0
 SETTLES_WITHIN_S = 90.0
 DISK_BYTES = 1 << 30  # of the laptop, for the mount's cache folder
 LENGTHS = [
-    pytest.param(0.02, marks=[pytest.mark.soak, pytest.mark.timeout(1200)], id="minutes"),
+    pytest.param(0.02, marks=[pytest.mark.slow, pytest.mark.timeout(1200)], id="minutes"),
     pytest.param(1.0, marks=[pytest.mark.soak, pytest.mark.timeout(4 * 3600)], id="two-hours"),
 ]
 

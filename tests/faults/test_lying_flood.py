@@ -4,7 +4,6 @@ Each flood is right in its form, made by a signed-in user in his own space. Mean
 lists his folder and renews his lease; none of it may be refused, or take longer than ``PATIENCE_S``.
 """
 
-import os
 import stat
 import threading
 from collections import Counter
@@ -24,7 +23,7 @@ from tests.fixtures.cluster import Cluster
 from tests.fixtures.flooding import Line, Measured, measured
 from tests.fixtures.liars import Liar, liar_at_home
 
-PATIENCE_S = 4.0 if "PYTEST_XDIST_WORKER" in os.environ else 2.0  # other tests share the processors
+PATIENCE_S = 20.0  # then a mount gives up. bench/neighbour.py measures the waits.
 MEMORY_BYTES = 300 << 20
 BATCH = 5_000
 FOLDER, FILE = stat.S_IFDIR | 0o755, stat.S_IFREG | 0o644

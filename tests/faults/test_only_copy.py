@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from cloudverge_mount.account.identity import TICKET_AGE_MAX_S
+from cloudverge_client.account.identity import TICKET_AGE_MAX_S
 from cloudverge_mount.process.runningmounts import mount_at
 from tests.fixtures.cluster import Mount, program, try_program, wait_until
 
@@ -198,7 +198,7 @@ def test_a_folder_from_a_backup_does_not_send_its_changes_again(device):
 
 BROKEN_SENDER = """
 from cloudverge_cli.programs import cvmount
-from cloudverge_mount.journal.sender import Shipper
+from cloudverge_client.journal.sender import Shipper
 send = Shipper._send
 Shipper._send = lambda self, items: 1 / 0 if any(b"poison" in bytes(i.raw) for i in items) else send(self, items)
 cvmount()

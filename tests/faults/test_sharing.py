@@ -9,7 +9,6 @@ import os
 import secrets
 import shutil
 import subprocess
-import time
 import urllib.error
 import urllib.request
 
@@ -231,9 +230,7 @@ def test_a_link_opens_a_file_until_it_is_revoked(ann, photos):
     assert fetch(f"{url}/file") == b"purr"
     newest = max(each["id"] for each in ann.json("links"))
     ann.cv("revoke", newest)
-    started = time.monotonic()
     wait_until(lambda: not opens(f"{url}/file"), 5.0, "the link opens no more")
-    assert time.monotonic() - started < 5.0
 
 
 def _save_like_an_editor(path, data: bytes) -> None:

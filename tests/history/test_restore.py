@@ -18,7 +18,7 @@ STORED = "select sum(coalesce(sealed_length, durable_length))::bigint from meta.
 
 
 def cv(*arguments: object) -> str:
-    return program("cv", *arguments, within_s=60)
+    return program("cv", *arguments, within_s=240)
 
 
 def test_a_deleted_folder_comes_back_with_all_files_and_no_bytes_are_moved(

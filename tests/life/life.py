@@ -3,6 +3,7 @@
 import contextlib
 import os
 import sqlite3
+import subprocess
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -35,6 +36,7 @@ class Life:
             *(self.restore_a_version, self.restore_a_folder, self.use_the_trash, self.idle, self.race_apps),
             *(self.restore_with_a_tight_quota, self.use_a_database_offline, self.download_during_a_save),
             *(self.work, self.work_offline, self.work_offline, self.upload, self.delete_or_move_in_the_app),
+            *(self.travel, self.move_through_a_share),
         )
 
     @property
@@ -151,15 +153,65 @@ class Life:
 
     # --- offline ---
 
-    def work_offline(self):
+    def travel(self):
+        """The pin stays for some of the later steps."""
+        laptop = self._world.laptop
+        laptop.cv("pin", laptop.root)
+        self.work()
+        laptop.settle()
+        wait_until(
+            lambda: laptop.mount.status()["pinned"]["is_complete"], SETTLED_WITHIN_S, "the pin is complete"
+        )
+        self.work_offline(restarts=True)
+        if self._pick((True, False)):
+            laptop.cv("unpin", laptop.root)
+
+    def move_through_a_share(self):
+        """A file goes to a team's space while the laptop is offline, and comes back on the desktop."""
+        desktop, laptop = self._world.devices
+        path, team = self._save(desktop), f"team-{self._chance.randrange(10**6)}"
+        node = self._tree[path]
+        desktop.cv("space", "create", team)
+        here, there = (device.mountpoint / "Shared" / team for device in (laptop, desktop))
+        self.idle([130])
+        wait_until(
+            lambda: here.is_symlink() and there.is_symlink(), SETTLED_WITHIN_S, "the share has appeared"
+        )
+        laptop.cv("pin", here, laptop.path(path))
+        self._world.unplug()
+        with self._changing(laptop, by_product=True):
+            laptop.crash_and_empty_the_cache()
+            laptop.start()
+            subprocess.run(["mv", "--", laptop.path(path), here / "moved"], check=True)
+            self._come_back(after_a_crash=self._pick((True, False)))
+            laptop.cv("sync")
+        assert (there / "moved").read_bytes() == node.data, "the file has not arrived in the share"
+        with self._changing(desktop):
+            subprocess.run(["mv", "--", there / "moved", desktop.path(path)], check=True)
+        assert self._tree[path].data == node.data, f"{self._tree[path]} is not {node}"
+        laptop.cv("unpin", here, laptop.root)
+        desktop.cv("space", "delete", team, "--yes")
+
+    def _restart_offline(self, tree):
+        print("  the laptop restarts offline")
+        laptop = self._world.laptop
+        laptop.crash_and_empty_the_cache()
+        laptop.start()
+        expect_equal(scan(laptop.root), tree, "the pinned files after an offline start")
+
+    def work_offline(self, *, restarts=False):
         desktop, laptop = self._world.devices
         base = offline = self._tree
         self._world.unplug()
+        if restarts:
+            self._restart_offline(offline)
         edits = [self._edit(desktop) for _ in range(self._chance.randrange(5))]
         favourites = [path for edit in edits for path in edit.paths] + differing(base, self._tree)
         for _ in range(self._chance.randrange(1, 7)):
             edits.append(self._author.edit(offline, favourites))
             offline = self._do(laptop, edits[-1], offline)
+        if restarts:
+            self._restart_offline(offline)
         same = Edit(save, (self._pick(NAMES),), (self._author.text(),))
         if all(same.paths[0] in files(tree) or same.paths[0] not in tree for tree in (offline, self._tree)):
             self._edit(desktop, same)

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import httpx
 import pytest
 
-from tests.fixtures.cluster import Cluster, program, try_program, wait_until
+from tests.fixtures.cluster import Cluster, assert_consistent, program, try_program, wait_until
 from tests.fixtures.seaweed import BUCKET, seaweed
 from tests.history.conftest import record_always
 from tests.life.tree import expect_equal
@@ -111,7 +111,7 @@ def told(request):
 
 def test_all_files_and_their_history_come_back(told):
     assert told.restored.returncode == 0, told.restored.stderr
-    assert "everything is right" in program("cv", "fsck", "--dir", told.cluster.home)
+    assert_consistent(lambda: try_program("cv", "fsck", "--dir", told.cluster.home))
     new = told.cluster.mount(user=told.mount.user)
     expect_equal(tree_of(new / "kept"), told.tree, "the restored files")
     assert (new / ".snapshots/draft/diary").read_bytes() == b"first"

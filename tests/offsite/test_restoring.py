@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from tests.fixtures.cluster import program, try_program
+from tests.fixtures.cluster import assert_consistent, program, try_program
 from tests.life.tree import expect_equal
 from tests.offsite.backups import MIB, Site, burn, save, tree_of
 
@@ -32,7 +32,7 @@ def backed_up(make_cluster):
 def expect_restored(site, done, user, tree):
     assert done.returncode == 0, done.stderr
     expect_equal(tree_of(site.cluster.mount(user=user).path), tree, "the restored files")
-    assert "everything is right" in program("cv", "fsck", "--dir", site.cluster.home)
+    assert_consistent(lambda: try_program("cv", "fsck", "--dir", site.cluster.home))
 
 
 @pytest.mark.timeout(900)

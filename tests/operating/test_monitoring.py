@@ -6,9 +6,9 @@ import subprocess
 from pathlib import Path
 
 import httpx
-import pytest
 
 from tests.fixtures.cluster import wait_until
+from tests.fixtures.needs import needs
 
 FILES = Path(__file__).parents[2] / "docs" / "monitoring"
 NAME = re.compile(r"cloudverge_\w+")
@@ -64,15 +64,14 @@ def prometheus(cluster, folder: Path) -> "subprocess.Popen[bytes]":
 
 def firing() -> set[str]:
     try:
-        answer = httpx.get(f"http://127.0.0.1:{PORT}/api/v1/alerts").json()
-    except httpx.HTTPError:
+        answer = httpx.get(f"http://127.0.0.1:{PORT}/api/v1/alerts").raise_for_status().json()
+    except httpx.HTTPError:  # also the 503 of a Prometheus that is starting
         return set()
     return {each["labels"]["alertname"] for each in answer["data"]["alerts"] if each["state"] == "firing"}
 
 
-@pytest.mark.soak
+@needs("prometheus")
 def test_prometheus_raises_the_alerts_of_a_dead_server(make_cluster, tmp_path):
-    """Needs Debian's package prometheus."""
     cluster = make_cluster(1, 1)
     cluster.up()
     mount = cluster.mount()

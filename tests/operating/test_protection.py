@@ -7,7 +7,7 @@ import time
 import httpx
 import pytest
 
-from cloudverge_mount.commands.verdict import problems_of
+from cloudverge_cli.commands.verdict import problems_of
 from tests.fixtures.cluster import program, wait_until
 from tests.operating.test_monitoring import metrics
 from tests.web.browsing import Visitor, web_server

@@ -3,7 +3,6 @@
 import os
 import shutil
 import threading
-import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -152,6 +151,4 @@ def test_new_files_never_show_old_bytes(story):
     for mount in (story.mount, cold):
         for number in range(20):
             assert (mount / f"new{number}").read_bytes() == b"%d new" % number * 10_000
-    started = time.monotonic()
-    cold.umount()
-    assert time.monotonic() - started < 30
+    cold.umount(within_s=30)

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from cloudverge_chunkserver.clock import ClusterClock
+from cloudverge_cli.commands.autostart import Units, unit_of_folder
 from cloudverge_embedded import systemd
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.launcher import bring_down, bring_up
 from cloudverge_embedded.settings import Wish
-from cloudverge_mount.commands.autostart import Units, unit_of_folder
 from tests.fixtures.cluster import PROGRAMS, program, try_program, wait_until
 from tests.operating.test_wrong_database import CONTENTS, cv, store
 from tests.web.browsing import Visitor, mount_of

@@ -9,7 +9,7 @@ import random
 import subprocess
 from pathlib import Path
 
-from tests.fixtures.cluster import program
+from tests.fixtures.cluster import assert_consistent, program, try_program
 
 SAVED = Path(__file__).parent / "data" / "previous-release.tar.xz"
 
@@ -35,4 +35,4 @@ def test_a_cluster_of_the_previous_release_keeps_all_data(make_cluster, monkeypa
         for number in range(1500):
             file.seek(number * 20_000)
             assert file.read(4) == b"%04d" % number
-    assert "everything is right" in program("cv", "fsck", "--dir", cluster.home)
+    assert_consistent(lambda: try_program("cv", "fsck", "--dir", cluster.home))

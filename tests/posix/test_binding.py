@@ -216,7 +216,7 @@ def test_other_tasks_run_under_load(new_mount):
     while time.monotonic() < until or number <= 100:
         (new_mount.path / f"{number}").write_bytes(b"x")
         number += 1
-    assert new_mount.unmount()["longest_pause_s"] < 0.5  # without turns for them, it would be a second
+    assert new_mount.unmount()["longest_pause_s"] < 0.5  # of CPU time; without turns for them, a second
 
 
 def test_a_name_has_up_to_255_arbitrary_bytes(folder):
@@ -287,7 +287,7 @@ def test_a_small_write_costs_one_request(new_mount):
     os.close(fd)
     asked = new_mount.unmount()["asked"]
     assert asked["write"] < 210
-    assert asked["getxattr"] <= 2
+    assert asked.get("getxattr", 0) <= 2
 
 
 def test_a_killed_mount_ends_though_one_of_its_threads_waits_for_the_kernel(new_mount):

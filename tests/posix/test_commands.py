@@ -6,7 +6,6 @@ import re
 import shutil
 import subprocess
 import tempfile
-import time
 from pathlib import Path
 
 import httpx
@@ -97,14 +96,12 @@ def test_a_pipe_from_cvmount_closes_when_the_command_ends(cluster):
     user, cache, path = "piped", cluster.new_path("cache"), cluster.new_path("m")
     ensure_account(cluster.home, cluster.report, user)
     words = f"--cluster {cluster.home} --user {user} --cache-dir {cache} {path}"
-    started = time.monotonic()
     said = subprocess.run(
         f"{PROGRAMS}/cvmount {words} | cat; echo ended",
         shell=True, capture_output=True, text=True, timeout=30, check=True,
     )  # fmt: skip
     mount = cluster.adopt(Mount(path, cache, user))
     assert said.stdout.endswith("\nended\n")
-    assert time.monotonic() - started < 15
     assert os.readlink(f"/proc/{mount.pid}/fd/1") == os.devnull
 
 

@@ -8,6 +8,7 @@ import mmap
 import os
 import random
 import stat
+import struct
 import subprocess
 import threading
 import time
@@ -118,6 +119,33 @@ def test_concurrent_appends_never_overwrite_each_other(shared):
     data = path.read_bytes()
     assert len(data) == 6000
     assert all(len(set(data[at : at + 10])) == 1 for at in range(0, 6000, 10))
+
+
+def test_readers_that_follow_a_new_file_see_each_write_at_once(shared):
+    path, expected = shared / "growing", b""
+    with path.open("xb", buffering=0) as writer, path.open("rb", buffering=0) as reader:
+        for number in range(1, 200):
+            piece = bytes([number]) * (37 * number)
+            writer.write(piece)
+            assert reader.read() == piece
+            expected += piece
+        with mmap.mmap(reader.fileno(), 0, prot=mmap.PROT_READ) as mapped:
+            assert mapped[:] == expected
+            os.pwrite(writer.fileno(), b"changed", 5000)
+            assert mapped[5000:5007] == os.pread(reader.fileno(), 7, 5000) == b"changed"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root sets capabilities")
+@pytest.mark.parametrize("flags", [os.O_WRONLY, os.O_WRONLY | os.O_APPEND, os.O_RDWR])
+def test_a_write_removes_the_capabilities_of_a_file(shared, flags):
+    fd = os.open(shared / "program", flags | os.O_CREAT)
+    try:
+        os.setxattr(fd, "user.other", b"stays")
+        os.setxattr(fd, "security.capability", struct.pack("<5I", 0x02000001, 1 << 13, 0, 0, 0))
+        os.write(fd, b"other code")
+        assert os.listxattr(fd) == ["user.other"]
+    finally:
+        os.close(fd)
 
 
 def test_o_trunc_empties_and_o_excl_refuses(shared):

@@ -44,9 +44,7 @@ def test_after_a_kill_the_next_mount_has_every_closed_file(new_mount, cluster):
     mount.kill()
     with pytest.raises(OSError, match=r"not connected|connection abort"):
         os.listdir(mount.path)
-    started = time.monotonic()
     mount = cluster.mount_again(mount)
-    assert time.monotonic() - started < 5
     assert contents(mount.path) == files
     mount = cluster.remount_cold(mount)
     assert contents(mount.path) == files

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from cloudverge_protocol.bufferpool import BufferPool
 from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.frames import (
@@ -142,15 +143,28 @@ def test_a_frame_announced_with_forbidden_sizes_or_flags_needs_no_memory(announc
     assert peak_bytes < 64 * 1024
 
 
-def test_a_large_frame_needs_memory_only_for_the_bytes_that_have_arrived() -> None:
+def test_without_room_in_the_pool_a_large_frame_needs_memory_only_for_the_bytes_that_have_arrived() -> None:
     stream = encoded((1, 0, 1, b"", bytes(MAX_FRAME_BODY_BYTES)))
     for arrived_bytes in (PREFIX_BYTES, 200_000, 3_000_000):
-        reader = FrameReader()
+        reader = FrameReader(pool=BufferPool(lent_bytes=0))
         tracemalloc.start()
         reader.feed(stream[:arrived_bytes])
         now_bytes, _ = tracemalloc.get_traced_memory()
         tracemalloc.stop()
         assert now_bytes < 200_000 + 4 * arrived_bytes
+
+
+def test_peers_that_only_announce_large_frames_take_no_more_than_the_pool_and_stop_nobody() -> None:
+    body = bytes(range(256)) * (MAX_FRAME_BODY_BYTES // 256)
+    stream, pool = encoded((1, 0, 1, b"", body)), BufferPool(lent_bytes=2 * MAX_FRAME_BODY_BYTES)
+    silent = [FrameReader(pool=pool) for _ in range(20)]
+    tracemalloc.start()
+    for reader in silent:
+        reader.feed(stream[:PREFIX_BYTES])
+    now_bytes, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert now_bytes < 2 * MAX_FRAME_BODY_BYTES + 20 * 200_000
+    assert [frame.body for frame in FrameReader(pool=pool).feed(stream)] == [body]
 
 
 def test_progress_of_a_frame_is_told() -> None:

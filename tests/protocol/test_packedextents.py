@@ -1,6 +1,5 @@
 """Packed extents have the same meaning as tuples of extents."""
 
-import time
 from collections import Counter
 from itertools import pairwise
 
@@ -69,12 +68,11 @@ def test_packed_extents_are_the_same_after_a_restart(extents: Extents) -> None:
     assert PackedExtents.from_bytes(PackedExtents.of(extents).to_bytes()) == extents
 
 
-def test_many_new_extents_are_not_inserted_one_by_one() -> None:
-    old = tuple(Extent(BASE + 4 * n, 2, ChunkId(1), n) for n in range(100_000))
-    new = tuple(Extent(BASE + 4 * n + 1, 2, ChunkId(2), n) for n in range(100_000))
-    began_s = time.process_time()
+def test_many_new_extents_are_not_inserted_one_by_one(monkeypatch) -> None:
+    monkeypatch.delattr(PackedExtents, "splice")  # it moves the whole list for each new extent
+    old = tuple(Extent(BASE + 4 * n, 2, ChunkId(1), n) for n in range(10_000))
+    new = tuple(Extent(BASE + 4 * n + 1, 2, ChunkId(2), n) for n in range(10_000))
     after = arithmetic.splice(PackedExtents.of(old), new)  # type: ignore[arg-type]
-    assert time.process_time() - began_s < 3
     assert after == arithmetic.splice(old, new)
 
 

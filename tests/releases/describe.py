@@ -30,7 +30,17 @@ PROJECT = tomllib.loads((TREE / "pyproject.toml").read_text())["project"]
 def modules():
     for path in TREE.glob("*/cloudverge_*/**/*.py"):
         name = ".".join(path.relative_to(TREE).with_suffix("").parts[1:]).removesuffix(".__init__")
-        yield importlib.import_module(name)
+        if not name.startswith("cloudverge_cli.nautilus."):  # only the file manager's Python can import these
+            yield importlib.import_module(name)
+
+
+def moved_modules():
+    """Released names without a file. Only an import shows whether they work."""
+    for path in Path(__file__).parent.glob("data/*.txt"):
+        for name in re.findall(r"^module (\S+)$", path.read_text(), re.MULTILINE):
+            with contextlib.suppress(ModuleNotFoundError):
+                importlib.import_module(name)
+                yield f"module {name}"
 
 
 def programs():
@@ -108,6 +118,7 @@ def web_routes(make_app):
 def lines():
     yield from programs()
     yield from frames()
+    yield from moved_modules()
     for module in modules():
         yield f"module {module.__name__}"
         if module.__name__.startswith("cloudverge_protocol"):

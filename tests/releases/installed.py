@@ -77,8 +77,8 @@ class Device:
         command = [self.programs / program, *map(str, words)]
         # If this version loses a sign-in, it must fail, and not use the real cluster of this machine.
         guard = {"CLOUDVERGE_DATA_DIR": f"{os.devnull}/none"} if self.programs == CURRENT else {}
-        if self.programs == CURRENT and program != "python" and not typed:  # this starts much faster
-            return try_program(program, *words, within_s=180, env=self._env | guard)
+        if self.programs == CURRENT and program != "python":  # this starts much faster
+            return try_program(program, *words, within_s=180, env=self._env | guard, input=typed)
         return subprocess.run(
             command,
             env=self._env | guard,

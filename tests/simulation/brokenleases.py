@@ -1,7 +1,7 @@
 """The rules of leases with one rule broken, to prove that the model finds such a fault."""
 
+from cloudverge_client.servers.heldleases import HeldLeases
 from cloudverge_metaserver.leasing.folderleases import FolderLeases, Lease
-from cloudverge_mount.servers.heldleases import HeldLeases
 from cloudverge_protocol.messages import WHOLE_SPACE
 
 

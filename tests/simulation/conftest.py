@@ -2,9 +2,9 @@
 
 import pytest
 
-from cloudverge_mount.journal import outbox, rebuild, recovery, sender
-from cloudverge_mount.metadata import manyrows
-from cloudverge_mount.operations import remotechanges
+from cloudverge_client.journal import outbox, rebuild, recovery, sender
+from cloudverge_client.metadata import manyrows
+from cloudverge_client.sharing import remotechanges
 
 TINY = (
     (outbox, "ITEMS_MAX", 4),

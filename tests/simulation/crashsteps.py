@@ -5,7 +5,7 @@ import stat
 
 import trio
 
-from cloudverge_mount.operations.filesystem import Caller, SetattrRequest
+from cloudverge_client.operations.filesystem import Caller, SetattrRequest
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.operations import Link, Rename
 from tests.fixtures.fakespace import contents_of

@@ -3,8 +3,8 @@
 import stat
 from pathlib import Path
 
-from cloudverge_mount.journal.records import ENTRY, HELD, WRITE, HeldRecord, WriteRecord
-from cloudverge_mount.operations.startup import OwnerPolicy, open_vfs
+from cloudverge_client.journal.records import ENTRY, HELD, WRITE, HeldRecord, WriteRecord
+from cloudverge_client.space.startup import OwnerPolicy, open_vfs
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.memoryset import MemorySet

@@ -13,10 +13,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cloudverge_mount.journal.outbox import entry_of
-from cloudverge_mount.journal.reconcile import content_changed
-from cloudverge_mount.operations.filesystem import Caller, SetattrRequest
-from cloudverge_mount.operations.startup import OwnerPolicy, open_vfs
+from cloudverge_client.journal.outbox import entry_of
+from cloudverge_client.journal.reconcile import content_changed
+from cloudverge_client.operations.filesystem import Caller, SetattrRequest
+from cloudverge_client.space.startup import OwnerPolicy, open_vfs
 from cloudverge_protocol import operations as op
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.inodes import Extent

@@ -19,10 +19,9 @@ from hypothesis import event, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from cloudverge_mount.journal import outbox
-from cloudverge_mount.journal import segments as journal
-from cloudverge_mount.metadata import cache as rows
-from cloudverge_mount.metadata import filecache as filerows
+from cloudverge_client.journal import outbox
+from cloudverge_client.journal import segments as journal
+from cloudverge_client.metadata import cache as rows
 from cloudverge_protocol.errors import CloudVergeError
 from tests.fixtures.fakespace import contents_of
 from tests.simulation.crashsteps import World
@@ -105,8 +104,8 @@ def small_limits():
         for module, name, value in (
             (rows, "NODES_MAX", 3),
             (rows, "NAMES_MAX", 3),
-            (filerows, "REGIONS_MAX", 8),
-            (filerows, "XATTRS_MAX", 1),
+            (rows, "REGIONS_MAX", 8),
+            (rows, "XATTRS_MAX", 1),
         ):
             patch.setattr(module, name, value)
         patch.setattr(journal, "SEGMENT_BYTES", 600)
@@ -126,3 +125,14 @@ def test_nothing_is_lost_reordered_or_done_twice_with_tiny_caches(small_limits, 
 @settings(deadline=None, max_examples=5000)
 def test_nothing_is_lost_reordered_or_done_twice_for_long(program) -> None:
     trio.run(run_program, program)
+
+
+@pytest.mark.parametrize("cut", [("allocate", 1, 0, 0), ("truncate", 0, 0, 1)], ids=["hole", "truncation"])
+@pytest.mark.parametrize("before", [[], [("sync", 0, 0, 0), ("write", 0, 0, 0)]], ids=["new", "stored"])
+def test_an_offline_cut_behind_a_waiting_rename_takes_no_bytes_that_are_written_later(
+    before, cut, monkeypatch
+):
+    monkeypatch.setitem(globals(), "event", print)  # which needs Hypothesis
+    stored = [("unlink", 0, 0, 1), ("write", 0, 4, 0), *before]
+    later = [("rename", 0, 0, 0), ("away", 1, 0, 0), cut, ("write", 0, 3, 0), ("close", 0, 0, 0)]
+    trio.run(run_program, stored + later)

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cloudverge_mount.operations.filesystem import Caller, SetattrRequest
-from cloudverge_mount.operations.startup import OwnerPolicy, open_vfs
+from cloudverge_client.operations.filesystem import Caller, SetattrRequest
+from cloudverge_client.space.startup import OwnerPolicy, open_vfs
 from cloudverge_protocol import operations as op
 from cloudverge_protocol.errors import CloudVergeError
 from tests.fixtures.fakebytes import FakeBytes, FakeDisk

@@ -7,8 +7,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
+from cloudverge_client.journal.quota import Quota, Spent
 from cloudverge_metaserver.access.quotas import LEAST_BYTES, Measure
-from cloudverge_mount.journal.quota import Quota, Spent
 from cloudverge_protocol.errors import NoRoom
 
 MIB = 1 << 20

@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cloudverge_mount.operations.filesystem import Caller, SetattrRequest
-from cloudverge_mount.operations.startup import OwnerPolicy, open_vfs
+from cloudverge_client.journal.subscribers import Subscriber
+from cloudverge_client.operations.filesystem import Caller, SetattrRequest
+from cloudverge_client.space.startup import OwnerPolicy, open_vfs
 from cloudverge_protocol import operations as op
 from cloudverge_protocol.errors import CloudVergeError, Code
 from tests.fixtures.fakebytes import FakeBytes, FakeDisk
@@ -164,7 +165,13 @@ async def test_a_refused_operation_is_set_aside_and_the_rest_is_committed(kind, 
     vfs, server = mount.vfs, mount.server
     victim = await mount.ino(p, b"f")
     told: list[int] = []
-    vfs.core.aside.invalidate = lambda inodes, names: told.extend(inodes)
+
+    class Kernel(Subscriber):
+        def outdated(self, inodes, names, done):
+            told.extend(inodes)
+            done()
+
+    vfs.subscribe(Kernel())
     await KINDS[kind](mount, p)
     await mount.file(p, b"later", b"meets the refused one in its folder")
     await mount.file(q, b"other", b"meets nothing of it")

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from cloudverge_mount.operations import remotechanges
-from cloudverge_mount.operations.filesystem import SetattrRequest
+from cloudverge_client.operations.filesystem import SetattrRequest
+from cloudverge_client.sharing import remotechanges
 from cloudverge_protocol import operations as op
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.inodes import Extent

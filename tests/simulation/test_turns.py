@@ -14,8 +14,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cloudverge_mount.operations.filesystem import Caller, SetattrRequest
-from cloudverge_mount.operations.startup import OwnerPolicy, open_vfs
+from cloudverge_client.operations.filesystem import Caller, SetattrRequest
+from cloudverge_client.space.startup import OwnerPolicy, open_vfs
 from cloudverge_protocol import operations as op
 from cloudverge_protocol.errors import Unavailable
 from cloudverge_protocol.inodes import Extent
@@ -136,7 +136,7 @@ class World:
         elif kind == "catch up":
             await self.patiently(lambda: self.vfs.changes.until(self.server.seq))
         elif kind == "forget":
-            if not core.is_doubtful:  # or it takes some of its own changes for those of others
+            if not core.cover.is_doubtful:  # or it takes some of its own changes for those of others
                 self.server.feed_from = self.server.seq
         elif kind == "fail":
             self.meta.faults = [(None, "before", "after")[each % 3] for each in (a, b, c)]

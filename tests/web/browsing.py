@@ -5,7 +5,6 @@ import html
 import json
 import re
 import secrets
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -15,9 +14,8 @@ from pathlib import Path
 from typing import Any
 
 import httpx
-import pytest
 
-from cloudverge_mount.account.credentials import Credentials, file_in_cluster_folder
+from cloudverge_client.account.credentials import Credentials, file_in_cluster_folder
 from tests.fixtures.accounts import PASSWORD
 from tests.fixtures.cluster import Cluster, Mount, wait_until
 
@@ -111,11 +109,6 @@ def tus_headers(path: str, length: int, **told: str) -> dict[str, str]:
         f"{key} {base64.b64encode(value.encode()).decode()}" for key, value in ({"path": path} | told).items()
     )
     return {"tus-resumable": "1.0.0", "upload-length": str(length), "upload-metadata": values}
-
-
-def needs(program: str) -> pytest.MarkDecorator:
-    """Skip a test without this program."""
-    return pytest.mark.skipif(shutil.which(program) is None, reason=f"needs {program}")
 
 
 def contents(folder: Path) -> dict[str, bytes]:

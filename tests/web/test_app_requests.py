@@ -9,10 +9,11 @@ from email.utils import parsedate_to_datetime
 import httpx
 import pytest
 
-from cloudverge_web.utf8names import for_apps, for_zip, from_apps
+from cloudverge_client.words.utf8names import for_apps, for_zip, from_apps
 from tests.fixtures.cluster import program
+from tests.fixtures.needs import needs
 from tests.web.apps import App
-from tests.web.browsing import contents, mount_of, needs
+from tests.web.browsing import contents, mount_of
 
 ODD = (
     b"caf\xe9",

@@ -9,7 +9,8 @@ import httpx
 from PIL import Image
 
 from tests.fixtures.cluster import program, wait_until
-from tests.web.browsing import contents, mount_of, needs
+from tests.fixtures.needs import needs
+from tests.web.browsing import contents, mount_of
 
 PART = b"0123456789" * 100_000
 IDS = b"""<d:propfind xmlns:d="DAV:" xmlns:oc="http://owncloud.org/ns"><d:prop><oc:fileid/></d:prop></d:propfind>"""

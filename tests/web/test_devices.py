@@ -6,8 +6,8 @@ import time
 import httpx
 import pytest
 
-from cloudverge_mount.account.authserver import AuthClient, Tokens
-from cloudverge_mount.account.clusteraddress import remote
+from cloudverge_client.account.authserver import AuthClient, Tokens
+from cloudverge_client.account.clusteraddress import remote
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_web.devices import Devices
 from cloudverge_web.visits import COOKIE

@@ -7,7 +7,7 @@ import zipfile
 
 import pytest
 
-from cloudverge_web.files import Files
+from cloudverge_client.api.files import Files
 from tests.fixtures.accounts import PASSWORD
 from tests.fixtures.cluster import wait_until
 from tests.web.browsing import Visitor, mount_of, tus_headers
@@ -32,6 +32,7 @@ def test_a_part_of_a_file_can_be_read_and_an_unchanged_one_is_not_sent_again(ann
     part = ann.read("film.mp4", range="bytes=1000000-2099999")
     assert (part.status_code, part.content) == (206, LARGE[1_000_000:2_100_000])
     assert part.headers["content-range"] == f"bytes 1000000-2099999/{len(LARGE)}"
+    assert ann.read("film.mp4", range="bytes=9-3").content == LARGE  # an invalid range is ignored
     assert ann.read("film.mp4", range="bytes=-17").content == LARGE[-17:]
     assert ann.read("film.mp4", range=f"bytes={len(LARGE)}-").status_code == 416
     assert ann.read("film.mp4", **{"if-none-match": whole.headers["etag"]}).status_code == 304

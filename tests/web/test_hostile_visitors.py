@@ -2,7 +2,6 @@
 
 import contextlib
 import html
-import time
 
 import httpx
 import pytest
@@ -135,6 +134,6 @@ def test_small_requests_do_not_occupy_the_server(web_url, ann):
     assert ann.post(ann.home, content=many).status_code == 400
     tables = ("|a" * 256 + "|\n" + "|-" * 256 + "|\n" + "a\n" * 200 + "\n") * 20
     ann.upload("tables.md", tables.encode())
-    began_s = time.monotonic()
-    assert ann.get(f"{ann.home}/tables.md").status_code == 200
-    assert time.monotonic() - began_s < 5
+    page = ann.get(f"{ann.home}/tables.md")
+    assert page.status_code == 200
+    assert "|a|a|a" in page.text, "a million cells were made"

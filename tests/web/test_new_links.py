@@ -17,7 +17,7 @@ from cloudverge_web.visits import Visit
 async def test_changes_of_other_devices_do_not_hide_a_new_link(link):
     session = SimpleNamespace(read_only=False, seq_now=7, confined=False)
     folder = AsyncMock(return_value=root_inode(0, 0o755))
-    files = SimpleNamespace(find=folder, space=SimpleNamespace(session=session))
+    files = SimpleNamespace(find=folder, session=session)
     visit = object.__new__(Visit)
     visit.who, visit.device = SimpleNamespace(user="ann", admin=False), SimpleNamespace(people=None)
     visit.files, visit.places = AsyncMock(return_value=files), AsyncMock(return_value=[])  # type: ignore[method-assign]

@@ -4,11 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from cloudverge_client.api.contenttags import NO_SHORT_TAGS, ContentTags, Cutoff
+from cloudverge_client.api.files import Files
+from cloudverge_client.api.upload import NewFile
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.operations import CloneRange, Setattr
-from cloudverge_web.contenttags import NO_SHORT_TAGS, ContentTags, Cutoff, Cutoffs
-from cloudverge_web.files import Files
-from cloudverge_web.upload import NewFile
+from cloudverge_web.cutoffs import Cutoffs
 from tests.web import test_two_browsers
 
 pytestmark = pytest.mark.trio

@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.fixtures.cluster import wait_until
-from tests.web.browsing import contents, mount_of, needs
+from tests.fixtures.needs import needs
+from tests.web.browsing import contents, mount_of
 
 
 class Writer:

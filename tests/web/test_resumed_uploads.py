@@ -10,11 +10,11 @@ import trio
 import trio.testing
 from fastapi import APIRouter
 
+from cloudverge_client.api.upload import NewFile
 from cloudverge_protocol.errors import Code, NoRoom, Refused, Unavailable
 from cloudverge_web.devices import Place
 from cloudverge_web.nextcloud.chunks import Chunks, Parts
 from cloudverge_web.tus import BODY_TYPE, Target, Upload, Uploads, add_upload_routes
-from cloudverge_web.upload import NewFile
 from cloudverge_web.visits import Visit
 
 BODY = b"three"

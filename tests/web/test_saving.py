@@ -11,8 +11,9 @@ import httpx
 import pytest
 
 from tests.fixtures.cluster import program, wait_until
+from tests.fixtures.needs import needs
 from tests.web.apps import App
-from tests.web.browsing import mount_of, needs, tus_headers
+from tests.web.browsing import mount_of, tus_headers
 
 LOCK = '<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>'
 BYTES = {"content-type": "application/offset+octet-stream"}

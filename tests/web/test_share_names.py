@@ -6,14 +6,15 @@ from contextlib import closing
 import httpx
 import pytest
 
-from cloudverge_mount.account.answers import ShareName
+from cloudverge_client.account.answers import ShareName
 from cloudverge_web.dav.tree import OTHERS_MAX
 from cloudverge_web.devices import Place
 from cloudverge_web.sharenames import settled
 from tests.fixtures.accounts import PASSWORD
 from tests.fixtures.cluster import Cluster, program, wait_until
+from tests.fixtures.needs import needs
 from tests.web.apps import App
-from tests.web.browsing import Visitor, contents, mount_of, needs
+from tests.web.browsing import Visitor, contents, mount_of
 
 TEAM = ShareName(7, 0, "team", since=100.0)
 

@@ -7,9 +7,9 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from cloudverge_mount.account.clusteraddress import Endpoints
-from cloudverge_mount.filedata.limits import MIB, Budgets
-from cloudverge_mount.process import cachefolder
+from cloudverge_client.account.clusteraddress import Endpoints
+from cloudverge_client.filedata.limits import MIB, Budgets
+from cloudverge_client.space import cachefolder
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_web.devices import Place
 from cloudverge_web.spaces import OPEN_EACH, OPEN_MAX, Slot, Spaces, divided_memory
@@ -65,7 +65,7 @@ async def test_a_space_can_be_opened_after_the_disk_was_full(tmp_path, monkeypat
     async with trio.open_nursery() as nursery:
         await nursery.start(spaces.run)
         with monkeypatch.context() as full, pytest.raises(Unavailable, match="the server's log"):
-            full.setattr(cachefolder, "_write_durably", write)
+            full.setattr(cachefolder, "write_durably", write)
             async with spaces.use("ann", Place(1), identity):
                 pass
         with pytest.raises(Unavailable, match="no servers"):
@@ -77,8 +77,7 @@ async def test_a_space_can_be_opened_after_the_disk_was_full(tmp_path, monkeypat
 @pytest.mark.trio
 async def test_a_space_whose_right_has_ended_is_closed_before_the_next_request(tmp_path, autojump_clock):
     spaces, place = Spaces(tmp_path, "cluster", lambda ticket: None, lambda user: ()), Place(1)
-    revoked = SimpleNamespace(eviction=SimpleNamespace(reason="the folder was deleted"))
-    slot = spaces.slots["ann", place] = Slot("ann", files=SimpleNamespace(space=revoked))
+    slot = spaces.slots["ann", place] = Slot("ann", files=SimpleNamespace(has_lost_right=True))
     slot.ready.set()
     with trio.move_on_after(60) as patience:
         async with spaces.use("ann", place):

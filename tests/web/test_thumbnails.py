@@ -11,7 +11,8 @@ from PIL import Image
 
 from cloudverge_web.thumbnails import Thumbnails
 from tests.fixtures.cluster import program
-from tests.web.browsing import Visitor, needs
+from tests.fixtures.needs import needs
+from tests.web.browsing import Visitor
 
 
 def photo(**how: object) -> bytes:

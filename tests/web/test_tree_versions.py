@@ -2,10 +2,10 @@
 
 import pytest
 
+from cloudverge_client.api.treeversions import TreeVersions
 from cloudverge_protocol.errors import Code
 from cloudverge_protocol.operations import Unlink
-from cloudverge_web.treeversions import TreeVersions
-from tests.mount.conftest import Mounts
+from tests.client.conftest import Mounts
 
 
 @pytest.mark.trio

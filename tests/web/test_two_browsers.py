@@ -7,15 +7,15 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
+from cloudverge_client.api.files import Files
+from cloudverge_client.api.upload import NewFile
 from cloudverge_web.devices import Place
-from cloudverge_web.files import Files
 from cloudverge_web.pages.browse import Browser
 from cloudverge_web.pages.changes import delete_selected
 from cloudverge_web.pages.forms import Form
 from cloudverge_web.pages.rendering import Pages
-from cloudverge_web.upload import NewFile
 from cloudverge_web.visits import Visit
-from tests.mount.conftest import Mounts
+from tests.client.conftest import Mounts
 
 pytestmark = pytest.mark.trio
 

@@ -2,34 +2,38 @@
 
 import signal
 import sys
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple, Self
 
 import structlog
 import trio
 from hypercorn.trio import serve as serve_http
-from pydantic import Field
+from pydantic import Field, field_validator, model_validator
+from starlette.types import ASGIApp
 
-from cloudverge_mount.account.authserver import AuthClient, Ticket
-from cloudverge_mount.account.clusteraddress import Endpoints, remote
-from cloudverge_mount.process import memory
-from cloudverge_mount.process.openspace import patiently, sole_error
+from cloudverge_client.account.authserver import AuthClient, Ticket
+from cloudverge_client.account.clusteraddress import Endpoints, remote
+from cloudverge_client.api.hosting import memory, patiently, sole_error
 from cloudverge_protocol.errors import CloudVergeError, file_error
 from cloudverge_web.app import App, make_app
 from cloudverge_web.connections import Listener
-from cloudverge_web.contenttags import Cutoffs
+from cloudverge_web.cutoffs import Cutoffs
 from cloudverge_web.devices import Devices
+from cloudverge_web.front.gate import Forwarded, Front, open_gate
 from cloudverge_web.sharenames import ShareNames
 from cloudverge_web.spaces import Spaces
 from cloudverge_web.thumbnails import Thumbnails
 from cloudverge_web.uploadlinks import UploadLinks
 from cloudverge_wire.arguments import ServerSettings, parse, settings_config
 from cloudverge_wire.jointoken import read_join_token
-from cloudverge_wire.listen import bracketed, open_listener
+from cloudverge_wire.listen import bracketed, open_everywhere, open_listener
 from cloudverge_wire.logging import set_up_logging
 from cloudverge_wire.process import Endpoints as Ready
 from cloudverge_wire.process import raise_file_limit, write_ready_file
+from cloudverge_wire.publicurl import Networks, networks_in, public_url
 
 EXPIRE_EVERY_S: Final = 600.0
 
@@ -46,15 +50,69 @@ class WebSettings(ServerSettings):
     join_token_file: Path | None = Field(
         None, description="file (0600) with the join token of the cluster's servers"
     )
+    url: str = Field("", description="the cluster's one address: also serve mounts, commands and links")
+    proxy_port: int = Field(
+        0, ge=0, le=65535, description="extra port for --url: plain HTTP on loopback, for a proxy"
+    )
+    public_port: int = Field(0, ge=0, le=65535, description="extra port for --url: TLS on all addresses")
+    trusted_proxy: str = Field(
+        "", description="addresses or networks, with commas, whose X-Forwarded-For is believed"
+    )
+    metaserver: str = Field("", description="HOST:PORT of the metaserver's frame listener, for --url")
+    metaserver_url: str = Field("", description="URL of the metaserver, for --url")
+
+    @field_validator("url")
+    @classmethod
+    def _check_url(cls, text: str) -> str:
+        return text and public_url(text)
+
+    @field_validator("trusted_proxy")
+    @classmethod
+    def _check_proxies(cls, text: str) -> str:
+        networks_in(text)
+        return text
+
+    @model_validator(mode="after")
+    def _check_one_address(self) -> Self:
+        if self.url and not (
+            self.tls_ca and self.join_token_file and self.metaserver and self.metaserver_url
+        ):
+            raise ValueError("--url needs --tls-ca, --join-token-file, --metaserver and --metaserver-url")
+        if (self.proxy_port or self.public_port) and not self.url:
+            raise ValueError("--proxy-port and --public-port need --url")
+        if self.public_port and (self.proxy_port or self.tls is None):
+            raise ValueError("--public-port needs --tls-certificate, and excludes --proxy-port")
+        return self
+
+    @property
+    def proxies(self) -> Networks:
+        """The proxies that are believed."""
+        return networks_in(self.trusted_proxy)
+
+
+class _Ports(NamedTuple):
+    """The listeners. ``front``: the port at which the requests for the one address arrive."""
+
+    config: Listener
+    url: str
+    front: int
+
+
+def _listen(settings: WebSettings) -> _Ports:
+    tls = settings.tls
+    own = open_listener(settings.host, settings.port, tls=tls is not None, insecure=settings.insecure)
+    secure, plain = ([own], []) if tls else ([], [own])
+    secure += [open_everywhere(settings.public_port)] if settings.public_port else []
+    plain += [open_listener("127.0.0.1", settings.proxy_port)] if settings.proxy_port else []
+    port = own.getsockname()[1]
+    url = f"{'https' if tls else 'http'}://{bracketed(settings.host)}:{port}"
+    return _Ports(Listener(secure, plain, tls), url, settings.public_port or settings.proxy_port or port)
 
 
 async def serve(settings: WebSettings) -> None:
     """Serve until a signal comes."""
     base = remote(settings.auth_url, None, settings.tls_ca)
-    listener = open_listener(
-        settings.host, settings.port, tls=settings.tls is not None, insecure=settings.insecure
-    )
-    scheme, port = "https" if settings.tls else "http", listener.getsockname()[1]
+    ports = _listen(settings)
     proof = read_join_token(settings.join_token_file) if settings.join_token_file else ""
 
     def locate(ticket: Ticket) -> Endpoints:
@@ -70,26 +128,48 @@ async def serve(settings: WebSettings) -> None:
         nursery.start_soon(memory.trim_now_and_then)
         upload_links = UploadLinks(settings.data_dir / "upload-links", auth, cluster)
         thumbnails = Thumbnails(settings.data_dir / "thumbnails")
-        names, is_secure = ShareNames(settings.data_dir / "share-names"), settings.tls is not None
+        names, is_secure = ShareNames(settings.data_dir / "share-names"), bool(settings.tls or settings.url)
         app = make_app(devices, spaces, upload_links, thumbnails, is_secure=is_secure, share_names=names)
         nursery.start_soon(_expire, app)
-        stop = trio.Event()
-        nursery.start_soon(_wait_for_signal, stop)
-        config = Listener(listener, settings.tls)
-        async with trio.open_nursery() as server:
-            await server.start(lambda task_status: serve_http(
-                app.serve, config,  # type: ignore[arg-type]  # Hypercorn names the same messages differently
-                shutdown_trigger=stop.wait, task_status=task_status, mode="asgi"
-            ))  # fmt: skip
-            url = f"{scheme}://{bracketed(settings.host)}:{port}"
-            if settings.ready_file is not None:
-                write_ready_file(settings.ready_file, Ready(url))
-            log.info("ready", http=url)
+        async with _at_one_address(app.serve, settings, ports, cluster, proof) as (served, stopping):
+            await _serve_until_signal(Forwarded(served, settings.proxies), ports, settings, stopping)
         if settings.ready_file is not None:
             settings.ready_file.unlink(missing_ok=True)
         await thumbnails.aclose()
         await spaces.close()
         nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def _at_one_address(
+    app: ASGIApp, settings: WebSettings, ports: _Ports, cluster: str, join_token: str
+) -> AsyncIterator[tuple[ASGIApp, Callable[[], None]]]:
+    """The application with all that --url adds, and what to call when it begins to stop."""
+    if not settings.url or settings.tls_ca is None:
+        yield app, lambda: None
+        return
+    servers = settings.auth_url, settings.metaserver, settings.metaserver_url
+    async with open_gate(
+        app, Front(settings.url, ports.front, cluster, settings.tls_ca, *servers), join_token
+    ) as gate:
+        yield gate, gate.end_tunnels
+
+
+async def _serve_until_signal(
+    app: ASGIApp, ports: _Ports, settings: WebSettings, stopping: Callable[[], None]
+) -> None:
+    stop = trio.Event()
+    async with trio.open_nursery() as server:
+        server.start_soon(_wait_for_signal, stop)
+        await server.start(lambda task_status: serve_http(
+            app, ports.config,  # type: ignore[arg-type]  # Hypercorn names the same messages differently
+            shutdown_trigger=stop.wait, task_status=task_status, mode="asgi"
+        ))  # fmt: skip
+        if settings.ready_file is not None:
+            write_ready_file(settings.ready_file, Ready(ports.url))
+        log.info("ready", http=ports.url)
+        await stop.wait()
+        stopping()
 
 
 async def _expire(app: App) -> None:

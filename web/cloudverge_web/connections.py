@@ -1,25 +1,56 @@
 """Hypercorn's connections, such that no client can end the server or occupy it for ever.
 
 In Hypercorn 0.18, an error in the HTTP code of one connection ends the whole server: a damaged request for HTTP/2 is
-enough. It also waits without limit for clients that do not read.
+enough. It also waits without limit for clients that do not read, and goes on storing a WebSocket message that it
+has found too large.
 """
 
 import socket
 import ssl
+from collections.abc import Sequence
+from contextvars import ContextVar
 from typing import Final
 
+import hypercorn.protocol.ws_stream
 import hypercorn.trio.run
 import structlog
 import trio
 from hypercorn.config import Config, Sockets
 from hypercorn.events import Closed, Event, RawData
+from hypercorn.protocol.ws_stream import FrameTooLargeError, WebsocketBuffer
 from hypercorn.trio.tcp_server import TCPServer
+from starlette.types import Send
+from wsproto.events import Message
 
+from cloudverge_wire.httperrors import UNAUTHORIZED_BODY
 from cloudverge_wire.listen import TlsFiles, server_tls
 
 UNREAD_S: Final = 300.0  # a paused video is read again later; browsers then ask for the rest
+MESSAGE_BYTES_MAX: Final = 64 * 1024  # of a WebSocket
 
 _log = structlog.get_logger("cloudverge.web")
+_serving: ContextVar[trio.CancelScope] = ContextVar("serving")
+
+
+def hang_up() -> None:
+    """End the connection of this WebSocket. Hypercorn would keep it for ever if messages are still unread."""
+    _serving.get().cancel()
+
+
+async def refuse_websocket(send: Send, status: int = 401) -> None:
+    """Answer a request for a WebSocket with an error. The 401 is that of all servers."""
+    body = UNAUTHORIZED_BODY if status == 401 else b""
+    headers = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(body))]
+    await send({"type": "websocket.http.response.start", "status": status, "headers": headers})
+    await send({"type": "websocket.http.response.body", "body": body})
+
+
+class _BoundedMessage(WebsocketBuffer):
+    def extend(self, event: Message) -> None:  # type: ignore[type-arg]
+        try:
+            super().extend(event)
+        except FrameTooLargeError:
+            raise ConnectionAbortedError("a message is too large") from None
 
 
 class Connection(TCPServer):
@@ -28,7 +59,9 @@ class Connection(TCPServer):
     async def run(self) -> None:
         """Serve it. An error ends only this connection."""
         try:
-            await super().run()
+            with trio.CancelScope() as serving:
+                _serving.set(serving)
+                await super().run()
         except Exception as error:
             _log.info("a connection has failed", reason=repr(error))
 
@@ -47,24 +80,28 @@ class Connection(TCPServer):
 
 
 hypercorn.trio.run.TCPServer = Connection  # type: ignore[attr-defined]  # there is no setting for it
+hypercorn.protocol.ws_stream.WebsocketBuffer = _BoundedMessage  # type: ignore[misc]
 
 
 class Listener(Config):
-    """Hypercorn's settings, with a socket and TLS of our own."""
+    """Hypercorn's settings, with sockets and TLS of our own."""
 
     accesslog = None
     errorlog = None
     include_server_header = False
     graceful_timeout = 5.0
     keep_alive_timeout = 60.0
+    websocket_max_message_size = MESSAGE_BYTES_MAX
 
-    def __init__(self, listener: socket.socket, tls: TlsFiles | None) -> None:
+    def __init__(
+        self, secure: Sequence[socket.socket], plain: Sequence[socket.socket], tls: TlsFiles | None
+    ) -> None:
         super().__init__()
-        self._listener, self._tls = listener, tls
+        self._sockets, self._tls = Sockets(list(secure), list(plain), []), tls
 
     def create_sockets(self) -> Sockets:
-        """The socket that already listens."""
-        return Sockets([self._listener], [], []) if self._tls else Sockets([], [self._listener], [])
+        """The sockets that already listen."""
+        return self._sockets
 
     def create_ssl_context(self) -> ssl.SSLContext | None:
         """TLS that loads renewed certificates."""

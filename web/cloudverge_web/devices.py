@@ -21,12 +21,12 @@ import trio
 from cachetools import LRUCache
 from msgspec.structs import replace
 
-from cloudverge_mount.account.answers import Grant, Space, Who
-from cloudverge_mount.account.authserver import AuthClient, Tokens
-from cloudverge_mount.account.clusteraddress import Endpoints
-from cloudverge_mount.account.credentials import CredentialFile, Credentials
-from cloudverge_mount.account.serverapi import People
-from cloudverge_mount.account.tokens import SignIn
+from cloudverge_client.account.answers import Grant, Space, Who
+from cloudverge_client.account.authserver import AuthClient, Tokens
+from cloudverge_client.account.clusteraddress import Endpoints
+from cloudverge_client.account.credentials import CredentialFile, Credentials
+from cloudverge_client.account.serverapi import People
+from cloudverge_client.account.tokens import SignIn
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 
 CONFIRM_S: Final = 2.0

@@ -17,12 +17,14 @@ import trio
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
+from cloudverge_client.api.contenttags import etag_of as etag_of  # released here
+from cloudverge_client.api.files import Files
+from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.jsontext import readable
-from cloudverge_web.files import Files
-from cloudverge_web.utf8names import for_apps
+from cloudverge_wire import httpranges
 from cloudverge_wire.httperrors import status_of
 
 READ_BYTES: Final = 1024 * 1024
@@ -49,14 +51,9 @@ def is_shown(kind: str) -> bool:
     return kind in SHOWN_BY_BROWSERS or kind.startswith(FOR_MEDIA)
 
 
-def etag_of(inode: Inode) -> str:
-    """A key for caches that changes with each change of a file, also a rename. For ETags, see ``contenttags``."""
-    return f"{inode.ino:x}-{inode.mtime_ns:x}-{inode.size:x}-{inode.ctime_ns:x}"
-
-
 def is_listed(tag: str, header: str) -> bool:
     """Whether If-Match or If-None-Match names this tag. Proxies that compress make tags weak."""
-    return any(each.strip().removeprefix("W/").strip('"') in (tag, "*") for each in header.split(","))
+    return httpranges.is_listed(f'"{tag}"', header, weak=True, unquoted=True)
 
 
 def modified_s(inode: Inode, *, is_for_apps: bool) -> int:
@@ -73,22 +70,6 @@ def refusal(error: CloudVergeError) -> Response:
 def status_for(error: CloudVergeError) -> int:
     """The HTTP status of an error. STALE means that a condition of the request has failed."""
     return 412 if error.code == Code.STALE else status_of(error.code)
-
-
-def range_of(header: str, size: int) -> tuple[int, int] | None:
-    """The range [start, end) that a client asks for; None: the whole file. Raises ValueError if there is no such range.
-
-    Several ranges at once are not supported, which the standard allows.
-    """
-    unit, _, wanted = header.partition("=")
-    first, dash, last = wanted.strip().partition("-")
-    if unit.strip() != "bytes" or not dash or not (first + last).isdecimal():
-        return None
-    start = int(first) if first else max(0, size - int(last))
-    end = min(size, int(last) + 1) if first and last else size
-    if start >= size or end <= start:
-        raise ValueError(header)
-    return start, end
 
 
 class Download(Response):
@@ -122,29 +103,16 @@ class Download(Response):
 
     def _select(self, asked: Mapping[str, str], answer: dict[str, str]) -> int:
         """Choose the range to send; returns the status."""
-        tag = answer["etag"].strip('"')
-        if not is_listed(tag, asked.get("if-match", "*")):
-            self._end = 0
-            return 412
-        if is_listed(tag, asked.get("if-none-match", "")):
-            self._end = 0
-            return 304
+        size = self._inode.size
         # A date proves nothing if a program has set it.
         is_true_date = self._inode.mtime_ns // 10**9 == self._inode.ctime_ns // 10**9
-        known = (answer["etag"], tag, answer["last-modified"] if is_true_date else tag)
-        if "range" not in asked or asked.get("if-range", tag) not in known:
-            return 200
-        try:
-            chosen = range_of(asked["range"], self._inode.size)
-        except ValueError:
-            self._end = 0
-            answer["content-range"] = f"bytes */{self._inode.size}"
-            return 416
-        if chosen is None:
-            return 200
-        self._start, self._end = chosen
-        answer["content-range"] = f"bytes {self._start}-{self._end - 1}/{self._inode.size}"
-        return 206
+        date = answer["last-modified"] if is_true_date else ""
+        part = httpranges.part_of(asked, size, answer["etag"], for_apps=True, date=date)
+        self._start, self._end = part.start, part.end
+        if part.status in (206, 416):
+            sent = f"{part.start}-{part.end - 1}" if part.status == 206 else "*"
+            answer["content-range"] = f"bytes {sent}/{size}"
+        return part.status
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send the answer, until the client is gone. If the file changes, the connection ends too early."""
@@ -169,8 +137,7 @@ class Download(Response):
         """Set the headers, and read the first bytes. Until they are sent, a change only means another try."""
         files = self._files
         for _ in range(TRIES):
-            self._inode, tag, self._contents = await files.fs.core.retry(files.state, self._inode.ino)
-            self._start, self._end = 0, self._inode.size
+            self._inode, tag, self._contents = await files.current(self._inode.ino)
             at_s = modified_s(self._inode, is_for_apps=self._is_for_apps)
             answer = {"etag": f'"{tag}"', "last-modified": formatdate(at_s, usegmt=True)}
             self.status_code = self._select(self._asked, answer)

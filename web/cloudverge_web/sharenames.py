@@ -16,10 +16,10 @@ import msgspec
 import trio
 from cachetools import LRUCache
 
-from cloudverge_mount.account.answers import ShareName
+from cloudverge_client.account.answers import ShareName
+from cloudverge_client.words.utf8names import cut
 from cloudverge_web import statefile
 from cloudverge_web.devices import Place
-from cloudverge_web.utf8names import cut
 from cloudverge_wire.limits import Turns
 
 USERS_MAX: Final = 1000  # in memory

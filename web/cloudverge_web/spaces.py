@@ -10,24 +10,29 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 from typing import Final
 
 import structlog
 import trio
 
-from cloudverge_mount.account.authserver import Ticket
-from cloudverge_mount.account.clusteraddress import Endpoints
-from cloudverge_mount.account.identity import TicketKeeper
-from cloudverge_mount.filedata.limits import MIB, Budgets
-from cloudverge_mount.operations.startup import OwnerPolicy
-from cloudverge_mount.process.cachefolder import CacheFolder, Home
-from cloudverge_mount.process.openspace import OpenSpace, SpaceUse, sole_error
+from cloudverge_client.account.authserver import Ticket
+from cloudverge_client.account.clusteraddress import Endpoints
+from cloudverge_client.account.identity import TicketKeeper
+from cloudverge_client.api.files import Files
+from cloudverge_client.api.hosting import (
+    MIB,
+    Budgets,
+    CacheFolder,
+    Home,
+    OwnerPolicy,
+    SpaceUse,
+    serve_files,
+    sole_error,
+)
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
-from cloudverge_web.contenttags import NO_SHORT_TAGS, Cutoffs
+from cloudverge_web.cutoffs import Cutoffs
 from cloudverge_web.devices import Device, Place, signed_out
-from cloudverge_web.files import Files
 from cloudverge_wire.limits import Turns
 
 IDLE_S: Final = 60.0
@@ -88,7 +93,7 @@ class AnyDevice(TicketKeeper):
 class Slot:
     """A space that is opening, open or closing. ``used``: the number of requests that use it now.
 
-    ``payer``: the user for whom it counts. ``committed``: the seq after its last change.
+    ``payer``: the user for whom it counts.
     """
 
     payer: str
@@ -99,12 +104,11 @@ class Slot:
     error: CloudVergeError | None = None
     used: int = 0
     unused_since: float = field(default_factory=trio.current_time)
-    committed: int = 0
 
     @property
     def is_ending(self) -> bool:
         """Whether new requests must wait until it is closed. Then the servers say why, if the right has ended."""
-        return self.end.is_set() or (self.files is not None and bool(self.files.space.eviction.reason))
+        return self.end.is_set() or (self.files is not None and self.files.has_lost_right)
 
 
 class Spaces:
@@ -133,7 +137,7 @@ class Spaces:
                 await trio.sleep(LOOK_EVERY_S)
                 idle_since = trio.current_time() - IDLE_S
                 for slot in self.slots.values():
-                    is_broken = slot.files is not None and slot.files.space.failures
+                    is_broken = slot.files is not None and slot.files.is_broken
                     if is_broken or (not slot.used and slot.unused_since < idle_since):
                         slot.end.set()
                 self._divide_memory()
@@ -180,7 +184,7 @@ class Spaces:
     def is_read_only(self, user: str, place: Place, device: Device) -> bool:
         """Whether this device has the space open as a reader."""
         slot = self.slots.get((_holder(user, device), place))
-        return slot is not None and slot.files is not None and slot.files.space.session.read_only
+        return slot is not None and slot.files is not None and slot.files.session.read_only
 
     def end_read_only(self, user: str, place: Place, device: Device) -> None:
         """Close the session of a reader who may write now."""
@@ -193,14 +197,13 @@ class Spaces:
 
     async def _catch_up(self, payer: str, place: Place, files: Files) -> None:
         """Wait for what the user's other browsers and apps have stored, so that the tags of folders show it."""
-        seqs = (each.committed for (_, at), each in self.slots.items() if at == place and each.payer == payer)
-        seq, changes = max(seqs, default=0), files.fs.changes
-        if changes.seq < seq:
+        others = (each.files for (_, at), each in self.slots.items() if at == place and each.payer == payer)
+        if seq := max((each.versions.stored_seq for each in others if each is not None), default=0):
             with (
                 trio.move_on_after(CATCH_UP_S),
                 suppress(CloudVergeError),
             ):  # else they show it a little later
-                await changes.until(seq)
+                await files.catch_up(seq)
 
     async def _retire_shared(self, user: str, place: Place) -> None:
         """Older versions had one session for all devices of a user. Send the rest of its journal, and delete it."""
@@ -212,7 +215,7 @@ class Spaces:
                 if folder.exists():
                     async with self.use(user, place) as files:
                         slot = self.slots[user, place]
-                        await files.space.sync()
+                        await files.sync()
                     slot.end.set()
                     await slot.closed.wait()
                     await trio.to_thread.run_sync(_remove, folder)
@@ -282,7 +285,7 @@ class Spaces:
         in_use = [slot.used > 0 or slot.unused_since >= recent_s for slot in slots]
         for slot, (dirty_bytes, cache_bytes) in zip(slots, divided_memory(in_use), strict=True):
             assert slot.files is not None
-            slot.files.space.content.limit_memory(dirty_bytes, cache_bytes)
+            slot.files.limit_memory(dirty_bytes, cache_bytes)
 
     async def _serve(self, user: str, place: Place, identity: TicketKeeper, slot: Slot) -> None:
         ticket = await identity.ticket()
@@ -295,37 +298,21 @@ class Spaces:
             use = SpaceUse(
                 OwnerPolicy(True, 0, 0), "the web page", "cloudverge-web", is_strict=True, budgets=BUDGETS
             )
-            await self._run(OpenSpace(identity, ticket, self._locate, folder, use), place, slot)
+            async with serve_files(
+                identity,
+                ticket,
+                self._locate,
+                folder,
+                use,
+                number=place.number,
+                cutoff_of=self._cutoffs.of if self._cutoffs else None,
+                on_lost=slot.end.set,
+            ) as slot.files:
+                self._divide_memory()
+                slot.ready.set()
+                await slot.end.wait()
         finally:
             folder.unlock()  # else the space could not be opened again after an error
-
-    async def _run(self, space: OpenSpace, place: Place, slot: Slot) -> None:
-        def committed(tell: Callable[[Sequence[int], int], None], seqs: Sequence[int], seq: int) -> None:
-            slot.committed = seq
-            tell(seqs, seq)
-
-        async def work(nursery: trio.Nursery) -> None:
-            shipper = space.vfs.core.shipper
-            shipper.on_committed = partial(committed, shipper.on_committed)
-            nursery.start_soon(self._heed_loss, space, slot)
-            session, cutoffs = space.session, self._cutoffs
-            cutoff = await cutoffs.of(session.space, session.seq) if cutoffs else NO_SHORT_TAGS
-            slot.files = files = Files(space, place.number, cutoff)
-            self._divide_memory()
-            slot.ready.set()
-            try:
-                await slot.end.wait()
-            finally:
-                files.is_closed = True
-
-        await space.run(work)
-
-    async def _heed_loss(self, space: OpenSpace, slot: Slot) -> None:
-        """When the right to the space ends, requests fail, and the cache folder is emptied."""
-        await space.eviction.run(
-            space.folder.path, tuple, space.vfs, space.content, lambda inodes, names: None
-        )
-        slot.end.set()
 
 
 def _holder(user: str, device: Device | None) -> str:

@@ -16,9 +16,10 @@ import structlog
 import trio
 from starlette.responses import Response
 
+from cloudverge_client.api.contenttags import etag_of
+from cloudverge_client.api.files import Files
 from cloudverge_protocol.inodes import Inode
-from cloudverge_web.download import READ_BYTES, etag_of, type_of
-from cloudverge_web.files import Files
+from cloudverge_web.download import READ_BYTES, type_of
 
 SOURCE_BYTES_MAX: Final = 64 * 1024 * 1024
 READERS: Final = 3
@@ -63,7 +64,7 @@ class Thumbnails:
     async def _webp(self, files: Files, path: Sequence[bytes], inode: Inode) -> bytes:
         if not path or not has_thumbnail(path[-1], inode):
             return b""
-        key = hashlib.sha256(f"{files.space.session.space}/{etag_of(inode)}".encode()).hexdigest()
+        key = hashlib.sha256(f"{files.session.space}/{etag_of(inode)}".encode()).hexdigest()
         kept = self._folder / key[:2] / key
         try:
             return await trio.to_thread.run_sync(kept.read_bytes)

@@ -21,12 +21,12 @@ from fastapi import APIRouter, Request
 from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
+from cloudverge_client.api.files import Files, Path, checked_name, unless_gone
+from cloudverge_client.api.upload import NewFile, name_taken
 from cloudverge_protocol.errors import Code, NoRoom, Refused
 from cloudverge_protocol.ids import FILE_BYTES_MAX
 from cloudverge_web.devices import Place
-from cloudverge_web.files import Files, Path, checked_name, unless_gone
 from cloudverge_web.spaces import Spaces
-from cloudverge_web.upload import NewFile, name_taken
 from cloudverge_web.views import DEPTH_MAX, where
 from cloudverge_web.visits import pieces_of, visit_of
 
@@ -112,7 +112,7 @@ class Uploads:
         self._check_number(target.owner)
         async with AsyncExitStack() as stack:
             files = await stack.enter_async_context(target.open())
-            rights = files.space.session
+            rights = files.session
             if rights.quota_bytes and rights.used_bytes + length > rights.quota_bytes:
                 raise NoRoom(
                     Code.QUOTA, "this file does not fit: delete something, or ask for a larger quota"

@@ -11,9 +11,9 @@ from pathlib import Path
 import msgspec
 import trio
 
-from cloudverge_mount.account.authserver import AuthClient
-from cloudverge_mount.account.credentials import CLUSTER_ID
-from cloudverge_mount.account.identity import MachineIdentity
+from cloudverge_client.account.authserver import AuthClient
+from cloudverge_client.account.credentials import CLUSTER_ID
+from cloudverge_client.account.identity import MachineIdentity
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.devices import Place
 

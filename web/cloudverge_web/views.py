@@ -8,13 +8,14 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
-from cloudverge_mount.account.answers import Grant, Space
-from cloudverge_mount.process.pendingwork import size_in_words
+from cloudverge_client.account.answers import Grant, Space
+from cloudverge_client.api.contenttags import etag_of
+from cloudverge_client.api.files import Path
+from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.devices import Place
-from cloudverge_web.download import etag_of, type_of
-from cloudverge_web.files import Path
+from cloudverge_web.download import type_of
 from cloudverge_web.thumbnails import has_thumbnail
 
 PAGE_ROWS: Final = 200

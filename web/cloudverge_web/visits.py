@@ -18,10 +18,11 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from cloudverge_mount.account.answers import Grant, Space, Who
+from cloudverge_client.account.answers import Grant, Space, Who
+from cloudverge_client.api.files import Files
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
+from cloudverge_web.connections import refuse_websocket
 from cloudverge_web.devices import BROWSER, Device, Devices, Place, signed_out
-from cloudverge_web.files import Files
 from cloudverge_web.sharenames import ShareNames
 from cloudverge_web.spaces import Spaces
 from cloudverge_web.views import name_of
@@ -155,6 +156,8 @@ class Doors:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request."""
+        if scope["type"] == "websocket":  # only the relay has any, and it comes before
+            return await refuse_websocket(send)
         if scope["type"] != "http":  # the server starts or ends
             return await self._app(scope, receive, send)
         if ROOTS.fullmatch(scope["path"]):

@@ -19,11 +19,11 @@ import trio
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
+from cloudverge_client.api.files import Files
+from cloudverge_client.words.utf8names import for_zip
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.download import READ_BYTES, until_gone
-from cloudverge_web.files import Files
-from cloudverge_web.utf8names import for_zip
 
 VERSION: Final = 45  # of the format, with zip64
 UNIX: Final = 3
@@ -112,7 +112,7 @@ class Zip(Response):
     async def _contents(self, send: Send, inode: Inode, fh: int) -> tuple[int, int]:
         """Send the contents of a file. Returns their checksum and their size. Raises if they change."""
         crc = size = 0
-        row, _, contents = await self._files.fs.core.retry(self._files.state, inode.ino)
+        row, _, contents = await self._files.current(inode.ino)
         while size < row.size and (
             data := b"".join(await self._files.read_unchanged(fh, contents, size, READ_BYTES))
         ):

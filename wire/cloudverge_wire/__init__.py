@@ -5,12 +5,17 @@ passes functions that check its tokens and answer its requests.
 
 Reading order:
 
-1. ``frameserver``: the interface for servers; ``admission`` (HELLO), ``peer`` (one connection), ``sending``,
+1. ``frameserver``: the interface for servers; ``admission`` (HELLO), ``peer`` (one connection),
    ``limits``, ``backpressure``, ``misconduct``
 2. ``frameclient``: the client, for calls between servers
-3. ``tokencheck``, ``bodylimit``, ``httperrors``, ``openapi``, ``httpserve``, ``boundedhttp``: around a FastAPI
-   application
+3. ``tokencheck``, ``bodylimit``, ``httperrors``, ``openapi``, ``httpserve``, ``boundedhttp``,
+   ``httpranges``: around a FastAPI application
 4. ``metrics``: for Prometheus
 5. ``database``, ``migrate``, ``clusterid``, ``marks``: PostgreSQL
 6. ``process``, ``arguments``, ``logging``, ``listen``, ``accept``, ``jointoken``, ``certificatenames``
+7. ``publicurl``, ``relayed``: the one address
 """
+
+from cloudverge_protocol.moved import keep_released_names
+
+keep_released_names()

@@ -36,6 +36,8 @@ class BoundedHttpProtocol(HttpToolsProtocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
+        if self.leave.relayed_for:
+            self.client = self.leave.relayed_for, 0
         self._expect_head()
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -77,6 +77,7 @@ class _Accepted(Peer):
         if sock is not None:
             tune_stream(sock)
         super().connection_made(transport)
+        self.address = self.leave.relayed_for or self.address
         if len(self._peers) > MAX_CONNECTIONS:
             self.close()
 
@@ -102,11 +103,12 @@ async def serve_frames(
     shares: Shares | None = None,
     callers: Callers | None = None,
     frame_bytes: int = MAX_FRAME_BYTES,
+    join_token: str = "",
 ) -> FrameServer:
     """Listen on ``host``:``port`` (0: any) and serve until ``close``.
 
     ``shares`` limits the unanswered requests of a caller, ``callers`` its connections. ``frame_bytes`` is the maximum
-    size of a request, header and body.
+    size of a request, header and body. With ``join_token``, the relay can name its clients.
 
     ``authenticate`` returns the caller's identity or raises. If the identity has an attribute ``exp`` (Unix seconds),
     it is valid until then. ``handle(peer, kind, message, body)`` is a plain function, called in the order of arrival.
@@ -122,6 +124,6 @@ async def serve_frames(
         peer.leave = leave
         return peer
 
-    server._acceptor = Acceptor(listener, make, ssl)
+    server._acceptor = Acceptor(listener, make, ssl, join_token)
     server.look()
     return server

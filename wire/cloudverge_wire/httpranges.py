@@ -1,7 +1,7 @@
 """Decides which part of a file a GET request gets: Range, If-Range, If-Match and If-None-Match of RFC 9110. Pure.
 
 At most one range is served. Requests for several ranges and invalid ones get the whole file, as the RFC allows.
-Validators are strong, because every change of a file raises the version of its inode.
+The ETags of files must be strong: they change with every change of the contents.
 """
 
 import re
@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-_RANGE: Final = re.compile(r"bytes=\s*(\d{0,19})-(\d{0,19})\s*", re.IGNORECASE)
+_RANGE: Final = re.compile(r"bytes=\s*(\d{0,19})-(\d{0,19})\s*", re.IGNORECASE | re.ASCII)
 
 
 @dataclass(frozen=True)
@@ -26,14 +26,20 @@ def etag_of(version: int) -> str:
     return f'"{version}"'
 
 
-def part_of(headers: Mapping[str, str], size: int, etag: str) -> Part:
-    """The answer to a request with these headers (names in lower case) for a file of ``size`` bytes."""
-    if "if-match" in headers and not _names(headers["if-match"], etag, weak=False):
+def part_of(
+    headers: Mapping[str, str], size: int, etag: str, *, for_apps: bool = False, date: str = ""
+) -> Part:
+    """The answer to a request with these headers (names in lower case) for a file of ``size`` bytes.
+
+    ``for_apps``: see ``is_listed``. ``date``: the Last-Modified, if it proves that the file is unchanged.
+    """
+    if not is_listed(etag, headers.get("if-match", "*"), weak=for_apps, unquoted=for_apps):
         return Part(412)
-    if "if-none-match" in headers and _names(headers["if-none-match"], etag, weak=True):
+    if is_listed(etag, headers.get("if-none-match", ""), weak=True, unquoted=for_apps):
         return Part(304)
     wanted = _RANGE.fullmatch(headers.get("range", ""))
-    if wanted is None or headers.get("if-range", etag) != etag:
+    known = (etag, etag.strip('"') if for_apps else etag, date or etag)
+    if wanted is None or headers.get("if-range", etag) not in known:
         return Part(200, 0, size)
     first, last = wanted.groups()
     if not first and not last:
@@ -47,9 +53,10 @@ def part_of(headers: Mapping[str, str], size: int, etag: str) -> Part:
     return Part(206, start, end) if start < end else Part(416)
 
 
-def _names(listed: str, etag: str, *, weak: bool) -> bool:
-    for each in listed.split(","):
-        name = each.strip()
-        if name == "*" or name == etag or (weak and name.removeprefix("W/") == etag):
-            return True
-    return False
+def is_listed(etag: str, header: str, *, weak: bool, unquoted: bool = False) -> bool:
+    """Whether If-Match or If-None-Match names this ETag.
+
+    Apps send tags without quotes, and weak ones if a proxy has compressed the file.
+    """
+    names = (each.strip().removeprefix("W/" if weak else "") for each in header.split(","))
+    return any(name in ("*", etag) or (unquoted and name == etag.strip('"')) for name in names)

@@ -28,14 +28,16 @@ GRACE_S = 5
 class _Uvicorn(uvicorn.Server):
     """Accepts connections by ``Acceptor``, tells when it has started, and leaves signals to the process."""
 
-    def __init__(self, config: uvicorn.Config, listener: socket.socket, tls: ssl.SSLContext | None) -> None:
+    def __init__(
+        self, config: uvicorn.Config, listener: socket.socket, tls: ssl.SSLContext | None, join_token: str
+    ) -> None:
         super().__init__(config)
-        self._listener, self._tls = listener, tls
+        self._listener, self._tls, self._join_token = listener, tls, join_token
         self.listening = asyncio.Event()
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         await super().startup(sockets)
-        self._acceptor = Acceptor(self._listener, self._protocol, self._tls)
+        self._acceptor = Acceptor(self._listener, self._protocol, self._tls, self._join_token)
         self.listening.set()
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
@@ -65,7 +67,7 @@ class HttpServer:
         await self._task
 
 
-def _configure(app: "ASGIApp") -> uvicorn.Config:
+def _configure(app: "ASGIApp", is_behind_proxy: bool) -> uvicorn.Config:
     return uvicorn.Config(
         app,
         loop="none",
@@ -75,25 +77,46 @@ def _configure(app: "ASGIApp") -> uvicorn.Config:
         log_config=None,
         access_log=False,
         server_header=False,
+        proxy_headers=is_behind_proxy,  # else every caller on this machine could choose its address
         timeout_keep_alive=KEEP_ALIVE_S,
         timeout_graceful_shutdown=GRACE_S,
     )
 
 
 async def serve_http(
-    app: "ASGIApp", host: str, port: int, *, tls: TlsFiles | None = None, insecure: bool = False
+    app: "ASGIApp",
+    host: str,
+    port: int,
+    *,
+    tls: TlsFiles | None = None,
+    insecure: bool = False,
+    join_token: str = "",
+    is_behind_proxy: bool = False,
 ) -> HttpServer:
-    """Listen on ``host``:``port`` (0: any) and serve ``app`` until ``close``."""
+    """Listen on ``host``:``port`` (0: any) and serve ``app`` until ``close``.
+
+    With ``join_token``, the relay can name its clients. ``is_behind_proxy``: believe X-Forwarded-For from loopback.
+    """
     listener = open_listener(host, port, tls=tls is not None, insecure=insecure)
-    return await serve_on(app, listener, host, tls=tls)
+    return await serve_on(
+        app, listener, host, tls=tls, join_token=join_token, is_behind_proxy=is_behind_proxy
+    )
 
 
 async def serve_on(
-    app: "ASGIApp", listener: socket.socket, host: str, *, tls: TlsFiles | None = None
+    app: "ASGIApp",
+    listener: socket.socket,
+    host: str,
+    *,
+    tls: TlsFiles | None = None,
+    join_token: str = "",
+    is_behind_proxy: bool = False,
 ) -> HttpServer:
     """Serve ``app`` on a socket that is already listening."""
     port = listener.getsockname()[1]
-    server = _Uvicorn(_configure(app), listener, server_tls(tls) if tls else None)
+    server = _Uvicorn(
+        _configure(app, is_behind_proxy), listener, server_tls(tls) if tls else None, join_token
+    )
     task = asyncio.ensure_future(server.serve(sockets=[]))
     listening = asyncio.ensure_future(server.listening.wait())
     await asyncio.wait((task, listening), timeout=START_WITHIN_S, return_when=asyncio.FIRST_COMPLETED)

@@ -83,6 +83,14 @@ def client_tls(ca: Path) -> ssl.SSLContext:
     return context
 
 
+def trust_for(url: str, tls: ssl.SSLContext | None) -> ssl.SSLContext | bool:
+    """The ``verify`` of an httpx client for one server: ``tls``, or the usual authorities.
+
+    Loading those takes 50 ms, so a client for plain HTTP trusts nobody instead.
+    """
+    return tls or not url.startswith("http:") or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+
+
 def _load_chain(context: ssl.SSLContext, files: TlsFiles) -> None:
     try:
         context.load_cert_chain(files.certificate, files.key)
@@ -147,6 +155,15 @@ def open_listener(host: str, port: int, *, tls: bool = False, insecure: bool = F
             if error.errno != errno.EADDRNOTAVAIL:
                 raise
     return _bound(last[0], last[4])
+
+
+def open_everywhere(port: int) -> socket.socket:
+    """A listening socket on all addresses of this machine, for TLS only. Raises OSError."""
+    has_both = socket.has_dualstack_ipv6()
+    family = socket.AF_INET6 if has_both else socket.AF_INET
+    listener = socket.create_server(("", port), family=family, backlog=BACKLOG, dualstack_ipv6=has_both)
+    listener.setblocking(False)
+    return listener
 
 
 def _bound(family: int, address: Any) -> socket.socket:  # noqa: ANN401  # it depends on the family

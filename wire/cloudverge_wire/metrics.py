@@ -40,6 +40,7 @@ class RequestMeter:
         self._requests = Counter(
             "cloudverge_requests", "Answered requests", ["kind", "outcome"], registry=registry
         )
+        self._series: dict[tuple[str, str], tuple[Histogram, Counter]] = {}  # ``labels`` is slow
         self._expiry = Gauge(
             "cloudverge_certificate_expiry_timestamp_seconds",
             "End of the server's certificate; 0: it has none",
@@ -48,8 +49,14 @@ class RequestMeter:
 
     def note(self, kind: str, began_s: float, outcome: str) -> None:
         """A request that began at this time, by the monotonic clock, was answered now."""
-        self._seconds.labels(kind).observe(time.monotonic() - began_s)
-        self._requests.labels(kind, outcome).inc()
+        series = self._series.get((kind, outcome))
+        if series is None:
+            series = self._series[kind, outcome] = (
+                self._seconds.labels(kind),
+                self._requests.labels(kind, outcome),
+            )
+        series[0].observe(time.monotonic() - began_s)
+        series[1].inc()
 
     async def measured(self, kind: str, answer: Awaitable[T]) -> T:
         """The answer, which is counted."""

@@ -19,7 +19,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, cast
 
 import structlog
 
@@ -27,7 +27,7 @@ from cloudverge_protocol import codec
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Unavailable
 from cloudverge_protocol.frames import MAX_FRAME_BYTES, PREFIX_BYTES, Frame, FrameReader
-from cloudverge_protocol.messages import REQUESTS, Empty, FrameType, Hello, Message
+from cloudverge_protocol.messages import REQUESTS, Empty, ErrorReply, FrameType, Hello, Message
 from cloudverge_wire.admission import (
     HELLO_WITHIN_S,
     Authenticate,
@@ -36,13 +36,14 @@ from cloudverge_wire.admission import (
     is_small_hello,
     unauthorized,
 )
-from cloudverge_wire.limits import Callers, Cost, InFlight, Shares, cost_of
+from cloudverge_wire.backpressure import Backpressure
+from cloudverge_wire.limits import WRITE_HIGH_BYTES, Callers, Cost, InFlight, Shares, cost_of, write_frame
 from cloudverge_wire.misconduct import misconduct
-from cloudverge_wire.sending import Sender
 
 Answer = tuple[Message, Sequence[Buffer]]
 
 FLUSH_S = 1.0
+LINGER_S: Final = 1.0
 
 log = structlog.get_logger("cloudverge.wire")
 
@@ -51,7 +52,7 @@ if TYPE_CHECKING:
     Handle = Callable[["Peer", FrameType, Message, memoryview], Answer | Awaitable[Answer] | None]
 
 
-class Peer(Sender):
+class Peer(asyncio.BufferedProtocol):
     """One caller. Handlers use ``identity``, ``address``, ``reply``, ``fail``, ``drained`` and ``close``."""
 
     def __init__(
@@ -64,7 +65,11 @@ class Peer(Sender):
         callers: Callers | None = None,
         frame_bytes: int = MAX_FRAME_BYTES,
     ) -> None:
-        super().__init__()
+        self.address = "?"
+        self._transport: asyncio.Transport | None = None
+        self._reading = True
+        self._replies = Backpressure()
+        self._parting = False  # refused: further input is thrown away
         self._authenticate, self._introduce, self._handle = authenticate, introduce, handle
         self._peers, self._shares, self._callers = peers, shares, callers
         self._caller: Hashable | None = None  # the key in ``callers`` for which this connection counts
@@ -98,7 +103,11 @@ class Peer(Sender):
     # --- asyncio's side -------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        super().connection_made(transport)
+        transport = cast("asyncio.Transport", transport)  # uvloop's are not subclasses
+        self._transport = transport
+        name = transport.get_extra_info("peername")
+        self.address = f"{name[0]}:{name[1]}" if isinstance(name, tuple) else str(name)
+        transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
         self._hello_timer = asyncio.get_running_loop().call_later(HELLO_WITHIN_S, self.refuse)
         self._peers.add(self)
 
@@ -289,6 +298,61 @@ class Peer(Sender):
         else:
             self.fail(0, 0, fault)
             self._part()
+
+    # --- sending --------------------------------------------------------------------------------------------
+
+    def pause_writing(self) -> None:
+        if self._transport is not None:
+            self._replies.pause(self._transport, self.address)
+        self._set_reading(False)
+
+    def reply(self, kind: int, request_id: int, message: Message, body: Sequence[Buffer] = ()) -> None:
+        """Answer a request. It is not an error if the caller has disconnected. ``body`` must not change afterwards."""
+        head = codec.encode_reply(kind, request_id, message, sum(map(len, body)))
+        if self._transport is not None and not self._transport.is_closing() and not self._parting:
+            write_frame(self._transport, head, body)
+
+    def fail(self, kind: int, request_id: int, error: CloudVergeError, retry_after_s: float = 0.0) -> None:
+        """Answer a request with an error."""
+        if self._transport is not None and not self._transport.is_closing() and not self._parting:
+            reply = ErrorReply(error.code, error.message, retry_after_s or error.retry_after_s)
+            self._transport.write(codec.encode_error(kind, request_id, reply))
+
+    async def drained(self) -> None:
+        """Wait until the caller has read enough of its replies; raises Unavailable if it has disconnected."""
+        await self._replies.wait()
+        if self.closed:
+            raise Unavailable(Code.UNREACHABLE, f"{self.address} has disconnected")
+
+    @property
+    def closed(self) -> bool:
+        """Whether nothing more can be sent to this caller."""
+        return self._transport is None or self._transport.is_closing()
+
+    def close(self) -> None:
+        """Send buffered data, then close."""
+        if self._transport is not None:
+            self._transport.close()
+
+    def _set_reading(self, wanted: bool) -> None:
+        if wanted != self._reading and self._transport is not None and not self._transport.is_closing():
+            self._reading = wanted
+            if wanted:
+                self._transport.resume_reading()
+            else:
+                self._transport.pause_reading()
+
+    def _part(self) -> None:
+        """Close so that the last reply arrives: closing with unread input would reset the connection."""
+        if self._transport is None or self._parting or self._transport.is_closing():
+            return
+        self._parting = True
+        if self._transport.can_write_eof():
+            self._transport.write_eof()
+            self._set_reading(True)
+            asyncio.get_running_loop().call_later(LINGER_S, self.close)
+        else:
+            self._transport.close()
 
 
 async def _came(event: asyncio.Event, within_s: float) -> bool:

@@ -65,6 +65,7 @@ class SignedIn(BaseModel):
     user_id: int
     device_id: int
     cluster: str
+    one_address: str = ""
 
 
 class Who(BaseModel):
@@ -93,11 +94,13 @@ class Keys(BaseModel):
     """Published verification keys: key id to base64url of the raw Ed25519 public key.
 
     ``web_url``: the address of the web page; "": the cluster has none.
+    ``history``: an id that changes when the database is restored from a backup.
     """
 
     cluster: str
     keys: dict[str, str]
     web_url: str = ""
+    history: str = ""
 
 
 class Ca(BaseModel):

@@ -27,6 +27,7 @@ class Ticket(BaseModel):
     """An identity ticket for the metaserver, valid for ``expires_s`` seconds.
 
     ``label`` describes for users what it gives access to. ``metaserver`` is the address for frames, "" if unknown.
+    ``history``: as in the reply of ``/v1/keys``.
     """
 
     ticket: str
@@ -38,6 +39,8 @@ class Ticket(BaseModel):
     label: str
     metaserver: str
     metaserver_url: str
+    one_address: str = ""
+    history: str = ""
 
 
 class NewGrant(Body):

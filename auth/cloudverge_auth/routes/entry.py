@@ -36,6 +36,7 @@ def signed_in(services: Services, sign_in: SignIn) -> bodies.SignedIn:
         spare_token=sign_in.spare_token,
         user_id=sign_in.user,
         device_id=sign_in.device,
+        one_address=services.one_address,
         cluster=services.ids.cluster,
     )
 
@@ -53,7 +54,10 @@ def make_entry_routes(services: Services) -> APIRouter:
     async def keys() -> bodies.Keys:
         """The keys that verify access tokens and identity tickets."""
         return bodies.Keys(
-            cluster=services.ids.cluster, keys=services.keys.ring.to_public(), web_url=services.web_url
+            cluster=services.ids.cluster,
+            keys=services.keys.ring.to_public(),
+            web_url=services.web_url,
+            history=services.ids.history,
         )
 
     @router.get("/v1/ca")

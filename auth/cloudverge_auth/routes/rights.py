@@ -27,6 +27,8 @@ def signed_ticket(services: Services, right: Right) -> bodies.Ticket:
         label=right.label,
         metaserver=services.metaserver,
         metaserver_url=services.metaserver_url,
+        one_address=services.one_address,
+        history=services.ids.history,
     )
 
 

@@ -8,13 +8,13 @@ from typing import Annotated, Final
 
 import typer
 
-from cloudverge_mount.account import prompts
-from cloudverge_mount.account.answers import Deletion, Invite, UserAccount
-from cloudverge_mount.account.client import run
-from cloudverge_mount.account.serverapi import Body, People
-from cloudverge_mount.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, Yes, wish_of
-from cloudverge_mount.commands.tables import say, show, show_json
-from cloudverge_mount.commands.units import parse_count, parse_size, parse_when, quota_in_words, show_when
+from cloudverge_cli.commands import prompts
+from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, Yes, wish_of
+from cloudverge_cli.commands.tables import say, show, show_json
+from cloudverge_client.account.answers import Deletion, Invite, UserAccount
+from cloudverge_client.account.client import run
+from cloudverge_client.account.serverapi import Body, People
+from cloudverge_client.words.units import parse_count, parse_size, parse_when, quota_in_words, show_when
 from cloudverge_protocol.errors import Code, Refused
 
 GENERATED_BYTES: Final = 12  # of a generated password: 16 characters
@@ -70,7 +70,12 @@ def claim(
 
 @admin.command("policy")
 def policy(
-    sign_up: Annotated[SignUp | None, typer.Argument(metavar="[open|invite|closed]")] = None,
+    sign_up: Annotated[
+        SignUp | None,
+        typer.Argument(
+            metavar="[open|invite|closed]", help="Everybody, users with an invitation, or nobody."
+        ),
+    ] = None,
     server: Server = "",
     cluster: Cluster = None,
     user: User = "",
@@ -108,7 +113,9 @@ def rotate_keys(
 
 @admin.command("log")
 def accounts_log(
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, max=1000)] = 50,
+    limit: Annotated[
+        int, typer.Option("--limit", metavar="N", min=1, max=1000, help="How many lines to show.")
+    ] = 50,
     server: Server = "",
     cluster: Cluster = None,
     user: User = "",
@@ -365,7 +372,7 @@ def _state_of(invite: Invite) -> str:
 
 @invites.command("revoke")
 def revoke_invite(
-    number: Annotated[int, typer.Argument(metavar="ID", min=1)],
+    number: Annotated[int, typer.Argument(metavar="ID", min=1, help="Its number in cv admin invite list.")],
     server: Server = "",
     cluster: Cluster = None,
     user: User = "",

@@ -9,6 +9,7 @@ import getpass
 import os
 import subprocess
 import sys
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
@@ -17,8 +18,8 @@ from urllib.parse import unquote_to_bytes
 import platformdirs
 import typer
 
-from cloudverge_mount.account.clusteraddress import default_cluster_folder, supervisor_runs
-from cloudverge_mount.commands.systemdunits import PATH_KEY, PREFIX, Unit, printable, unit_name
+from cloudverge_cli.commands.systemdunits import PATH_KEY, PREFIX, Unit, printable, unit_name
+from cloudverge_client.account.clusteraddress import default_cluster_folder, supervisor_runs
 from cloudverge_mount.kernel.emptymountpoint import set_immutable
 from cloudverge_mount.kernel.mounttable import mounted_below, resolve
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
@@ -27,8 +28,18 @@ from cloudverge_protocol.errors import Code, Refused, file_error
 RELOAD_WITHIN_S: Final = 30.0
 # The folders of sign-ins, caches and unsent changes
 KEPT_VARIABLES: Final = ("XDG_CONFIG_HOME", "XDG_CACHE_HOME", "XDG_STATE_HOME")
+# The way to a one address
+NETWORK_VARIABLES: Final = ("SSL_CERT_FILE", "SSL_CERT_DIR", "NO_PROXY", "no_proxy")
+PROXY_VARIABLES: Final = ("HTTPS_PROXY", "https_proxy")
 RUNS: Final = Path("/run/systemd/system")
 LINGERS: Final = Path("/var/lib/systemd/linger")
+
+
+def kept_environment(environment: Mapping[str, str], kind: str) -> list[str]:
+    """The variables for a unit. All users can read units, so a proxy with a password is left out. Pure."""
+    proxies = [name for name in PROXY_VARIABLES if "@" not in environment.get(name, "")]
+    names = [*KEPT_VARIABLES, *((*NETWORK_VARIABLES, *proxies) if kind == "mount" else ())]
+    return [f"{name}={environment[name]}" for name in names if environment.get(name)]
 
 
 @dataclass(frozen=True)
@@ -44,7 +55,7 @@ class Units:
 
     def add(self, unit: Unit) -> None:
         """Start this unit with the machine. An older one with this name is replaced."""
-        environment = [f"{name}={os.environ[name]}" for name in KEPT_VARIABLES if os.environ.get(name)]
+        environment = kept_environment(os.environ, unit.kind)
         try:
             self._wants.mkdir(parents=True, exist_ok=True)
             (self.folder / unit.name).write_text(unit.text(of_system=self.of_system, environment=environment))
@@ -169,6 +180,12 @@ def _add(units: Units, path: Path | None) -> None:
     for unit in units_of(path):
         units.add(unit)
         typer.echo(f"starts with this machine: {unit.kind} {printable(str(unit.path))}")
+        if unit.kind == "mount" and any("@" in os.environ.get(name, "") for name in PROXY_VARIABLES):
+            typer.echo(
+                f"HTTPS_PROXY has a password, so it is not in {unit.name}. If the mount needs it, put it into a file "
+                "that only you can read, and add EnvironmentFile=FILE with systemctl edit",
+                err=True,
+            )
         if unit.kind == "mount" and units.of_system and not set_immutable(Path(unit.path), True):
             typer.echo(
                 f"{unit.path} cannot be protected from root's programs while it is not mounted", err=True

@@ -23,7 +23,7 @@ class MountRequest:
     ca: Path | None = None
     user: str = ""
     space: str = ""
-    grant: int | None = None
+    grant: int | str | None = None  # a number or a name
     token_file: Path | None = None
     cache_dir: Path | None = None
     foreground: bool = False
@@ -41,7 +41,8 @@ def _only_one(*options: tuple[str, object]) -> None:
 
 
 NewMountpoint = Annotated[
-    Path, typer.Argument(metavar="DIR", help="The folder to mount at. It is created if necessary.")
+    Path,
+    typer.Argument(metavar="DIR", readable=False, help="The folder to mount at. It is created if necessary."),
 ]
 Cluster = Annotated[
     Path | None, typer.Option(metavar="DIR", help="Use the cluster of this machine in this folder.")
@@ -70,8 +71,10 @@ Space = Annotated[
     typer.Option(metavar="NAME", help="Mount this space (name or number).", show_default="your own space"),
 ]
 GrantId = Annotated[
-    int | None,
-    typer.Option(metavar="ID", help="Mount a folder that was shared with you; cv grants lists them."),
+    str | None,
+    typer.Option(
+        metavar="NAME", help="Mount a folder that was shared with you (name or number); cv grants lists them."
+    ),
 ]
 TokenFile = Annotated[
     Path | None,
@@ -89,7 +92,9 @@ Foreground = Annotated[bool, typer.Option("--foreground", help="Stay in the fore
 Options = Annotated[
     list[str] | None,
     typer.Option(
-        "-o", metavar="OPTIONS", help="Mount options, such as ro, allow_other, preserve_owner, acl, noatime."
+        "-o",
+        metavar="OPTIONS",
+        help="Mount options, such as ro, allow_other, preserve_owner, acl, noatime. The manual lists all of them.",
     ),
 ]
 
@@ -112,8 +117,11 @@ def cvmount(
 
     Without --cluster and --server, this is the space of the account that you signed in to with cv login. If you
     have not signed in, it is a cluster of this machine, which is started if necessary.
+
+    Your team spaces and the folders that others share with you appear in DIR/Shared, unless you choose one space or a
+    cache folder.
     """
-    from cloudverge_mount.commands.cvmount import run, summary
+    from cloudverge_cli.commands.cvmount import run, summary
 
     config = run(
         MountRequest(
@@ -126,7 +134,9 @@ def cvmount(
 
 
 def cvumount(
-    mountpoint: Annotated[Path, typer.Argument(metavar="DIR", help="The folder where a space is mounted.")],
+    mountpoint: Annotated[
+        Path, typer.Argument(metavar="DIR", readable=False, help="The folder where a space is mounted.")
+    ],
     force: Annotated[
         bool,
         typer.Option(
@@ -137,7 +147,7 @@ def cvumount(
     ] = False,
 ) -> None:  # fmt: skip
     """Wait until everything is uploaded, then unmount."""
-    from cloudverge_mount.commands.cvumount import unmount_and_wait
+    from cloudverge_cli.commands.cvumount import unmount_and_wait
     from cloudverge_mount.kernel.mounttable import resolve
 
     unmount_and_wait(resolve(mountpoint), force=force)

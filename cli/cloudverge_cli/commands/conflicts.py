@@ -5,10 +5,10 @@ from typing import Annotated
 
 import typer
 
-from cloudverge_mount.commands.status import mounts_of
-from cloudverge_mount.commands.tables import show
-from cloudverge_mount.commands.units import show_when
-from cloudverge_mount.journal.conflictlist import UNMOVED, Conflict, ConflictList
+from cloudverge_cli.commands.status import mounts_of
+from cloudverge_cli.commands.tables import show
+from cloudverge_client.journal.conflictlist import UNMOVED, Conflict, ConflictList
+from cloudverge_client.words.units import show_when
 
 
 def _yours(mountpoint: str, conflict: Conflict) -> str:
@@ -26,7 +26,7 @@ def conflicts(
 ) -> None:
     """List files that this device has changed offline while another one changed them, too."""
     found: list[tuple[str, Conflict]] = []
-    for record in mounts_of(path):
+    for record in (each for each in mounts_of(path, idle=True) if each.cache_dir):
         listed = ConflictList(Path(record.cache_dir))
         found += [(record.mountpoint, conflict) for conflict in listed.read()]
         if done:

@@ -12,79 +12,77 @@ import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
-from cloudverge_mount.account.authserver import AuthClient
-from cloudverge_mount.account.choice import Wish, same_form
-from cloudverge_mount.account.client import chosen
-from cloudverge_mount.account.clusteraddress import supervisor_runs
-from cloudverge_mount.account.credentials import user_name
-from cloudverge_mount.account.identity import Identity
-from cloudverge_mount.account.profiles import Profiles
-from cloudverge_mount.account.prompts import at_terminal, secret_in
-from cloudverge_mount.account.trust import trusted_ca
-from cloudverge_mount.commands.commandline import MountRequest
-from cloudverge_mount.commands.protection import disk_warning
-from cloudverge_mount.commands.status import status_of
+from cloudverge_cli.commands.commandline import MountRequest
+from cloudverge_cli.commands.prompts import at_terminal
+from cloudverge_cli.commands.status import status_of
+from cloudverge_cli.commands.trust import trusted_ca
+from cloudverge_client.account.authserver import AuthClient
+from cloudverge_client.account.choice import Wish, same_form
+from cloudverge_client.account.clusteraddress import supervisor_runs
+from cloudverge_client.account.credentials import user_name
+from cloudverge_client.account.identity import Identity
+from cloudverge_client.account.profiles import Profiles
+from cloudverge_client.account.target import absolute, choose_target
+from cloudverge_client.space.openspace import sole_error
+from cloudverge_client.words.limits import parse_limits
+from cloudverge_client.words.pendingwork import size_in_words
+from cloudverge_client.words.protection import disk_warning
 from cloudverge_mount.kernel.mountoptions import MountOptions, parse_options
 from cloudverge_mount.kernel.mounttable import prepare, resolve
 from cloudverge_mount.process import logs
 from cloudverge_mount.process.config import MountConfig
+from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.daemon import Announcer, in_background, log_file
 from cloudverge_mount.process.identify import check_user, locate, make_identity
 from cloudverge_mount.process.mountprocess import MountProcess
-from cloudverge_mount.process.openspace import sole_error
-from cloudverge_mount.process.pendingwork import size_in_words
 from cloudverge_mount.process.runningmounts import mount_at
+from cloudverge_mount.process.shares import siblingfolder
+from cloudverge_mount.process.shares.grantnames import with_grant_number
 from cloudverge_mount.process.statefolders import unsafe_place
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 
 CLUSTER_START_S: Final = 180.0
 FIRST_MOUNT_DONE: Final = "first-mount-done"  # an empty file in the cluster's folder
 
-T = TypeVar("T")
-
-
-def _absolute(path: Path | str | None) -> Path | None:
-    return Path(os.path.abspath(Path(path).expanduser())) if path else None
-
 
 def make_config(request: MountRequest, profiles: Profiles | None = None) -> MountConfig:
     """The configuration of the mount. ``-o`` accepts the other options, too, for fstab."""
     options: MountOptions = parse_options(list(request.options))
     values = options.values
-    token_file = _absolute(request.token_file or values.get("token-file"))
-    choice = chosen(
+    parse_limits(values)  # before anything is started
+    grant = str(request.grant or values.get("grant", ""))
+    if "grant" in values and not grant:
+        raise Refused(Code.INVALID, "-o grant=: a name or a number is expected")
+    target = choose_target(
         Wish(
             request.server or values.get("server", ""),
-            _absolute(request.cluster or values.get("cluster")),
+            absolute(request.cluster or values.get("cluster")),
             request.user or values.get("login", ""),
         ),
         profiles or Profiles(),
+        metaserver=request.metaserver or values.get("metaserver"),
+        ca=absolute(request.ca or values.get("ca")),
+        space=request.space or values.get("space", ""),
+        grant=int(grant) if grant.isdecimal() else None,
+        token_file=absolute(request.token_file or values.get("token-file")),
     )
     return MountConfig(
         mountpoint=resolve(request.mountpoint),
-        cluster_folder=choice.folder,
-        server_url=choice.server or None,
-        metaserver=request.metaserver or values.get("metaserver"),
-        ca=_absolute(request.ca or values.get("ca")),
-        ca_pem=choice.profile.ca if choice.profile else "",
-        user=choice.user,
-        space=request.space or values.get("space", ""),
-        grant=request.grant or _number(options, "grant", None),
-        machine_token=secret_in(token_file, "token", private=True) if token_file else "",
-        token_file=token_file,
-        cache_folder=_absolute(request.cache_dir or values.get("cache-dir")),
+        **vars(target),
+        cache_folder=absolute(request.cache_dir or values.get("cache-dir")),
         options=options,
         foreground=request.foreground,
         uid=_number(options, "uid", os.getuid()),
         gid=_number(options, "gid", os.getgid()),
+        grant_name="" if grant.isdecimal() else grant,
     )
 
 
-def _number(options: MountOptions, name: str, otherwise: T) -> int | T:
+def _number(options: MountOptions, name: str, otherwise: int) -> int:
     text = options.values.get(name)
     if text is None:
         return otherwise
@@ -178,10 +176,13 @@ def mount(config: MountConfig) -> None:
     if config.cluster_folder is not None and not config.machine_token:
         check_user(config.cluster_folder, config.user)
     prepare(config.mountpoint, nonempty=config.options.nonempty)
+    siblingfolder.clear(siblingfolder.sibling_of(config.mountpoint))
     if config.cluster_folder is not None:
         start_cluster(config.cluster_folder)
     else:
         config = sign_in_elsewhere(config)
+    if config.grant_name:
+        config = trio.run(with_grant_number, config)
     if config.foreground:
         serve(config, Announcer(-1))
     else:
@@ -206,9 +207,27 @@ def summary(config: MountConfig) -> str:
     free = size_in_words(shutil.disk_usage(config.mountpoint).free)
     place = config.server_url or f"this machine, in {config.cluster_folder}"
     return (
-        f"{config.mountpoint} is mounted, with {free} free. Your files are stored on {place}.\n"
-        f"{_first_warning(config)}To unmount: {_unmount_command()} {config.mountpoint}"
+        f"{config.mountpoint} is mounted, with {free} free. Your files are stored on {place}.\n{_offline(config)}"
+        f"{_shares(config)}{_first_warning(config)}To unmount: {_unmount_command()} {config.mountpoint}"
     )
+
+
+def _offline(config: MountConfig) -> str:
+    """A line for a mount that has started without the servers."""
+    record = mount_at(config.mountpoint)
+    if record is None or not next(ask(Path(record.socket), "progress")).get("is_away"):
+        return ""
+    return "The servers cannot be reached. Pinned and cached files work, and your changes are sent later.\n"
+
+
+def _shares(config: MountConfig) -> str:
+    """A line for a user with team spaces or shared folders."""
+    record = mount_at(config.mountpoint) if config.shows_shares else None
+    if record is None or not record.shares:
+        return ""
+    links = config.mountpoint / siblingfolder.SHARED
+    place = links if siblingfolder.is_virtual(links) else siblingfolder.sibling_of(config.mountpoint)
+    return f"Your team spaces and the folders that others share with you are in {place}.\n"
 
 
 def _first_warning(config: MountConfig) -> str:

@@ -1,24 +1,26 @@
 """``cvumount``: wait until everything is uploaded and committed, unmount, wait until the mount's process has ended.
 
 The mount stays usable during the upload. Changes made meanwhile are uploaded when the process ends, or by the next
-mount. ``--force`` does not wait, and unmounts even if programs use the mount.
+mount. ``--force`` does not wait, and unmounts even if programs use the mount. All of this includes its shares.
 """
 
 import contextlib
+import itertools
 import os
 import signal
 import sys
 import time
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from cloudverge_mount.commands.occupants import occupants
-from cloudverge_mount.commands.terminal import clean, show
+from cloudverge_cli.commands.occupants import occupants, occupants_of_shares
+from cloudverge_cli.commands.terminal import clean, show
+from cloudverge_client.space.unsent import has_unsent
 from cloudverge_mount.kernel.mounttable import mounted_at, unmount
 from cloudverge_mount.process.controlclient import ask
-from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, is_alive, mount_at
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, is_alive, mount_at, with_shares
+from cloudverge_mount.process.shares import siblingfolder
 from cloudverge_mount.process.statefolders import unmounted
-from cloudverge_mount.process.unsent import has_unsent
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 
 PATIENT_S: Final = 1.0
@@ -31,6 +33,8 @@ POLL_S: Final = 0.01
 def find(mountpoint: Path) -> MountRecord | None:
     """The mount at this path; None if its process is gone but the mountpoint is still there. Raises Refused."""
     record = mount_at(mountpoint)
+    if record is not None and record.share_of:
+        raise Refused(Code.INVALID, f"{mountpoint} is a share of {record.share_of}: unmount that folder")
     if record is not None:
         return record
     there = mounted_at(mountpoint)
@@ -40,19 +44,31 @@ def find(mountpoint: Path) -> MountRecord | None:
     raise Refused(Code.NOT_FOUND, f"{mountpoint} is not a CloudVerge mount of yours; mounted are: {known}")
 
 
+def synced(record: MountRecord) -> dict[str, Any]:
+    """Wait until a mount or a share has uploaded everything, and show the progress. Returns its last answer."""
+    answers = ask(Path(record.socket), "sync")
+    first = next(answers)
+    if record.is_idle and not first.get("degraded"):  # so that many of them do not flicker on a terminal
+        return [first, *answers][-1]
+    return show(itertools.chain([first], answers))
+
+
 def drain(record: MountRecord) -> None:
     """Wait until all changes are uploaded and committed. Raises if that fails and can still succeed later."""
     try:
-        for reason in show(ask(Path(record.socket), "sync")).get("not_sent", ()):
+        for reason in synced(record).get("not_sent", ()):
             _warn(reason)
     except CloudVergeError as error:
         if reason := right_ended(record):
             _warn(reason)
             return
+        if record.share_of and mount_at(Path(record.mountpoint)) is None:
+            return  # it has ended meanwhile
+        where = f" in {clean(record.space)}" if record.share_of else ""
         raise type(error)(
             error.code,
-            f"not everything could be uploaded: {error.message}. Your files stay mounted. To unmount them now, use "
-            "--force: the rest is uploaded after the next mount",
+            f"not everything{where} could be uploaded: {error.message}. Your files stay mounted. To unmount them now, "
+            "use --force: the rest is uploaded after the next mount",
         ) from None
 
 
@@ -90,9 +106,14 @@ def _warn(text: str) -> None:
 def unmount_and_wait(mountpoint: Path, *, force: bool) -> None:
     """The whole command."""
     os.chdir("/")  # or this process would keep the mount busy
+    had_dead_shares = siblingfolder.clear(siblingfolder.sibling_of(mountpoint))
+    if had_dead_shares and mounted_at(mountpoint) is None:
+        return
     record = find(mountpoint)
     if record is not None and not force:
-        drain(record)
+        for each in with_shares([record]):
+            drain(each)
+        _check_unused(record)
     _unmount(mountpoint, lazy=force or record is None)
     if record is None:
         left = [each.folder for each in unmounted() if each.has_unsent and each.mountpoint == str(mountpoint)]
@@ -101,7 +122,8 @@ def unmount_and_wait(mountpoint: Path, *, force: bool) -> None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(record.pid, signal.SIGTERM)
         wait_until_ended(record)
-        left = [record.cache_dir] if has_unsent(Path(record.cache_dir)) else []
+        folders = (each.cache_dir for each in with_shares([record]) if each.cache_dir)
+        left = [folder for folder in folders if has_unsent(Path(folder))]
     if left:
         told = (
             f"unmounted, but some changes are not uploaded: the next mount sends them from {', '.join(left)}"
@@ -109,6 +131,15 @@ def unmount_and_wait(mountpoint: Path, *, force: bool) -> None:
         if record is not None and not force:
             raise Unavailable(Code.UNAVAILABLE, told)
         _warn(told)
+
+
+def _check_unused(record: MountRecord) -> None:
+    """Raise Refused if a program uses a share for more than a moment."""
+    for _ in range(TRIES):
+        if not (held := occupants_of_shares([Path(each.mountpoint) for each in record.shares])):
+            return
+        time.sleep(PAUSE_S)
+    raise Refused(Code.BUSY, _in_use(Path(record.mountpoint), held))
 
 
 def _unmount(mountpoint: Path, *, lazy: bool) -> None:
@@ -120,10 +151,10 @@ def _unmount(mountpoint: Path, *, lazy: bool) -> None:
             if error.code != Code.BUSY:
                 raise
             if not tries_left:
-                raise Refused(Code.BUSY, _in_use(mountpoint)) from None
+                raise Refused(Code.BUSY, _in_use(mountpoint, occupants(mountpoint))) from None
         time.sleep(PAUSE_S)
 
 
-def _in_use(mountpoint: Path) -> str:
-    held = occupants(mountpoint) or "a program of another user"
+def _in_use(mountpoint: Path, held: str) -> str:
+    held = held or "a program of another user"
     return f"{mountpoint} is in use: {held}. Close what uses it and try again, or use --force"

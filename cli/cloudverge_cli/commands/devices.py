@@ -4,12 +4,12 @@ from typing import Annotated
 
 import typer
 
-from cloudverge_mount.account.client import run
-from cloudverge_mount.account.prompts import approve
-from cloudverge_mount.account.serverapi import People
-from cloudverge_mount.commands.flags import AsJson, Cluster, Server, User, Yes, wish_of
-from cloudverge_mount.commands.tables import show
-from cloudverge_mount.commands.units import show_when
+from cloudverge_cli.commands.flags import AsJson, Cluster, Server, User, Yes, wish_of
+from cloudverge_cli.commands.prompts import approve
+from cloudverge_cli.commands.tables import show
+from cloudverge_client.account.client import run
+from cloudverge_client.account.serverapi import People
+from cloudverge_client.words.units import show_when
 
 devices = typer.Typer(help="List or revoke the devices that you signed in from.")
 
@@ -42,7 +42,7 @@ def list_devices(
 @devices.command("revoke")
 def revoke_device(
     context: typer.Context,
-    device: Annotated[int, typer.Argument(metavar="ID", min=1)],
+    device: Annotated[int, typer.Argument(metavar="ID", min=1, help="Its number in cv devices.")],
     server: Server = "",
     cluster: Cluster = None,
     user: User = "",

@@ -4,15 +4,15 @@ from typing import Final
 
 import typer
 
-from cloudverge_mount.account.answers import Health
-from cloudverge_mount.account.client import run
-from cloudverge_mount.account.serverapi import People
-from cloudverge_mount.commands.flags import AsJson, Cluster, Server, User, wish_of
-from cloudverge_mount.commands.paths import find, locate_here, wish_for
-from cloudverge_mount.commands.sharing import PathText
-from cloudverge_mount.commands.tables import show, show_json
-from cloudverge_mount.commands.terminal import clean
-from cloudverge_mount.commands.units import show_when
+from cloudverge_cli.commands.flags import AsJson, Cluster, Server, User, wish_of
+from cloudverge_cli.commands.paths import find, locate_here, wish_for
+from cloudverge_cli.commands.sharing import PathText
+from cloudverge_cli.commands.tables import show, show_json
+from cloudverge_cli.commands.terminal import clean
+from cloudverge_client.account.answers import Health
+from cloudverge_client.account.client import run
+from cloudverge_client.account.serverapi import People
+from cloudverge_client.words.units import show_when
 
 FEW_COPIES: Final = 3  # exit status, for scripts
 UNREADABLE: Final = 4

@@ -6,18 +6,18 @@ from typing import Annotated
 
 import typer
 
-from cloudverge_mount.account.answers import Grant, Log, LogEntry, Member
-from cloudverge_mount.account.client import run
-from cloudverge_mount.account.serverapi import People
-from cloudverge_mount.commands.flags import AsJson, Cluster, Server, User, wish_of
-from cloudverge_mount.commands.loglines import Line, merged
-from cloudverge_mount.commands.paths import Found, find, locate_here, refuse_in_grant, wish_for
-from cloudverge_mount.commands.reach import Reach, Verdict, who_reaches, why_not
-from cloudverge_mount.commands.reach import why as why_reaches
-from cloudverge_mount.commands.sharing import PathText
-from cloudverge_mount.commands.tables import say, show, show_json
-from cloudverge_mount.commands.terminal import clean
-from cloudverge_mount.commands.units import show_when
+from cloudverge_cli.commands.flags import AsJson, Cluster, Server, User, wish_of
+from cloudverge_cli.commands.paths import Found, find, locate_here, refuse_in_grant, wish_for
+from cloudverge_cli.commands.sharing import PathText
+from cloudverge_cli.commands.tables import say, show, show_json
+from cloudverge_cli.commands.terminal import clean
+from cloudverge_client.account.answers import Grant, Log, LogEntry, Member
+from cloudverge_client.account.client import run
+from cloudverge_client.account.serverapi import People
+from cloudverge_client.words.loglines import Line, merged
+from cloudverge_client.words.reach import Reach, Verdict, who_reaches, why_not
+from cloudverge_client.words.reach import why as why_reaches
+from cloudverge_client.words.units import show_when
 from cloudverge_protocol.errors import Code, Refused
 
 NEWEST = 50
@@ -102,7 +102,9 @@ def _say_if_partial(complete: bool) -> None:
 
 def log(
     path: PathText,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, max=1000)] = NEWEST,
+    limit: Annotated[
+        int, typer.Option("--limit", metavar="N", min=1, max=1000, help="How many lines to show.")
+    ] = NEWEST,
     server: Server = "",
     cluster: Cluster = None,
     user: User = "",

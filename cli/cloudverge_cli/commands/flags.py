@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from cloudverge_mount.account.choice import Wish
+from cloudverge_client.account.choice import Wish
 
 Server = Annotated[
     str,

@@ -6,8 +6,8 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from cloudverge_mount.account.answers import Grant
-from cloudverge_mount.account.serverapi import People
+from cloudverge_client.account.answers import Grant
+from cloudverge_client.account.serverapi import People
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ROOT_INODE
 

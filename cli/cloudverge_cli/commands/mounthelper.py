@@ -4,7 +4,8 @@
 
 A device names a cluster and, after the last ``#``, a space: ``/srv/cluster#photos`` (a cluster folder of this
 machine), ``https://files.example.org#photos`` (an auth server), ``cloudverge`` or ``none`` (the default cluster).
-The mount table shows the device as given, so that ``mount -a`` recognizes a mounted entry.
+The mount table shows the device as given, so that ``mount -a`` recognizes a mounted entry. An entry mounts one space,
+because umount(8) knows only one mountpoint.
 
 ``mount -o remount,...`` calls this helper, too, with all options that apply afterwards. The kernel can change ro, suid,
 dev and exec of a mountpoint without the process of the mount.
@@ -15,8 +16,8 @@ import sys
 from pathlib import Path
 from typing import Final, NoReturn
 
-from cloudverge_mount.commands.commandline import MountRequest
-from cloudverge_mount.commands.cvmount import run
+from cloudverge_cli.commands.commandline import MountRequest
+from cloudverge_cli.commands.cvmount import run
 from cloudverge_mount.kernel import device
 from cloudverge_mount.kernel.device import Cannot
 from cloudverge_mount.kernel.mounttable import mounted_at, resolve
@@ -58,7 +59,7 @@ def parse_arguments(argv: list[str]) -> argparse.Namespace:
 def request_of(given: argparse.Namespace) -> MountRequest:
     """The request to ``cvmount`` with the same meaning."""
     options = [f"{name}={value}" for name, value in split_device(given.device).items()]
-    options += [*given.options, f"fsname={given.device}"]
+    options += [*given.options, f"fsname={given.device}", "noshared"]
     return MountRequest(Path(given.mountpoint), options=tuple(options))
 
 

@@ -4,11 +4,11 @@ Only /proc is read, because accessing the mount itself could wait for a server t
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from cloudverge_mount.commands.terminal import clean
+from cloudverge_cli.commands.terminal import clean
 from cloudverge_mount.kernel.mounttable import mounted_below
 
 PROC: Final = Path("/proc")
@@ -18,7 +18,20 @@ NAMED_MAX: Final = 5
 def occupants(mountpoint: Path) -> str:
     """The programs and mounts that use ``mountpoint``, for a message; empty if this user can see none."""
     found = [f"{path} is mounted in it" for path in mounted_below(mountpoint)]
-    found += [said for process in _processes() if (said := _in_words(process, str(mountpoint)))]
+    return _listed(found + _programs_in([mountpoint]))
+
+
+def occupants_of_shares(mountpoints: Sequence[Path]) -> str:
+    """The same for the shares of a mount, which its process would unmount even while they are in use."""
+    return _listed(_programs_in(mountpoints)) if mountpoints else ""
+
+
+def _programs_in(mountpoints: Sequence[Path]) -> list[str]:
+    starts = tuple(f"{each}/" for each in mountpoints)
+    return [said for process in _processes() if (said := _in_words(process, starts))]
+
+
+def _listed(found: list[str]) -> str:
     more = [f"{len(found) - NAMED_MAX} more"] if len(found) > NAMED_MAX else []
     return ", ".join([*found[:NAMED_MAX], *more])
 
@@ -27,11 +40,11 @@ def _processes() -> Iterator[Path]:
     return (PROC / name for name in os.listdir(PROC) if name.isdecimal())
 
 
-def _in_words(process: Path, mountpoint: str) -> str:
+def _in_words(process: Path, starts: tuple[str, ...]) -> str:
     """How a process uses the mount; empty if it does not, has ended, or belongs to another user."""
     try:
         for use, path in _uses(process):
-            if path == mountpoint or path.startswith(f"{mountpoint}/"):
+            if f"{path}/".startswith(starts):
                 name = (process / "comm").read_text(errors="backslashreplace").strip()
                 return clean(f"{name} (process {process.name}) {use.format(path)}")
     except OSError:

@@ -14,19 +14,19 @@ from typing import Annotated, Any
 
 import typer
 
-from cloudverge_mount.account.choice import Wish
-from cloudverge_mount.account.client import run
-from cloudverge_mount.account.serverapi import People
-from cloudverge_mount.commands.flags import AsJson, Yes
-from cloudverge_mount.commands.paths import Located, wish_for
-from cloudverge_mount.commands.tables import say, show
-from cloudverge_mount.commands.terminal import clean
-from cloudverge_mount.commands.units import parse_past, show_state, show_when
+from cloudverge_cli.commands.flags import AsJson, Yes
+from cloudverge_cli.commands.inmount import ask_about, located
+from cloudverge_cli.commands.paths import Located, wish_for
+from cloudverge_cli.commands.tables import say, show
+from cloudverge_cli.commands.terminal import clean
+from cloudverge_client.account.choice import Wish
+from cloudverge_client.account.client import run
+from cloudverge_client.account.serverapi import People
+from cloudverge_client.metadata.momentnames import exact_time, just_before
+from cloudverge_client.words.pendingwork import size_in_words
+from cloudverge_client.words.units import parse_past, show_state, show_when
 from cloudverge_mount.kernel.mounttable import resolve
-from cloudverge_mount.metadata.momentnames import exact_time, just_before
-from cloudverge_mount.process.controlclient import ask
-from cloudverge_mount.process.pendingwork import size_in_words
-from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
+from cloudverge_mount.process.runningmounts import all_mounts
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 
 SHOWN = 20
@@ -39,21 +39,6 @@ AnyPath = Annotated[
 Folder = Annotated[Path, typer.Argument(metavar="PATH", help="A folder in a mount.")]
 
 
-def _located(path: Path) -> tuple[MountRecord, str]:
-    """The mount with this path, and the path in it."""
-    absolute = resolve(path)
-    for record in all_mounts():
-        if absolute.is_relative_to(record.mountpoint):
-            return record, str(absolute.relative_to(record.mountpoint))
-    raise Refused(Code.NOT_FOUND, f"{path} is not in one of your CloudVerge mounts: mount the space first")
-
-
-def _ask(path: Path, do: str, **arguments: object) -> dict[str, Any]:
-    record, below = _located(path)
-    *_, answer = ask(Path(record.socket), do, arguments={"path": below, **arguments})
-    return answer
-
-
 def _state(text: str, key: str) -> dict[str, object]:
     """The arguments for WHEN. Times are in the zone of this command. Only the mount knows names, which come first."""
     try:
@@ -64,7 +49,7 @@ def _state(text: str, key: str) -> dict[str, object]:
 
 def _times(path: Path, versions: list[dict[str, Any]]) -> dict[float, str]:
     """For the beginning of each version, a time that ``--at`` takes for it."""
-    taken = {each["name"] for each in _ask(path, "snapshot")["snapshots"]}
+    taken = {each["name"] for each in ask_about(path, "snapshot")["snapshots"]}
     times = sorted({row[key] for row in versions for key in ("at", "deleted_at") if row[key]})
     return {at_s: show_state(at_s, end_s, taken) for at_s, end_s in pairwise([*times, time.time()])}
 
@@ -83,7 +68,7 @@ def history(path: AnyPath, as_json: AsJson = False) -> None:
 
     Each folder also has a hidden folder .snapshots with its earlier states: cd .snapshots shows them.
     """
-    versions = _ask(path, "history", keep=True)["versions"]
+    versions = ask_about(path, "history", keep=True)["versions"]
     times = {} if as_json else _times(path, versions)
     columns = {
         "WHEN": lambda row: times[row["at"]],
@@ -126,13 +111,13 @@ def restore(
     """
     arguments = _state(at, "at") if at else {}
     if to is not None:
-        record = _located(path)[0]
-        if not resolve(to).is_relative_to(record.mountpoint) or _located(to)[0] != record:
+        record = located(path)[0]
+        if not resolve(to).is_relative_to(record.mountpoint) or located(to)[0] != record:
             raise Refused(
                 Code.CROSS_SPACE, f"{to} is not in the same mount as {path}: copy it from .snapshots"
             )
-        arguments["to"] = _located(to)[1]
-    answer = _ask(path, "restore", **arguments)
+        arguments["to"] = located(to)[1]
+    answer = ask_about(path, "restore", **arguments)
     paths = answer["paths"]
     what = clean(paths[0]) if len(paths) == 1 else f"{len(paths)} files and folders"
     stayed, version = answer.get("stayed", []), _version(path, answer, at)
@@ -156,7 +141,7 @@ def _version(path: Path, answer: dict[str, Any], asked: str) -> str:
         return ""
     times = {}
     with contextlib.suppress(CloudVergeError):  # the restore has succeeded
-        times = _times(path, _ask(path, "history")["versions"])
+        times = _times(path, ask_about(path, "history")["versions"])
     forms = {show_state(at_s, at_s + width_s) for width_s in (0, MILLISECOND_S, 1)}
     when = asked if asked in forms else times.get(at_s) or show_state(at_s, at_s + MILLISECOND_S)
     return (
@@ -169,7 +154,7 @@ def trash(
     as_json: AsJson = False,
 ) -> None:
     """List deleted files and folders, and until when cv restore can bring them back."""
-    answer = _ask(path or _only_mount(), "trash")
+    answer = ask_about(path or _only_mount(), "trash")
     columns = {
         "DELETED": lambda row: _deletion(row["at"]),
         "KEPT UNTIL": lambda row: show_when(int(row["until"])),
@@ -233,7 +218,7 @@ def undo(
         then = show_when(plan["moment_at"])
         typer.confirm(f"Return these {plan['count']} files and folders to their state of {then}?", abort=True)
     before = exact_time(time.time())
-    answer = _ask(place, "undo", since=plan["moment_at"], device=device, go=True)
+    answer = ask_about(place, "undo", since=plan["moment_at"], device=device, go=True)
     again = ["cv", "undo", str(resolve(place)), "--since", answer.get("began", before)]
     again += ["--device", answer["caller"]] if answer.get("caller") else []
     typer.echo(
@@ -248,12 +233,12 @@ def _plan(place: Path, since: dict[str, object], device: str) -> tuple[dict[str,
     It may know a device of ``cv devices`` only by the name of its host, or not at all.
     """
     try:
-        return _ask(place, "undo", device=device, **since), device
+        return ask_about(place, "undo", device=device, **since), device
     except Refused as error:
         if f"device '{device}'" not in error.message or not (number := _own_devices(place).get(device)):
             raise
     try:
-        return _ask(place, "undo", device=f"#{number}", **since), f"#{number}"
+        return ask_about(place, "undo", device=f"#{number}", **since), f"#{number}"
     except Refused as error:
         if error.code != Code.INVALID:
             raise
@@ -268,7 +253,7 @@ def _own_devices(place: Path) -> dict[str, int]:
         found.update({each.name: each.id for each in await people.devices()})
 
     with contextlib.suppress(CloudVergeError):  # a machine has no account
-        run(wish_for(Located("", "", mount=_located(place)[0]), Wish()), read)
+        run(wish_for(Located("", "", mount=located(place)[0]), Wish()), read)
     return found
 
 
@@ -294,7 +279,7 @@ def snapshot(
     """Keep the present state of a folder until you delete the snapshot. It is in PATH/.snapshots/NAME."""
     if not name:
         raise Refused(Code.INVALID, "the name of the snapshot is empty: choose one, such as draft-1")
-    _warn(_ask(path, "snapshot", name=name, remove=delete))
+    _warn(ask_about(path, "snapshot", name=name, remove=delete))
     typer.echo(
         clean(f"snapshot {name} deleted" if delete else f"the snapshot is in {path / '.snapshots' / name}")
     )
@@ -306,7 +291,7 @@ def snapshots(
 ) -> None:
     """List the snapshots that have a name."""
     place = path or _only_mount()
-    answer = _ask(place, "snapshot")
+    answer = ask_about(place, "snapshot")
     _warn(answer)
     columns = {
         "MADE": lambda row: show_state(row["at"], row["at"] + MILLISECOND_S),
@@ -337,7 +322,7 @@ def retention(
     """
     place = path or _only_mount()
     if policy:
-        plan = _ask(place, "retention", policy=policy, dry_run=True)
+        plan = ask_about(place, "retention", policy=policy, dry_run=True)
         if plan.get("lost_states") or plan.get("lost_trash"):
             say(
                 f"{plan['policy']} deletes {plan['lost_states']} earlier states of the space,"
@@ -345,7 +330,7 @@ def retention(
             )
             if not yes and sys.stdin.isatty():
                 typer.confirm("Delete them for good?", abort=True, err=True)
-    answer = _ask(place, "retention", policy=policy)
+    answer = ask_about(place, "retention", policy=policy)
     _warn(answer)
     typer.echo(answer["policy"] + ("  (the default of the cluster)" if answer["is_default"] else ""))
 
@@ -357,5 +342,5 @@ def purge(path: AnyPath, yes: Yes = False) -> None:
             f"Remove all earlier versions of {clean(str(path))}, also in snapshots, and of all that was ever in it?",
             abort=True,
         )
-    _ask(path, "purge")
+    ask_about(path, "purge")
     typer.echo(f"all earlier versions of {clean(str(path))} are removed; cv log names this")

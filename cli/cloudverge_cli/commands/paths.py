@@ -10,12 +10,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from cloudverge_mount.account.answers import Step, Thing
-from cloudverge_mount.account.authserver import Ticket
-from cloudverge_mount.account.choice import Wish
-from cloudverge_mount.account.serverapi import People
-from cloudverge_mount.commands.terminal import show
-from cloudverge_mount.kernel.mounttable import resolve
+from cloudverge_cli.commands.inmount import through_link
+from cloudverge_cli.commands.terminal import show
+from cloudverge_client.account.answers import Step, Thing
+from cloudverge_client.account.authserver import Ticket
+from cloudverge_client.account.choice import Wish
+from cloudverge_client.account.serverapi import People
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above
 from cloudverge_protocol.errors import Code, Refused
@@ -60,13 +60,13 @@ def locate(
     text: str, mounts: Sequence[MountRecord], exists: Callable[[str], bool] = os.path.lexists
 ) -> Located:
     """The path that ``text`` names; raises Refused. A colon may also be part of an existing name."""
-    absolute = resolve(Path(text))
+    absolute = through_link(Path(text), mounts)
     mount = mount_above(absolute, mounts)
     space, colon, below = text.partition(":")
     named = bool(colon and space) and "/" not in space
     if mount is not None and (not named or exists(text)):
         path = str(absolute.relative_to(mount.mountpoint))
-        named_by = str(mount.space_id) if mount.space_id else mount.space
+        named_by = str(mount.space_id or ("" if mount.share_of else mount.space))
         return Located(named_by, "" if path == "." else path, mount.grant, mount)
     if named:
         return Located(space, "/".join(part for part in below.split("/") if part))

@@ -3,11 +3,10 @@
 import getpass
 import sys
 from pathlib import Path
-from typing import Final
 
+from cloudverge_client.account.credentials import SECRET_BYTES_MAX
+from cloudverge_client.account.credentials import secret_in as secret_in
 from cloudverge_protocol.errors import Code, Refused
-
-SECRET_BYTES_MAX: Final = 4096
 
 
 def at_terminal() -> bool:
@@ -56,19 +55,6 @@ def invitation(file: Path | None, *, needed: bool = False) -> str:
     if not needed or not at_terminal():
         return ""
     return _not_empty(getpass.getpass("invitation: ").strip(), "invitation")
-
-
-def secret_in(file: Path, what: str, *, private: bool = False) -> str:
-    """The secret in a file. ``private``: refuse a file that other users can read. Raises Refused."""
-    try:
-        if private and file.is_file() and file.stat().st_mode & 0o077:
-            raise Refused(Code.NOT_PERMITTED, f"other users can read {file}: run chmod 600 {file} first")
-        with file.open("rb") as opened:
-            text = opened.read(SECRET_BYTES_MAX).decode()
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not a text file"
-        raise Refused(Code.INVALID, f"cannot read the {what} in {file}: {reason}") from None
-    return _not_empty(text.strip(), what)
 
 
 def _not_empty(text: str, what: str) -> str:

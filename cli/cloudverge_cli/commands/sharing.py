@@ -7,16 +7,16 @@ from typing import Annotated, Any
 
 import typer
 
-from cloudverge_mount.account import prompts
-from cloudverge_mount.account.answers import Grant
-from cloudverge_mount.account.client import run
-from cloudverge_mount.account.serverapi import Body, People
-from cloudverge_mount.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, wish_of
-from cloudverge_mount.commands.grantedpaths import placed
-from cloudverge_mount.commands.paths import Found, find, locate_here, refuse_in_grant, wish_for
-from cloudverge_mount.commands.tables import say, show, show_json
-from cloudverge_mount.commands.terminal import clean
-from cloudverge_mount.commands.units import parse_when, show_when
+from cloudverge_cli.commands import prompts
+from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, wish_of
+from cloudverge_cli.commands.grantedpaths import placed
+from cloudverge_cli.commands.paths import Found, find, locate_here, refuse_in_grant, wish_for
+from cloudverge_cli.commands.tables import say, show, show_json
+from cloudverge_cli.commands.terminal import clean
+from cloudverge_client.account.answers import Grant
+from cloudverge_client.account.client import run
+from cloudverge_client.account.serverapi import Body, People
+from cloudverge_client.words.units import parse_when, show_when
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.jsontext import readable
 
@@ -159,7 +159,9 @@ def grants(server: Server = "", cluster: Cluster = None, user: User = "", as_jso
             none="there are no grants; cv grant PATH --to USER shares a folder",
         )
         if not as_json and any(each.direction == "received" for each in found):
-            say("to mount a folder that you received: cvmount --grant ID DIR")
+            say(
+                "folders that you received are in Shared in your mount; cvmount --grant ID DIR mounts one alone"
+            )
 
     run(wish_of(server, cluster, user), ask)
 

@@ -10,28 +10,35 @@ from typing import Annotated
 import trio
 import typer
 
-from cloudverge_mount.account import prompts
-from cloudverge_mount.account.authserver import AuthClient
-from cloudverge_mount.account.choice import Wish, same_form
-from cloudverge_mount.account.client import chosen, run
-from cloudverge_mount.account.clusteraddress import (
+from cloudverge_cli.commands import prompts
+from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, User, Yes, wish_of
+from cloudverge_cli.commands.prompts import approve
+from cloudverge_cli.commands.tables import say, show, show_json
+from cloudverge_cli.commands.trust import trusted_ca
+from cloudverge_client.account.authserver import AuthClient
+from cloudverge_client.account.choice import Wish, same_form
+from cloudverge_client.account.client import chosen, run
+from cloudverge_client.account.clusteraddress import (
     Endpoints,
     default_cluster_folder,
     has_cluster,
     load_cluster,
     remote,
+    routed,
 )
-from cloudverge_mount.account.credentials import Credentials, file_in_cluster_folder, user_name
-from cloudverge_mount.account.profiles import Profiles
-from cloudverge_mount.account.prompts import approve
-from cloudverge_mount.account.serverapi import People
-from cloudverge_mount.account.tokens import SignIn
-from cloudverge_mount.account.trust import trusted_ca
-from cloudverge_mount.commands.flags import AsJson, Cluster, PasswordStdin, Server, User, Yes, wish_of
-from cloudverge_mount.commands.tables import say, show, show_json
+from cloudverge_client.account.credentials import Credentials, file_in_cluster_folder, user_name
+from cloudverge_client.account.profiles import Profiles
+from cloudverge_client.account.serverapi import People
+from cloudverge_client.account.tokens import SignIn
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
 from cloudverge_protocol.errors import Code, Denied, Refused
 
+Address = Annotated[
+    str,
+    typer.Argument(
+        metavar="[ADDRESS]", help="The cluster's address, such as files.example.org.", show_default=False
+    ),
+]
 Ca = Annotated[
     Path | None, typer.Option("--ca", metavar="FILE", help="Trust this certificate authority (PEM).")
 ]
@@ -63,6 +70,7 @@ class Place:
 
 
 def signup(
+    address: Address = "",
     server: Server = "",
     cluster: Cluster = None,
     user: User = "",
@@ -73,7 +81,7 @@ def signup(
     password_stdin: PasswordStdin = False,
 ) -> None:
     """Create an account and sign in. Later commands use this account."""
-    invite = prompts.invitation(invite_file)
+    server, invite = _server_in(address, server, cluster), prompts.invitation(invite_file)
 
     async def sign_up(sign_in: SignIn) -> None:
         what = f"password for {sign_in.user}"
@@ -90,6 +98,7 @@ def signup(
 
 
 def login(
+    address: Address = "",
     server: Server = "",
     cluster: Cluster = None,
     user: User = "",
@@ -99,6 +108,7 @@ def login(
     password_stdin: PasswordStdin = False,
 ) -> None:
     """Sign in. Later commands use this account."""
+    server = _server_in(address, server, cluster)
 
     async def sign_in_(sign_in: SignIn) -> None:
         if password_stdin or not await _with_made_up_password(sign_in):
@@ -106,6 +116,13 @@ def login(
             await sign_in.with_password(prompts.password(what, from_stdin=password_stdin))
 
     typer.echo(f"signed in at {_enter(wish_of(server, cluster, user), ca, fingerprint, device, sign_in_)}")
+
+
+def _server_in(address: str, server: str, cluster: Path | None) -> str:
+    """The URL that the argument or --server names."""
+    if address and (server or cluster):
+        raise Refused(Code.INVALID, f"{address} already names the cluster: leave out --server and --cluster")
+    return f"https://{address}" if address and "://" not in address else address or server
 
 
 async def _with_made_up_password(sign_in: SignIn) -> bool:
@@ -161,7 +178,7 @@ async def _place(wish: Wish, ca: Path | None, fingerprint: str, profiles: Profil
         pem = known
     else:
         pem = await trusted_ca(server, fingerprint=fingerprint) if server.startswith("https:") else ""
-    return user, Place(remote(server, None, None, pem), server=server)
+    return user, Place(routed(remote(server, None, None, pem), None), server=server)
 
 
 def logout(server: Server = "", cluster: Cluster = None, user: User = "", yes: Yes = False) -> None:

@@ -5,13 +5,13 @@ from typing import Annotated
 
 import typer
 
-from cloudverge_mount.account import prompts
-from cloudverge_mount.account.answers import DeletedSpace, Space
-from cloudverge_mount.account.client import run
-from cloudverge_mount.account.serverapi import People
-from cloudverge_mount.commands.flags import AsJson, Cluster, Server, User, wish_of
-from cloudverge_mount.commands.tables import show, show_json
-from cloudverge_mount.commands.units import quota_in_words, show_when
+from cloudverge_cli.commands import prompts
+from cloudverge_cli.commands.flags import AsJson, Cluster, Server, User, wish_of
+from cloudverge_cli.commands.tables import show, show_json
+from cloudverge_client.account.answers import DeletedSpace, Space
+from cloudverge_client.account.client import run
+from cloudverge_client.account.serverapi import People
+from cloudverge_client.words.units import quota_in_words, show_when
 from cloudverge_protocol.errors import Code, Refused
 
 
@@ -24,7 +24,7 @@ class Role(enum.StrEnum):
 
 
 SpaceName = Annotated[str, typer.Argument(metavar="SPACE", help="Its name or number.")]
-MemberName = Annotated[str, typer.Argument(metavar="USER")]
+MemberName = Annotated[str, typer.Argument(metavar="USER", help="The user's name.")]
 RoleName = Annotated[Role, typer.Argument(metavar="ROLE", help="owner, editor or reader.")]
 
 space = typer.Typer(
@@ -37,7 +37,7 @@ member = typer.Typer(
 
 @space.command("create")
 def create_space(
-    name: Annotated[str, typer.Argument(metavar="NAME")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="A name for the space.")],
     server: Server = "",
     cluster: Cluster = None,
     user: User = "",

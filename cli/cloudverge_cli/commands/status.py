@@ -8,13 +8,14 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from cloudverge_mount.commands.protection import backup_state, disk_warning
-from cloudverge_mount.commands.terminal import clean, show
-from cloudverge_mount.commands.verdict import name_of, problems_of, verdict
-from cloudverge_mount.kernel.mounttable import resolve
+from cloudverge_cli.commands.cvumount import synced
+from cloudverge_cli.commands.inmount import through_link
+from cloudverge_cli.commands.terminal import clean
+from cloudverge_cli.commands.verdict import name_of, problems_of, verdict
+from cloudverge_client.words.pendingwork import pending_in_words, pinned_in_words, size_in_words
+from cloudverge_client.words.protection import backup_state, disk_warning
 from cloudverge_mount.process.controlclient import ask
-from cloudverge_mount.process.pendingwork import pending_in_words, size_in_words
-from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above, with_shares
 from cloudverge_mount.process.statefolders import unmounted
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
 
@@ -22,6 +23,7 @@ WATCH_EVERY_S: Final = 1.0
 CLEAR_SCREEN: Final = "\033[2J\033[H"
 STATUS_TIMEOUT_S: Final = 5.0
 CONFLICTS_MAX: Final = 10  # shown; ``cv conflicts`` lists all
+OF_CLUSTER: Final = ("backup", "is_on_one_disk")  # keys of a status
 
 
 def status(
@@ -33,7 +35,7 @@ def status(
 ) -> None:
     """Show whether all is well, and your mounts."""
     while True:
-        mounts = [status_of(record) for record in all_mounts()]
+        mounts = [each for record in all_mounts() for each in _with_its_shares(status_of(record))]
         left = unmounted()
         lines = [each.in_words() for each in left]
         found = verdict(mounts, lines)
@@ -44,9 +46,8 @@ def status(
             typer.echo(json.dumps(told | {"unmounted": [each._asdict() for each in left]}))
         else:
             rest = [clean(line) for line in lines if line != found.text]
-            typer.echo(
-                "\n\n".join([clean(found.text), *(_in_words(mount, verbose) for mount in mounts), *rest])
-            )
+            shown = [_in_words(mount, verbose) for mount in mounts if verbose or _is_worth_showing(mount)]
+            typer.echo("\n\n".join([clean(found.text), *shown, *rest]))
         if not watch:
             return
         time.sleep(WATCH_EVERY_S)
@@ -72,6 +73,33 @@ def status_of(record: MountRecord) -> dict[str, Any]:
         }
 
 
+def _with_its_shares(mount: dict[str, Any]) -> list[dict[str, Any]]:
+    """The status of a mount, and those of its open shares. What they say about the cluster is told only once."""
+    own = {key: value for key, value in mount.items() if key != "share_statuses"}
+    shares: Iterator[dict[str, Any]] = (
+        {key: value for key, value in share.items() if key not in OF_CLUSTER}
+        | {"servers": [], "share_of": mount["mountpoint"]}
+        for share in mount.get("share_statuses", [])
+    )
+    return [own, *shares]
+
+
+def _is_worth_showing(mount: dict[str, Any]) -> bool:
+    news = (pending_in_words(mount), pinned_in_words(mount), mount.get("conflicts"), mount.get("waits_for"))
+    return "share_of" not in mount or any(news) or bool(problems_of(mount))
+
+
+def _shares(mount: dict[str, Any], verbose: bool) -> Iterator[str]:
+    shares = mount.get("shares", [])
+    if shares:
+        opened = sum(share["state"] != "idle" for share in shares)
+        yield f"shares     {len(shares)}, {opened or 'none'} of them open"
+    if mount.get("shares_note"):
+        yield f"shares     {mount['shares_note']}"
+    for share in shares if verbose else ():
+        yield f"share      {share['mountpoint']}: {share['state']}"
+
+
 def _in_words(mount: dict[str, Any], verbose: bool) -> str:
     used, quota = mount.get("used_bytes"), mount.get("quota_bytes")
     room = "" if used is None else f", {size_in_words(used)} used"
@@ -80,7 +108,9 @@ def _in_words(mount: dict[str, Any], verbose: bool) -> str:
         str(mount["mountpoint"]),
         f"space      {mount['space']}{room}{f' of {size_in_words(quota)}' if quota else ''}",
         f"to upload  {pending_in_words(mount) or ('not known' if mount.get('is_silent') else 'nothing')}",
+        *([f"pinned     {pinned}"] if (pinned := pinned_in_words(mount)) else ()),
         *([f"backup     {backup.text}"] if backup.text and not backup.is_problem else ()),
+        *_shares(mount, verbose),
         *(f"shared     with {device}" for device in mount.get("shared_with", [])),
         *(f"waits      for {device}" for device in mount.get("waits_for", [])),
         *(f"conflict   {conflict}" for conflict in mount.get("conflicts", [])[-CONFLICTS_MAX:]),
@@ -116,7 +146,7 @@ def sync(
     ] = None,
 ) -> None:
     """Wait until everything that you changed so far is stored on the servers."""
-    mounts = mounts_of(path)
+    mounts = mounts_of(path, idle=True)
     errors = [error for record in mounts if (error := _sync(record))]
     if path is None:
         errors += [Refused(Code.NOT_FOUND, each.in_words()) for each in unmounted() if each.has_unsent]
@@ -129,17 +159,23 @@ def sync(
 def _sync(record: MountRecord) -> CloudVergeError | None:
     """Returns the error, so that the other mounts are synced, too."""
     try:
-        if reasons := show(ask(Path(record.socket), "sync")).get("not_sent"):
-            raise Refused(Code.STALE, f"everything else is uploaded, but {reasons[-1]}")
+        if reasons := synced(record).get("not_sent"):
+            if len(reasons) > 1:
+                raise Refused(
+                    Code.STALE, f"{reasons[-1]}. Further changes were not sent: cv status lists them"
+                )
+            raise Refused(Code.STALE, f"everything else is uploaded, but {reasons[0]}")
     except CloudVergeError as error:
         return make_error(error.code, f"{record.mountpoint}: {error.message}")
     return None
 
 
-def mounts_of(path: Path | None) -> list[MountRecord]:
-    """The mount with this path; None: all mounts."""
+def mounts_of(path: Path | None, *, idle: bool = False) -> list[MountRecord]:
+    """The mount with this path; None: all mounts. Each is followed by its open shares, with ``idle`` by all."""
     mounts = all_mounts()
-    return mounts if path is None else [_mount_above(resolve(path), mounts)]
+    if path is not None:
+        mounts = [_mount_above(through_link(path, mounts), mounts)]
+    return [each for each in with_shares(mounts) if idle or not each.is_idle or each in mounts]
 
 
 def _mount_above(path: Path, mounts: list[MountRecord]) -> MountRecord:

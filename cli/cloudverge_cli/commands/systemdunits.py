@@ -41,7 +41,8 @@ class Unit:
     def text(self, *, of_system: bool, environment: Sequence[str] = ()) -> str:
         """The file's content."""
         wanted = [self.after] if self.after else []
-        wanted += ["network-online.target"] if of_system else []  # user units do not have this target
+        if of_system and self.kind != "mount":  # user units lack this target, and a mount can start offline
+            wanted.append("network-online.target")
         unit = [f"Description=CloudVerge {self.kind} {_plain(str(self.path))}", "StartLimitIntervalSec=0"]
         unit += [f"{key}={' '.join(wanted)}" for key in ("Wants", "After") if wanted]
         folders = dict.fromkeys(_quoted(_printable_part(folder)) for folder in self.data)

@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 import typer
 
-from cloudverge_mount.commands.terminal import clean
+from cloudverge_cli.commands.terminal import clean
 from cloudverge_protocol import jsontext
 
 GAP: Final = "  "

@@ -5,12 +5,14 @@
 
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from cloudverge_mount.process.pendingwork import pending_in_words
+from cloudverge_client.words.pendingwork import pending_in_words
 
 PLAIN_EVERY_S: Final = 5.0
+
+Status = dict[str, Any]
 
 
 def clean(text: str) -> str:
@@ -23,26 +25,32 @@ def _escape(letter: str) -> str:
     return f"\\x{ord(letter) & 0xFF:02x}" if is_byte else letter.encode("unicode_escape").decode()
 
 
-def show(answers: Iterable[dict[str, Any]]) -> dict[str, Any]:
-    """Wait for a sync to end, and show its progress. Prints nothing if it ends at once. Returns the last answer."""
-    return _show_live(answers) if sys.stderr.isatty() else _show_plainly(answers)
+def show(
+    answers: Iterable[Status],
+    label: str = "still to upload",
+    left: Callable[[Status], str] = pending_in_words,
+) -> Status:
+    """Wait for a transfer, and show what is ``left``. Prints nothing if it ends at once. Returns the last answer."""
+    return (_show_live if sys.stderr.isatty() else _show_plainly)(
+        answers, lambda each: f"{label}: {left(each)}"
+    )
 
 
-def _show_live(answers: Iterable[dict[str, Any]]) -> dict[str, Any]:
+def _show_live(answers: Iterable[Status], in_words: Callable[[Status], str]) -> Status:
     from rich.console import Console  # slow to import, and needed only on a terminal
 
-    status: dict[str, Any] = {}
-    with Console(stderr=True).status("uploading") as line:
+    status: Status = {}
+    with Console(stderr=True).status("waiting") as line:
         for status in answers:
-            line.update(f"still to upload: {pending_in_words(status)}")
+            line.update(in_words(status))
     return status
 
 
-def _show_plainly(answers: Iterable[dict[str, Any]]) -> dict[str, Any]:
-    status: dict[str, Any] = {}
+def _show_plainly(answers: Iterable[Status], in_words: Callable[[Status], str]) -> Status:
+    status: Status = {}
     said_at = time.monotonic()
     for status in answers:
         if time.monotonic() - said_at > PLAIN_EVERY_S and not status.get("done"):
-            print(f"still to upload: {pending_in_words(status)}", file=sys.stderr)
+            print(in_words(status), file=sys.stderr)
             said_at = time.monotonic()
     return status

@@ -21,11 +21,11 @@ import httpx
 import trio
 import typer
 
-from cloudverge_mount.account.choice import Wish
-from cloudverge_mount.account.client import run
-from cloudverge_mount.account.serverapi import People
-from cloudverge_mount.commands.paths import Located, locate_here, wish_for
-from cloudverge_mount.commands.web import signed_in
+from cloudverge_cli.commands.paths import Located, locate_here, wish_for
+from cloudverge_cli.commands.web import signed_in
+from cloudverge_client.account.choice import Wish
+from cloudverge_client.account.client import run
+from cloudverge_client.account.serverapi import People
 from cloudverge_protocol.errors import Code, Refused
 
 SIZES: Final = {"normal": 128, "large": 256}  # folder: the longer side in pixels
@@ -67,7 +67,9 @@ class Picture(NamedTuple):
 
 
 def thumbnails(
-    path: Annotated[Path, typer.Argument(metavar="PATH", help="A folder in a mount.")] = Path(),
+    path: Annotated[
+        Path, typer.Argument(metavar="PATH", help="A folder in a mount.", show_default="the current folder")
+    ] = Path(),
 ) -> None:
     """Let file managers show pictures without reading the files.
 

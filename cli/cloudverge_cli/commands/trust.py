@@ -2,6 +2,8 @@
 
 Only the request for the CA's certificate is made without verifying the server. The certificate counts only after the
 user has compared its fingerprint. It then verifies all further requests. No secret is sent before that.
+
+A one address has a certificate that the system trusts. That vouches for the CA, so the user is not asked.
 """
 
 import hashlib
@@ -12,9 +14,12 @@ from typing import Final
 
 import httpx
 
-from cloudverge_mount.account.authserver import AuthClient
-from cloudverge_mount.account.prompts import confirm
-from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused
+from cloudverge_cli.commands.prompts import confirm
+from cloudverge_client.account.authserver import AuthClient
+from cloudverge_client.account.oneaddress import introduction_of
+from cloudverge_client.servers.route import address_in
+from cloudverge_client.servers.tlserrors import Untrusted
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault, Refused, Unavailable
 
 GROUP: Final = 4
 HEX_DIGITS: Final = 64
@@ -45,8 +50,7 @@ async def trusted_ca(
     transport: httpx.AsyncBaseTransport | None = None,
 ) -> str:
     """The CA to pin for the server at ``url``, as PEM; empty if it does not have its own. Raises Refused, Denied."""
-    async with AuthClient(url, _without_verification(), transport) as auth:
-        pem = (await auth.authority()).ca
+    pem, is_vouched_for = await _authority_at(url, transport)
     if not pem:
         if fingerprint:
             raise Denied(
@@ -58,7 +62,7 @@ async def trusted_ca(
         if not same_fingerprint(fingerprint, shown):
             raise Denied(Code.FORBIDDEN, f"the CA of {url} has another fingerprint: {shown}")
         return pem
-    if not ask(
+    if not is_vouched_for and not ask(
         f"The certificate authority of {url} has this SHA-256 fingerprint:\n  {shown}\n"
         "Is this the fingerprint that you were given?"
     ):
@@ -68,6 +72,26 @@ async def trusted_ca(
             "or cv login --fingerprint HEX",
         )
     return pem
+
+
+async def _authority_at(url: str, transport: httpx.AsyncBaseTransport | None) -> tuple[str, bool]:
+    """The CA that a one address or an auth server names, and whether a trusted certificate vouches for it."""
+    trouble: Unavailable | None = None
+    try:
+        found = await introduction_of(url, ssl.create_default_context(), transport)
+    except Unavailable as error:
+        found, trouble = None, error
+    if found is not None:
+        if address_in(found.url) != address_in(url):
+            raise Refused(Code.INVALID, f"the address of this cluster is {found.url!r}: sign in there")
+        return found.ca, True
+    try:
+        async with AuthClient(url, _without_verification(), transport) as auth:
+            return (await auth.authority()).ca, False
+    except CloudVergeError as error:
+        # Every auth server has a certificate that the system does not trust, so that alone explains nothing.
+        is_auth = isinstance(trouble, Untrusted) and error.code == Code.TIMEOUT
+        raise error if trouble is None or is_auth or isinstance(error, Untrusted) else trouble from None
 
 
 def _without_verification() -> ssl.SSLContext:

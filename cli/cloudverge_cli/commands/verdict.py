@@ -6,8 +6,8 @@ It reads only the status that the mounts report (``process/statusreport.py``, an
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from cloudverge_mount.commands.protection import backup_state
-from cloudverge_mount.process.pendingwork import pending_in_words, size_in_words
+from cloudverge_client.words.pendingwork import fetching_in_words, pending_in_words, size_in_words
+from cloudverge_client.words.protection import backup_state
 
 ALMOST_FULL: Final = 0.95
 CLOCK_OFF_S: Final = 5.0
@@ -32,7 +32,9 @@ def verdict(mounts: Sequence[Status], unmounted: Sequence[str] = ()) -> Verdict:
     if not mounts:
         return Verdict(True, "nothing is mounted; cvmount DIR mounts your space")
     pending = [f"{left} at {mount['mountpoint']}" for mount in mounts if (left := pending_in_words(mount))]
-    return Verdict(True, f"all is well: {_uploading(pending)}")
+    fetching = [f"{left} at {mount['mountpoint']}" for mount in mounts if (left := fetching_in_words(mount))]
+    pins = f"; downloading for pins: {', '.join(fetching)}" if fetching else ""
+    return Verdict(True, f"all is well: {_uploading(pending)}{pins}")
 
 
 def _uploading(pending: list[str]) -> str:

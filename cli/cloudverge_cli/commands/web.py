@@ -10,9 +10,11 @@ from urllib.parse import quote
 import httpx
 import typer
 
-from cloudverge_mount.account.client import run
-from cloudverge_mount.account.serverapi import People
-from cloudverge_mount.commands.flags import Cluster, Server, User, wish_of
+from cloudverge_cli.commands.flags import Cluster, Server, User, wish_of
+from cloudverge_client.account.client import run
+from cloudverge_client.account.serverapi import People
+from cloudverge_client.servers.httpways import way_to_front
+from cloudverge_client.servers.route import RoutedTls
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 
 
@@ -57,9 +59,10 @@ async def _entrance(people: People, device: str) -> AsyncIterator[tuple[httpx.As
     trusted = people.tls()
     if trusted is not None:
         trusted.load_default_certs()  # the page may have a certificate that all browsers trust
+    way = way_to_front(trusted.outer) if isinstance(trusted, RoutedTls) and url == trusted.route.url else None
     try:
         async with httpx.AsyncClient(
-            base_url=url, verify=trusted or True, trust_env=False, timeout=30
+            base_url=url, verify=trusted or True, transport=way, trust_env=False, timeout=30
         ) as page:
             answer = (await page.post("/handover", data=form)).raise_for_status()
             yield page, f"/enter?code={quote(answer.json()['code'])}"

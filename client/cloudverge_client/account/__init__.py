@@ -2,6 +2,6 @@
 
 Reading order:
 
-- for a mount: credentials, clusteraddress, authserver, identity;
-- for commands: choice, profiles, keyring, trust, prompts, jsonhttp, tokens, client, serverapi, answers.
+- for a mount or a program: credentials, clusteraddress, authserver, identity, target;
+- for commands: choice, profiles, keyring, jsonhttp, oneaddress, tokens, client, serverapi, answers.
 """

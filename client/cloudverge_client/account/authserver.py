@@ -11,7 +11,8 @@ import ssl
 import httpx
 import msgspec
 
-from cloudverge_mount.account.jsonhttp import JsonHttp
+from cloudverge_client.account.answers import ShareName
+from cloudverge_client.account.jsonhttp import JsonHttp
 
 
 class Keys(msgspec.Struct, frozen=True):
@@ -19,6 +20,7 @@ class Keys(msgspec.Struct, frozen=True):
 
     cluster: str
     web_url: str = ""
+    history: str = ""  # changes with each restore of auth's database; empty: a released server
 
 
 class Authority(msgspec.Struct, frozen=True):
@@ -35,6 +37,7 @@ class Tokens(msgspec.Struct, frozen=True):
     refresh_token: str
     cluster: str
     spare_token: str = ""  # for the time after a restore of the servers; empty: as before
+    one_address: str = ""  # empty: the cluster has none
 
     def __repr__(self) -> str:
         return f"<tokens of cluster {self.cluster}>"
@@ -52,6 +55,8 @@ class Ticket(msgspec.Struct, frozen=True):
     label: str = ""  # the name of the space or folder, for the user
     metaserver: str = ""  # HOST:PORT of its frames; empty: auth does not know it
     metaserver_url: str = ""
+    one_address: str = ""  # empty: the cluster has none
+    history: str = ""  # see ``Keys``
 
     @property
     def device_name(self) -> str:
@@ -62,6 +67,22 @@ class Ticket(msgspec.Struct, frozen=True):
     def account(self) -> str:
         """The user's name, with ``~ID`` if a deleted user had it before; empty if the ticket has none."""
         return self._claim("name")
+
+    @property
+    def until_s(self) -> int:
+        """When the right itself ends, in Unix seconds; 0: never."""
+        until = self._claim("until")
+        return int(until) if until.isdecimal() else 0
+
+    @property
+    def is_spent(self) -> bool:
+        """Whether this is the result of ``spent``."""
+        return not self.expires_s
+
+    def spent(self) -> "Ticket":
+        """The same facts without the signature, so that they may be stored."""
+        claims = [*self.ticket.split("."), ""][1]
+        return msgspec.structs.replace(self, ticket=f".{claims}.", expires_s=0.0)
 
     def _claim(self, name: str) -> str:
         try:
@@ -126,3 +147,8 @@ class AuthClient(JsonHttp):
     async def spaces(self, access_token: str) -> list[SpaceInfo]:
         """The spaces that the user may mount."""
         return await self.ask("GET", "/v1/spaces", list[SpaceInfo], token=access_token)
+
+    async def share_names(self, access_token: str) -> list[ShareName]:
+        """The lasting names of all that others share with the user."""
+        params = {"view": "folders"}
+        return await self.ask("GET", "/v1/spaces", list[ShareName], params=params, token=access_token)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from cloudverge_mount.account.credentials import Credentials
+from cloudverge_client.account.credentials import Credentials
 from cloudverge_protocol.errors import Code, Refused
 
 

@@ -7,19 +7,20 @@ from typing import TypeVar
 
 import trio
 
-from cloudverge_mount.account.authserver import AuthClient
-from cloudverge_mount.account.choice import Choice, Wish, choose
-from cloudverge_mount.account.clusteraddress import (
+from cloudverge_client.account.authserver import AuthClient
+from cloudverge_client.account.choice import Choice, Wish, choose
+from cloudverge_client.account.clusteraddress import (
     Endpoints,
     default_cluster_folder,
     has_cluster,
     load_cluster,
     remote,
+    routed,
 )
-from cloudverge_mount.account.credentials import Credentials
-from cloudverge_mount.account.profiles import Profiles
-from cloudverge_mount.account.serverapi import People
-from cloudverge_mount.account.tokens import SignIn
+from cloudverge_client.account.credentials import Credentials
+from cloudverge_client.account.profiles import Profiles
+from cloudverge_client.account.serverapi import People
+from cloudverge_client.account.tokens import SignIn
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused, Unavailable
 
 T = TypeVar("T")
@@ -52,7 +53,7 @@ def endpoints_of(choice: Choice) -> Endpoints:
             Code.UNAUTHORIZED,
             f"{subject} not signed in at {choice.server}: run cv login --server {choice.server}",
         )
-    return remote(choice.server, None, None, profile.ca)
+    return routed(remote(choice.server, None, None, profile.ca), profile.one_address)
 
 
 @asynccontextmanager

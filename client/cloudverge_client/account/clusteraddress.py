@@ -9,13 +9,14 @@ import fcntl
 import json
 import os
 import ssl
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import platformdirs
 
+from cloudverge_client.servers.route import Route, RoutedTls, address_in
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
 
 DATA_DIR_VARIABLE = "CLOUDVERGE_DATA_DIR"
@@ -36,17 +37,20 @@ class Endpoints:
     metaserver_url: str = ""  # of its HTTP; empty: not known
     ca: Path | None = None
     ca_pem: str = ""
+    route: Route | None = None  # to the cluster's one address
 
     def tls(self) -> ssl.SSLContext | None:
         """The TLS settings for the servers; None for plain text, which is allowed on loopback without a CA."""
         if self.ca is not None or self.ca_pem:
-            return trusting(self.ca, self.ca_pem)
+            return trusting(self.ca, self.ca_pem, self.route)
         return ssl.create_default_context() if self.auth_url.startswith("https:") else None
 
 
-def trusting(ca: Path | None, pem: str = "") -> ssl.SSLContext:
+def trusting(ca: Path | None, pem: str = "", route: Route | None = None) -> ssl.SSLContext:
     """TLS settings that accept only servers with a certificate of this authority."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = (ssl.SSLContext if route is None else RoutedTls)(ssl.PROTOCOL_TLS_CLIENT)
+    if route is not None and isinstance(context, RoutedTls):
+        context.route = route
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
         context.load_verify_locations(cafile=ca, cadata=pem or None)
@@ -129,3 +133,18 @@ def remote(server_url: str, metaserver: str | None, ca: Path | None, ca_pem: str
         raise Refused(Code.INVALID, f"{server_url} would get your password in plain text: use https")
     address = split_address(metaserver or parts.hostname)
     return Endpoints(server_url.rstrip("/"), address, ca=ca, ca_pem=ca_pem)
+
+
+def routed(endpoints: Endpoints, one_address: str | None, *, is_metaserver_given: bool = False) -> Endpoints:
+    """The same, also through the cluster's one address. "": it has none. None: ``auth_url`` may be it."""
+    url = endpoints.auth_url if one_address is None else one_address
+    if not url.startswith("https://") or (endpoints.ca is None and not endpoints.ca_pem):
+        return endpoints
+    given = endpoints.metaserver if is_metaserver_given else None
+    try:
+        auth, _ = address_in(endpoints.auth_url), address_in(url)
+    except ValueError:
+        raise Refused(
+            Code.INVALID, f"{url!r} is not the address of a server: write https://HOST[:PORT]"
+        ) from None
+    return replace(endpoints, route=Route(url, auth, endpoints.metaserver, one_address is None, given))

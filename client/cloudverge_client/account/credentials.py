@@ -24,6 +24,7 @@ from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused, Una
 
 USER_NAME = re.compile(r"[a-z0-9._-]{1,64}")
 CLUSTER_ID = re.compile(r"[0-9a-f]{8,64}")
+SECRET_BYTES_MAX = 4096
 
 
 class SignedOut(Denied):
@@ -47,6 +48,7 @@ class Credentials(msgspec.Struct, frozen=True):
     folder: str = ""  # of a cluster of this machine, whose addresses change
     ca: str = ""  # the certificate authority that was pinned, as PEM
     in_keyring: bool = False  # the refresh token is in the keyring, not in this file
+    one_address: str = ""  # as auth has named it last
 
     @property
     def is_signed_in(self) -> bool:
@@ -161,6 +163,21 @@ def _safe(cluster: str) -> str:
     if not CLUSTER_ID.fullmatch(cluster):
         raise ProtocolFault(Code.BAD_REQUEST, f"{cluster[:80]!r} cannot be the id of a cluster")
     return cluster
+
+
+def secret_in(file: Path, what: str, *, private: bool = False) -> str:
+    """The secret in a file. ``private``: refuse a file that other users can read. Raises Refused."""
+    try:
+        if private and file.is_file() and file.stat().st_mode & 0o077:
+            raise Refused(Code.NOT_PERMITTED, f"other users can read {file}: run chmod 600 {file} first")
+        with file.open("rb") as opened:
+            text = opened.read(SECRET_BYTES_MAX).decode()
+    except (OSError, UnicodeDecodeError) as error:
+        reason = error.strerror if isinstance(error, OSError) else "it is not a text file"
+        raise Refused(Code.INVALID, f"cannot read the {what} in {file}: {reason}") from None
+    if not text.strip():
+        raise Refused(Code.INVALID, f"the {what} is empty")
+    return text.strip()
 
 
 def user_name() -> str:

@@ -13,9 +13,9 @@ from typing import Final
 
 import trio
 
-from cloudverge_mount.account.authserver import AuthClient, SpaceInfo, Ticket
-from cloudverge_mount.account.credentials import USER_NAME, CredentialFile, Credentials
-from cloudverge_mount.account.tokens import DELETED, SignIn
+from cloudverge_client.account.authserver import AuthClient, SpaceInfo, Ticket
+from cloudverge_client.account.credentials import USER_NAME, CredentialFile, Credentials
+from cloudverge_client.account.tokens import DELETED, SignIn
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 
 TICKET_AGE_MAX_S: Final = 10.0
@@ -48,6 +48,17 @@ class TicketKeeper(ABC):
     @abstractmethod
     async def _fetch(self) -> Ticket:
         """A new ticket from auth."""
+
+    async def history(self) -> str:
+        """The present ``Keys.history``. It needs no right."""
+        return ""
+
+    def is_signed_in(self) -> bool:
+        """Whether this device has a secret to ask with. It needs neither a server nor the keyring."""
+        return True
+
+    def continue_from(self, last: Ticket) -> None:  # noqa: B027  a machine token has only one meaning
+        """Ask only for the space and the account of an earlier ticket, whatever the names mean by now."""
 
     def renew(self) -> None:
         """A server has refused the current ticket: fetch a new one for the next request."""
@@ -124,6 +135,7 @@ class Identity(TicketKeeper):
         )
         self._wanted: int | str = int(space) if space.isdecimal() else space
         self._grant = grant
+        self._files = (file, successor or file)
         self._account = ""
 
     @property
@@ -135,6 +147,19 @@ class Identity(TicketKeeper):
     def account(self) -> str:
         """See ``TicketKeeper``. It becomes part of a path, which a server must not choose."""
         return self._account if _LATER_ACCOUNT.fullmatch(self._account) else self.user
+
+    async def history(self) -> str:
+        """See ``TicketKeeper``."""
+        return (await self._auth.keys()).history
+
+    def is_signed_in(self) -> bool:
+        """See ``TicketKeeper``."""
+        kept = (CredentialFile(file.path).load() for file in self._files)
+        return any(each is not None and each.is_signed_in for each in kept)
+
+    def continue_from(self, last: Ticket) -> None:
+        """See ``TicketKeeper``."""
+        self._wanted, self._account = last.space, last.account
 
     async def sign_in_with(self, password: str) -> None:
         """Sign in with a password that the user typed. Only the refresh token is stored."""
@@ -151,6 +176,15 @@ class Identity(TicketKeeper):
             except CloudVergeError:
                 spaces = []
         return next((each.name for each in spaces if each.id == ticket.space), str(ticket.space))
+
+    async def places(self) -> dict[str, tuple[int, int]]:
+        """The space and the grant for each name that the user can open. One of the two numbers is 0."""
+        spaces = await self._sign_in.asked(self._auth.spaces)
+        # Of several spaces with one name, auth chooses the first. The others have their names as shares.
+        places = {each.name: (each.id, 0) for each in reversed(spaces)}
+        for each in await self._sign_in.asked(self._auth.share_names):
+            places.setdefault(each.name, (each.space, each.grant))
+        return places
 
     async def _fetch(self) -> Ticket:
         fresh = await self._sign_in.asked(lambda access: self._auth.ticket(access, self._wanted, self._grant))
@@ -175,6 +209,10 @@ class MachineIdentity(TicketKeeper):
     def user(self) -> str:
         """Machines do not have user names."""
         return "machine"
+
+    async def history(self) -> str:
+        """See ``TicketKeeper``."""
+        return (await self._auth.keys()).history
 
     async def _fetch(self) -> Ticket:
         return await self._auth.machine_ticket(self._token)

@@ -12,7 +12,8 @@ from urllib.parse import urlencode
 import httpx
 import msgspec
 
-from cloudverge_mount.servers.transport import http_fault, reason_of
+from cloudverge_client.servers.httpways import way_to_servers
+from cloudverge_client.servers.transport import http_fault, reason_of
 from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable, make_error
 from cloudverge_protocol.refusals import read_refusal
@@ -44,7 +45,7 @@ class JsonHttp:
             base_url=url,
             timeout=TIMEOUT_S,
             verify=tls if tls is not None else url.startswith("https:"),
-            transport=transport,
+            transport=transport or way_to_servers(tls),
             trust_env=False,
         )
 

@@ -13,7 +13,7 @@ from typing import Final
 import platformdirs
 from msgspec.structs import replace
 
-from cloudverge_mount.account.credentials import (
+from cloudverge_client.account.credentials import (
     CredentialFile,
     Credentials,
     file_in_cluster_folder,
@@ -22,7 +22,7 @@ from cloudverge_mount.account.credentials import (
     owner_of,
     user_name,
 )
-from cloudverge_mount.account.keyring import Keyring
+from cloudverge_client.account.keyring import Keyring
 from cloudverge_protocol.errors import Code, Unavailable
 
 CURRENT: Final = "current"
@@ -109,6 +109,10 @@ class Profiles:
     def authority_of(self, server: str) -> str:
         """The certificate authority that was pinned for a server, or empty."""
         return next((each.ca for each in self._kept() if each.server == server and each.ca), "")
+
+    def one_address_of(self, server: str) -> str | None:
+        """The one address of a server's cluster; "": it has none; None: nobody is signed in there."""
+        return max((each.one_address for each in self.all() if each.server == server), default=None)
 
     def _kept(self) -> list[Credentials]:
         self._adopt_old()

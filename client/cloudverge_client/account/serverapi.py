@@ -9,11 +9,11 @@ from types import TracebackType
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
-from cloudverge_mount.account import answers as a
-from cloudverge_mount.account.authserver import AuthClient, Ticket, Tokens
-from cloudverge_mount.account.clusteraddress import Endpoints
-from cloudverge_mount.account.jsonhttp import TIMEOUT_S, JsonHttp
-from cloudverge_mount.account.tokens import SignIn
+from cloudverge_client.account import answers as a
+from cloudverge_client.account.authserver import AuthClient, Ticket, Tokens
+from cloudverge_client.account.clusteraddress import Endpoints
+from cloudverge_client.account.jsonhttp import TIMEOUT_S, JsonHttp
+from cloudverge_client.account.tokens import SignIn
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 
 PLACES_AT_ONCE: Final = 500
@@ -211,7 +211,7 @@ class People:
 
     async def share_names(self) -> list[a.ShareName]:
         """The lasting names of all that others share with the user."""
-        return await self._ask("GET", "/v1/spaces", list[a.ShareName], view="folders")
+        return await self.sign_in.asked(self._auth.share_names)
 
     async def thing(self, ticket: Ticket, path: str, *, departed: bool = False) -> a.Thing:
         """The committed file or folder at ``path`` below the ticket's root; ``departed``: also one that is gone."""

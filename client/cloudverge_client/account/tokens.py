@@ -5,6 +5,7 @@ holds the lock of the file while it reads, refreshes and writes. It writes the n
 the answer is lost, it can ask again. Files are read in a thread, because a keyring may be slow.
 """
 
+import fcntl
 import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -14,8 +15,8 @@ from typing import Final, TypeVar
 import trio
 from msgspec.structs import replace
 
-from cloudverge_mount.account.authserver import AuthClient, Tokens
-from cloudverge_mount.account.credentials import (
+from cloudverge_client.account.authserver import AuthClient, Tokens
+from cloudverge_client.account.credentials import (
     CredentialFile,
     Credentials,
     Expired,
@@ -214,6 +215,7 @@ class SignIn:
             server=self._new.server or known.server,
             folder=self._new.folder or known.folder,
             ca=self._new.ca or known.ca,
+            one_address=tokens.one_address,
         )
         self._new = known.without_secrets()
         with trio.CancelScope(shield=True):  # the old token is used up, so the new one must not be lost
@@ -229,4 +231,7 @@ class SignIn:
         if not lock:
             raise Unavailable(Code.TIMEOUT, f"{self._file.path} has been locked for {LOCK_WAIT_S:g} s")
         with lock:
-            yield
+            try:
+                yield
+            finally:  # closing is not enough if the program has forked meanwhile: the child has the file open
+                fcntl.flock(lock, fcntl.LOCK_UN)

@@ -7,18 +7,14 @@ For the same reason, a file keeps the *short tag* of older versions, without the
 """
 
 import struct
-import time
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
-from pathlib import Path
 from typing import Final, NamedTuple
 
-import trio
 from cachetools import LRUCache
 
-from cloudverge_mount.operations.context import Core
+from cloudverge_client.operations.context import Core
 from cloudverge_protocol.inodes import Extent, Inode
-from cloudverge_web import statefile
 
 HASHES_MAX: Final = 256
 MANY_EXTENTS: Final = 16  # shorter lists are hashed each time
@@ -38,25 +34,9 @@ class Cutoff(NamedTuple):
 NO_SHORT_TAGS: Final = Cutoff()
 
 
-class Cutoffs:
-    """The cutoff of each space, in files of ``folder``. ``was_used``: clients may know tags from this data folder."""
-
-    def __init__(self, folder: Path, *, was_used: bool) -> None:
-        self._folder, self._lock = folder, trio.Lock()
-        self._time_ns = self._first("since", time.time_ns() if was_used else 0)
-
-    async def of(self, space: int, seq: int) -> Cutoff:
-        """The cutoff of a space that is at ``seq`` now."""
-        if not self._time_ns:
-            return NO_SHORT_TAGS
-        async with self._lock:
-            return Cutoff(self._time_ns, await trio.to_thread.run_sync(self._first, str(space), seq))
-
-    def _first(self, name: str, value: int) -> int:
-        known = statefile.load(self._folder / name, int)
-        if known is None:
-            statefile.save(self._folder / name, value)
-        return value if known is None else known
+def etag_of(inode: Inode) -> str:
+    """A key for caches that changes with each change of a file, also a rename. For ETags, see ``ContentTags``."""
+    return f"{inode.ino:x}-{inode.mtime_ns:x}-{inode.size:x}-{inode.ctime_ns:x}"
 
 
 class ContentTags:

@@ -8,24 +8,27 @@ import os
 import stat
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from typing import Final
+from typing import Final, TypeVar
 
 import trio
 
-from cloudverge_mount.metadata.cache import UNKNOWN
-from cloudverge_mount.metadata.virtualfolders import FILES, SNAPSHOTS
-from cloudverge_mount.metadata.workingset import NotLoaded
-from cloudverge_mount.operations.filesystem import Caller, SetattrRequest
-from cloudverge_mount.operations.vfs import Vfs
-from cloudverge_mount.process.openspace import OpenSpace
+from cloudverge_client.api.contenttags import NO_SHORT_TAGS, ContentTags, Cutoff
+from cloudverge_client.api.past import Past
+from cloudverge_client.api.treeversions import TreeVersions
+from cloudverge_client.metadata.cache import UNKNOWN
+from cloudverge_client.metadata.virtualfolders import FILES, SNAPSHOTS
+from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.filesystem import Caller, SetattrRequest
+from cloudverge_client.servers.sessioninfo import Rights
+from cloudverge_client.space.openspace import OpenSpace
+from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import RENAME_NOREPLACE
-from cloudverge_web.contenttags import NO_SHORT_TAGS, ContentTags, Cutoff
-from cloudverge_web.treeversions import TreeVersions
 
+T = TypeVar("T")
 Path = tuple[bytes, ...]  # the names from the root of the space
 Check = Callable[[], None]  # raises to prevent a change; a part of its attempt, see ``Core.change``
 
@@ -91,6 +94,40 @@ class Files:
         self.versions = TreeVersions(space.vfs)
         self.tags = ContentTags(space.vfs.core, cutoff)
         self.is_closed = False  # nothing can be stored any more: open the space again
+
+    # --- the space ---------------------------------------------------------------------------------------
+
+    @property
+    def session(self) -> Rights:
+        """The rights of the user, the quota, and how much of it is used."""
+        return self.space.session
+
+    @property
+    def has_lost_right(self) -> bool:
+        """Whether the right to the space has ended."""
+        return bool(self.space.eviction.reason)
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether background work has died. The space accepts no changes until it is opened again."""
+        return bool(self.space.failures)
+
+    def limit_memory(self, dirty_bytes: int, cache_bytes: int) -> None:
+        """Use at most this much memory for written and for cached bytes."""
+        self.space.content.limit_memory(dirty_bytes, cache_bytes)
+
+    async def sync(self) -> None:
+        """Wait until all changes are on the servers."""
+        await self.space.sync()
+
+    async def catch_up(self, seq: int) -> None:
+        """Wait until the changes of other devices up to ``seq`` are known."""
+        await self.fs.changes.until(seq)
+
+    @property
+    def past(self) -> Past:
+        """Versions and the trash."""
+        return Past(self.space)
 
     # --- reading -----------------------------------------------------------------------------------------
 
@@ -162,6 +199,19 @@ class Files:
         row = self.fs.core.row(ino)
         return row, self.tags.tag(row), self.tags.contents(row)
 
+    async def current(self, ino: int) -> tuple[Inode, str, str]:
+        """``state``, after loading what it needs."""
+        return await self.fs.core.retry(self.state, ino)
+
+    async def tagged(self, ino: int) -> tuple[Inode, str]:
+        """The current row of a file or folder, and its ETag."""
+
+        def attempt() -> tuple[Inode, str]:
+            row = self.fs.core.row(ino)
+            return row, self.tag(row)
+
+        return await self.fs.core.retry(attempt)
+
     async def read_unchanged(self, fh: int, contents: str, offset: int, size: int) -> Sequence[Buffer]:
         """A range of an open file. Raises Refused(STALE) unless its contents still have this hash."""
         core = self.fs.core
@@ -186,6 +236,10 @@ class Files:
             return None
         core.check_writable(folder, entry.ino)
         return core.row(entry.ino)
+
+    async def hold(self, folder: int, name: bytes) -> Inode | None:
+        """``held``, after waiting for the lease."""
+        return await self.fs.core.change(self.held, folder, name)
 
     async def make_folder(self, parent: Inode, name: bytes, *, may_exist: bool = False) -> Inode:
         """A new folder; with ``may_exist``, the existing one."""

@@ -5,9 +5,9 @@ The inode stays, and with it the id for apps, owner, mode, attributes, hard link
 
 from typing import Final
 
-from cloudverge_mount.journal.quota import Spent
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.keeping import keep_state
+from cloudverge_client.journal.quota import Spent
+from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.keeping import keep_state
 from cloudverge_protocol.errors import NoRoom
 from cloudverge_protocol.ids import REGION_BYTES
 from cloudverge_protocol.inodes import Inode

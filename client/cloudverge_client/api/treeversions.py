@@ -7,12 +7,13 @@ To miss nothing, read the version of a folder before the folder itself.
 """
 
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import trio
 
-from cloudverge_mount.operations.vfs import Vfs
+from cloudverge_client.journal.subscribers import Subscriber
+from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.operations import Operation
 from cloudverge_protocol.touched import Touched, inodes_met
@@ -20,11 +21,8 @@ from cloudverge_protocol.touched import Touched, inodes_met
 KNOWN_MAX: Final = 100_000
 
 
-class TreeVersions:
-    """The versions of one space.
-
-    The mount's code reports changes of other devices here, as it does for inotify events, and all changes of its own.
-    """
+class TreeVersions(Subscriber):
+    """The versions of one space. ``stored_seq``: the seq of the space after the last commit of this process."""
 
     def __init__(self, vfs: Vfs) -> None:
         self._vfs = vfs
@@ -33,11 +31,15 @@ class TreeVersions:
         self._changed: set[int] = set()
         self._arriving: set[int] = set()
         self._lock = trio.Lock()
-        vfs.changes.watchers = self
-        vfs.core.ledger.on_accepted = self._accepted
-        vfs.core.aside.invalidate = self._put_back
+        self.stored_seq = 0
+        vfs.subscribe(self)
 
-    def _accepted(self, op: Operation) -> None:
+    def committed(self, seqs: Sequence[int], seq: int) -> None:
+        """See ``Subscriber``."""
+        self.stored_seq = seq
+
+    def accepted(self, op: Operation) -> None:
+        """See ``Subscriber``."""
         self._changed.update(map(int, inodes_met(op)))
         self._limit()
 
@@ -57,12 +59,7 @@ class TreeVersions:
         self._arriving = set()
         self._limit()
 
-    def _put_back(
-        self,
-        inodes: Collection[int],
-        names: Collection[tuple[int, bytes]],
-        done: Callable[[], None] = lambda: None,
-    ) -> None:
+    def outdated(self, inodes: list[int], names: list[tuple[int, bytes]], done: Callable[[], None]) -> None:
         """These rows are in place again, because the servers have refused a change, or fitted it to others.
 
         An app may have seen the refused state, and deleted its copies.

@@ -9,12 +9,8 @@ from typing import Final
 
 import trio
 
-from cloudverge_mount.operations.attributes import set_attributes
-from cloudverge_mount.operations.filesystem import SetattrRequest
-from cloudverge_protocol.errors import Code, Refused
-from cloudverge_protocol.inodes import Inode
-from cloudverge_web.download import etag_of
-from cloudverge_web.files import (
+from cloudverge_client.api.contenttags import etag_of
+from cloudverge_client.api.files import (
     FILE_MODE,
     Check,
     Files,
@@ -23,8 +19,12 @@ from cloudverge_web.files import (
     checked_name,
     unconditional,
 )
-from cloudverge_web.overwrite import overwrite
-from cloudverge_web.utf8names import cut
+from cloudverge_client.api.overwrite import overwrite
+from cloudverge_client.operations.attributes import set_attributes
+from cloudverge_client.operations.filesystem import SetattrRequest
+from cloudverge_client.words.utf8names import cut
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.inodes import Inode
 
 WRITE_BYTES: Final = 1024 * 1024
 NAMES_TRIED: Final = 1000

@@ -17,37 +17,40 @@ import itertools
 import ssl
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import structlog
 import trio
 
-from cloudverge_mount.filedata.background import keep_going
-from cloudverge_mount.filedata.download.diskcache import DiskCache
-from cloudverge_mount.filedata.download.memorycache import BlockCache
-from cloudverge_mount.filedata.download.rangetickets import RangeBook
-from cloudverge_mount.filedata.download.reader import Reader
-from cloudverge_mount.filedata.download.replicas import Sources
-from cloudverge_mount.filedata.download.subtreecache import ExactCache
-from cloudverge_mount.filedata.download.subtreereader import ExactReader
-from cloudverge_mount.filedata.interface import Sink
-from cloudverge_mount.filedata.limits import Budgets
-from cloudverge_mount.filedata.problems import DamageSeen, Troubles
-from cloudverge_mount.filedata.upload.backpressure import Room
-from cloudverge_mount.filedata.upload.budget import Budget
-from cloudverge_mount.filedata.upload.crashcopy import Keeper
-from cloudverge_mount.filedata.upload.dirtyfile import DirtyFile
-from cloudverge_mount.filedata.upload.spill import SPARE_BYTES, Spill
-from cloudverge_mount.filedata.upload.uploader import Uploader
-from cloudverge_mount.localdisk import ROOM_BYTES, DiskTrouble
-from cloudverge_mount.servers.chunkservers import ChunkClients, Locations
-from cloudverge_mount.servers.chunktickets import TicketBook
-from cloudverge_mount.servers.metaserver import MetaClient
-from cloudverge_mount.servers.sessioninfo import Rights
+from cloudverge_client.filedata.background import keep_going
+from cloudverge_client.filedata.download.diskcache import DiskCache
+from cloudverge_client.filedata.download.evicting import unwanted_of
+from cloudverge_client.filedata.download.memorycache import BlockCache
+from cloudverge_client.filedata.download.rangetickets import RangeBook
+from cloudverge_client.filedata.download.reader import Reader
+from cloudverge_client.filedata.download.replicas import Sources
+from cloudverge_client.filedata.download.subtreecache import ExactCache
+from cloudverge_client.filedata.download.subtreereader import ExactReader
+from cloudverge_client.filedata.interface import Kept, Sink
+from cloudverge_client.filedata.limits import Budgets, Limits
+from cloudverge_client.filedata.pace import Pace
+from cloudverge_client.filedata.problems import DamageSeen, Troubles
+from cloudverge_client.filedata.upload.backpressure import Room
+from cloudverge_client.filedata.upload.budget import Budget
+from cloudverge_client.filedata.upload.crashcopy import Keeper
+from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
+from cloudverge_client.filedata.upload.spill import SPARE_BYTES, Spill
+from cloudverge_client.filedata.upload.uploader import Uploader
+from cloudverge_client.localdisk import ROOM_BYTES, DiskTrouble
+from cloudverge_client.servers.chunkservers import ChunkClients, Locations
+from cloudverge_client.servers.chunktickets import TicketBook
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, NoRoom
 from cloudverge_protocol.ids import FILE_BYTES_MAX, PROTOCOL_VERSION, InodeId, ServerId
+from cloudverge_protocol.inodes import Extent, Extents
 from cloudverge_protocol.messages import Hello
 
 log = structlog.get_logger(__name__)
@@ -69,33 +72,38 @@ class Content:
         *,
         tls: ssl.SSLContext | None = None,
         blocks: Path | None = None,
+        kept: Kept | None = None,
     ) -> None:
+        self._sink, self._kept, self._cluster = sink, kept, cluster
+        self.waiting_reads = 0  # of programs, for bytes that are not pinned
         self._rights = rights
-        self._cluster = cluster
         self._budgets = budgets or Budgets()
         self.is_recovering = True  # until ``run``: nothing is added to the journal
         self.stopped = ""  # the reason why no more bytes are accepted
         self._files: dict[InodeId, DirtyFile] = {}
         self._budget = Budget(self._budgets.dirty_bytes)
-        self._spill = Spill(cache_dir / "spill", self._budgets.spill_bytes, time.time_ns() // 1000)
-        self._disk = DiskCache(
-            blocks or cache_dir / "blocks", self._budgets.disk_cache_bytes, is_tagged=blocks is not None
-        )
+        self._folders = cache_dir, blocks or cache_dir / "blocks"
+        first_number = time.time_ns() // 1000
+        self._spill = Spill(cache_dir / "spill", self._budgets.spill_bytes, first_number, self._give_way)
+        self._disk = DiskCache(self._folders[1], self._budgets.disk_cache_bytes, is_tagged=blocks is not None)
         self._tickets = TicketBook(meta, rights)
-        self._seqs = itertools.count(1)
-        self._seq = 0
+        self._seqs, self._seq = itertools.count(1), 0
+        self._upload_pace, self._download_pace = Pace(), Pace()
         self._clients = ChunkClients(self._hello, tls=tls)
         self._troubles = Troubles(meta, rights)
         # set while bytes of closed files are only in memory
         self._spill_trouble = DiskTrouble(cache_dir, SPARE_BYTES + ROOM_BYTES)
-        self._keeper = keeper = Keeper(self._files, self._spill, sink.log_spill, self._troubles.note)
+        self._keeper = keeper = Keeper(
+            self._files, self._spill, sink.log_spill, self._troubles.note, rights.contact
+        )
         self.free, self.spill_files = self._spill.free, self._spill.files
+        self.discard = self._spill.discard
         self.restore, self.rewritten, self.is_whole = keeper.restore, keeper.rewritten, keeper.is_whole
         self.finish_restore, self.unstored_pieces = keeper.finish_restore, keeper.unstored_pieces
         self.cached_pieces = self._disk.pieces
         self._uploader = Uploader(
             self._files, meta, rights, self._tickets, self._clients, self._keeper, self._budget, sink,
-            keep=self._disk.appended,
+            keep=self._disk.appended, pace=self._upload_pace,
         )  # fmt: skip
         self._room = Room(
             self._files, self._budgets.dirty_files, self._budget, self._keeper, self._uploader, rights.contact
@@ -107,7 +115,14 @@ class Content:
     def _make_reader(self, meta: MetaClient, sink: Sink) -> None:
         rights, limit_bytes = self._rights, self._budgets.cache_bytes
         locations = Locations(meta, rights, self._uploader.places_of)
-        sources = Sources(locations, self._clients, self._tickets, self._troubles.saw_damage, rights.contact)
+        sources = Sources(
+            locations,
+            self._clients,
+            self._tickets,
+            self._troubles.saw_damage,
+            rights.contact,
+            self._download_pace,
+        )
         if rights.confined:
             exact = self._cache = ExactCache(limit_bytes)
             self._reader = ExactReader(sink, sources, RangeBook(meta, rights), exact, self._disk)
@@ -227,10 +242,12 @@ class Content:
             await self._room.on_servers()
             if check is not None:
                 check()
-        if self._budget.waiting or not self._room.has(ino, length):
-            await self._room.make(ino, length)
+        if self._budget.waiting or not self._room.has(ino, length, offset + length):
+            await self._room.make(ino, length, offset + length)
             if check is not None:
                 check()
+        if self._rights.contact.is_away:
+            self._room.check_spill(length, offset + length)
         file = self._files.get(ino)
         if file is None:
             file = self._new_file(ino)
@@ -266,6 +283,14 @@ class Content:
             self._uploader.forgot(file)
 
     # --- spill ------------------------------------------------------------------------------------------
+
+    def _give_way(self, count: int) -> int:
+        """The disk cache frees space for the spill, if both are on one disk."""
+        try:
+            is_shared = len({folder.stat().st_dev for folder in self._folders}) == 1
+        except OSError:
+            return 0
+        return self._disk.give_way(count) if is_shared else 0
 
     def save_locally(self, ino: InodeId) -> None:
         """Save all bytes of ``ino`` that are not durable in the spill file, and upload them soon.
@@ -338,7 +363,7 @@ class Content:
         if dirty and sum(len(data) for _, data in dirty) == length:
             return [data for _, data in dirty]
         try:
-            clean = await self._reader.views(ino, offset, length)
+            clean = await self._clean_views(ino, offset, length)
         except CloudVergeError as error:
             self._troubles.read_failed(ino, offset, error)
             raise
@@ -350,3 +375,43 @@ class Content:
         for start, data in dirty:
             result[start - offset : start - offset + len(data)] = data
         return [result]
+
+    async def _clean_views(self, ino: InodeId, offset: int, length: int) -> list[Buffer]:
+        if self._kept is not None and not self._kept.is_empty:
+            views = await self._kept.views(await self._sink.file_extents(ino, offset, length), offset, length)
+            if views is not None:
+                return views
+        self.waiting_reads += 1
+        try:
+            return await self._reader.views(ino, offset, length)
+        finally:
+            self.waiting_reads -= 1
+
+    async def fetch(self, ino: InodeId, offset: int, length: int) -> bytes:
+        """Clean bytes for a pin, from a cache or the servers. A failure is not one of a program."""
+        return b"".join(await self._reader.views(ino, offset, length))
+
+    def cached_bytes(self, extents: Extents) -> int:
+        """How many bytes of these extents the disk cache has."""
+        return sum(self._disk.count(e.chunk, e.chunk_offset, e.chunk_offset + e.length) for e in extents)
+
+    async def evict(self, extents: Extents, unsent: Iterable[Extent] = ()) -> int:
+        """Drop the cached bytes of these extents for good. Returns the freed disk space.
+
+        The bytes of ``unsent`` stay: if their Writes are never committed, salvage finds them only here.
+        """
+        unwanted = unwanted_of(extents, unsent)
+        try:
+            return await self._disk.evict(unwanted)
+        finally:
+            self._cache.drop(
+                lambda chunk, start, end: chunk in unwanted and unwanted[chunk].meets(start, end)
+            )
+
+    def set_limits(self, limits: Limits) -> None:
+        """Use these limits from now on. Unsent bytes above a new limit stay."""
+        self._disk.resize(limits.cache or self._budgets.disk_cache_bytes)
+        self._spill.limit_bytes = limits.unsent or self._budgets.spill_bytes
+        self._upload_pace.limit(limits.upload)
+        self._download_pace.limit(limits.download)
+        self._budget.wake_all()

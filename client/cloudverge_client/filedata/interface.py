@@ -8,12 +8,13 @@ Recovery, in the order of the journal: each record -> ``content.restore``; each 
 local cut -> ``content.cut``; each inode that ended -> ``content.drop``; at last ``content.finish_restore``.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Protocol
 
 import msgspec
 
+from cloudverge_client.filedata.ranges import Ranges
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.ids import FILE_BYTES_MAX, ChunkId, InodeId
 from cloudverge_protocol.inodes import Extents
@@ -59,10 +60,20 @@ def forgotten(ino: InodeId, start: int, end: int, number: int) -> Spilled:
     return Spilled(ino, 0, 0, start, end - start, 0, number)
 
 
+def covered(records: Iterable[Spilled]) -> list[Spilled]:
+    """Those records of one file whose bytes no replay restores, because later ones overwrite or forget them all."""
+    later, found = Ranges(), []
+    for record in sorted(records, key=lambda each: -each.number):
+        if not record.forgets and not later.gaps(record.offset, record.end):
+            found.append(record)
+        later.add(record.offset, record.end)
+    return found
+
+
 class FileData(Protocol):
     """The contents of files, as other rooms use them. ``content.Content`` and its parts implement it.
 
-    Only ``write``, ``views``, ``upload`` and ``upload_all`` suspend.
+    Only ``write``, ``views``, ``upload``, ``upload_all`` and ``discard`` suspend.
     """
 
     # reading and writing
@@ -88,12 +99,24 @@ class FileData(Protocol):
     def is_spilled(self, ino: InodeId) -> bool: ...
     def spill_files(self) -> list[Path]: ...
     def free(self, record: Spilled) -> None: ...
+    async def discard(self, records: Sequence[Spilled]) -> None: ...
 
     # recovery
     def restore(self, record: Spilled) -> None: ...
     def is_whole(self, record: Spilled) -> bool: ...
     def rewritten(self, ino: InodeId, extents: Extents) -> None: ...
     def finish_restore(self) -> dict[InodeId, str]: ...
+
+
+class Kept(Protocol):
+    """The bytes of pinned files, which are asked for before any cache."""
+
+    @property
+    def is_empty(self) -> bool: ...
+
+    async def views(self, extents: Extents, offset: int, length: int) -> list[Buffer] | None:
+        """A range of a file with these extents, verified, with zeroes for holes. None unless all of it is here."""
+        ...
 
 
 class Sink(Protocol):

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 import structlog
 import trio
 
-from cloudverge_mount.servers.metaserver import MetaClient
-from cloudverge_mount.servers.sessioninfo import Rights
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.errors import CloudVergeError, Refused
 from cloudverge_protocol.ids import ChunkId, InodeId, ServerId
 from cloudverge_protocol.messages import Damage

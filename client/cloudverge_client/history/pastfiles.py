@@ -6,10 +6,10 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from cloudverge_mount.metadata.momentnames import distinct, is_listed, just_before, micros, moment_called
-from cloudverge_mount.metadata.virtualfolders import PastSource
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.names import Names
+from cloudverge_client.metadata.momentnames import distinct, is_listed, just_before, micros, moment_called
+from cloudverge_client.metadata.virtualfolders import PastSource
+from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.names import Names
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode

@@ -18,17 +18,17 @@ from typing import Final, NamedTuple
 import trio
 from msgspec.structs import replace
 
-from cloudverge_mount.journal.merging.programfiles import LOGS, PAGE_BYTES_MIN, database_of, logs_of
-from cloudverge_mount.journal.reconcile import Place
-from cloudverge_mount.metadata.cache import UNKNOWN
-from cloudverge_mount.metadata.workingset import NotLoaded
-from cloudverge_mount.operations.attributes import truncate, with_folder
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.copyrange import Copying
-from cloudverge_mount.operations.inheritance import changes_to, traits_of
-from cloudverge_mount.operations.keeping import keep_state
-from cloudverge_mount.operations.listing import Listing
-from cloudverge_mount.operations.names import Names
+from cloudverge_client.journal.merging.programfiles import LOGS, PAGE_BYTES_MIN, database_of, logs_of
+from cloudverge_client.journal.reconcile import Place
+from cloudverge_client.metadata.cache import UNKNOWN
+from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.attributes import truncate, with_folder
+from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.copyrange import Copying
+from cloudverge_client.operations.inheritance import changes_to, traits_of
+from cloudverge_client.operations.keeping import keep_state
+from cloudverge_client.operations.listing import Listing
+from cloudverge_client.operations.names import Names
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode

@@ -9,18 +9,20 @@ move it to ``expunged``, which removes it from the history, except from snapshot
 import contextlib
 import os
 from collections.abc import Awaitable, Callable, Collection
-from typing import Final, TypeVar
+from functools import partial
+from typing import Final
 
 import trio
 from msgspec.structs import replace
 
-from cloudverge_mount.metadata.virtualfolders import EXPUNGED, FILES, INFO, INFO_SUFFIX
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.filesystem import Caller, Opened, SetattrRequest
-from cloudverge_mount.operations.leasechecks import past_is_fixed
-from cloudverge_mount.operations.listing import Listing
-from cloudverge_mount.operations.names import Names
-from cloudverge_mount.operations.restore import Restoring
+from cloudverge_client.history.restore import Restoring
+from cloudverge_client.metadata.virtualfolders import EXPUNGED, FILES, INFO, INFO_SUFFIX
+from cloudverge_client.operations.attributes import Attributes
+from cloudverge_client.operations.context import Core, past_is_fixed
+from cloudverge_client.operations.files import Files
+from cloudverge_client.operations.filesystem import Caller, Opened, SetattrRequest
+from cloudverge_client.operations.listing import Listing
+from cloudverge_client.operations.names import Names
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode
@@ -31,60 +33,56 @@ TEXT_MAX: Final = 64 * 1024
 LISTED_S: Final = 5.0  # to wait until the metaserver lists the file in the trash
 SETTLED_S: Final = 0.02  # then the kernel has got the answer, and can forget it
 
-T = TypeVar("T")
-Call = Callable[..., Awaitable[T]]
-
 
 class TrashFolder:
     """The changes below ``.Trash-UID``. ``purge`` removes inodes from the history.
 
-    Each call gets the ordinary call of the file system as its first argument, and passes on what is not about the
-    trash.
+    Calls with names pass on what is not about the trash. Writes come here only through handles of descriptions.
     """
 
     def __init__(
         self,
         core: Core,
         names: Names,
+        attributes: Attributes,
+        files: Files,
         listing: Listing,
         purge: Callable[[tuple[InodeId, ...]], Awaitable[object]],
     ) -> None:
         self._core, self._names, self._listing, self._purge = core, names, listing, purge
+        self._attributes, self._files = attributes, files
         self._folders = core.loader.virtual
 
     # --- descriptions, which are in memory only: the trash describes its files itself -------------------------
 
-    async def create(
-        self, ordinary: Call[tuple[int, Inode]], parent: int, name: bytes, mode: int, flags: int, ctx: Caller
-    ) -> tuple[int, Inode]:
+    async def create(self, parent: int, name: bytes, mode: int, flags: int, ctx: Caller) -> tuple[int, Inode]:
         """Create a description in ``info``."""
         if parent != INFO:
-            return await ordinary(parent, name, mode, flags, ctx)
+            return await self._files.create(parent, name, mode, flags, ctx)
         if not name.endswith(INFO_SUFFIX):
             raise past_is_fixed()
         row = self._folders.put_info(name, b"")
-        return self._core.handles.open_file(row.ino, ctx.uid, flags, True), self._core.shown(row)
+        return self._handle(row.ino, flags, ctx), self._core.shown(row)
 
-    async def open(self, ordinary: Call[Opened], ino: int, flags: int, ctx: Caller) -> Opened:
+    async def open(self, ino: int, flags: int, ctx: Caller) -> Opened:
         """Open a description for writing."""
         if ino < VIRTUAL_START or not flags & (os.O_ACCMODE | os.O_TRUNC):
-            return await ordinary(ino, flags, ctx)
+            return await self._files.open(ino, flags, ctx)
         if flags & os.O_TRUNC:
             self._resize(ino, 0)
-        return Opened(self._core.handles.open_file(ino, ctx.uid, flags, True))
+        return Opened(self._handle(ino, flags, ctx))
 
-    async def setattr(self, ordinary: Call[Inode], ino: int, changes: SetattrRequest, ctx: Caller) -> Inode:
+    async def setattr(self, ino: int, changes: SetattrRequest, ctx: Caller) -> Inode:
         """Set the size of a description."""
         if ino < VIRTUAL_START:
-            return await ordinary(ino, changes, ctx)
+            return await self._attributes.setattr(ino, changes, ctx)
         text = self._folders.texts.get(ino, b"")
         return self._resize(ino, len(text) if changes.size is None else changes.size)
 
-    async def write(self, ordinary: Call[int], fh: int, offset: int, data: bytes) -> int:
-        """Write to a description."""
-        ino = self._core.handles.file(fh).ino
-        if ino < VIRTUAL_START:
-            return await ordinary(fh, offset, data)
+    def _handle(self, ino: int, flags: int, ctx: Caller) -> int:
+        return self._core.handles.open_file(ino, ctx.uid, flags, True, partial(self._write, ino))
+
+    def _write(self, ino: int, offset: int, data: bytes) -> int:
         end = offset + len(data)
         self._resize(ino, max(end, len(self._folders.texts.get(ino, b""))))
         text = self._folders.texts[ino]
@@ -102,17 +100,15 @@ class TrashFolder:
 
     # --- moving ------------------------------------------------------------------------------------------
 
-    async def unlink(self, ordinary: Call[None], parent: int, name: bytes) -> None:
+    async def unlink(self, parent: int, name: bytes) -> None:
         """Descriptions can be deleted at any time, because they come from the history."""
         if parent != INFO:
-            await ordinary(parent, name)
+            await self._names.unlink(parent, name)
 
-    async def rename(
-        self, ordinary: Call[None], parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int
-    ) -> None:
+    async def rename(self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int) -> None:
         """Move something to the trash or out of it, or delete it for good."""
         if max(parent, new_parent) < VIRTUAL_START:
-            return await ordinary(parent, name, new_parent, new_name, flags)
+            return await self._names.rename(parent, name, new_parent, new_name, flags)
         if new_parent == FILES and parent < VIRTUAL_START:
             await self._throw_away(parent, name)
         elif parent == FILES and new_parent == EXPUNGED:

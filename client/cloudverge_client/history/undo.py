@@ -17,12 +17,12 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from cloudverge_mount.metadata.virtualfolders import path_of
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.filesystem import Caller
-from cloudverge_mount.operations.names import Names
-from cloudverge_mount.operations.restore import TURN, Restoring, same_state
-from cloudverge_mount.operations.undoplan import Kind, NamePlan, Place, Step, Wanted
+from cloudverge_client.history.restore import TURN, Restoring, same_state
+from cloudverge_client.history.undoplan import Kind, NamePlan, Place, Step, Wanted
+from cloudverge_client.metadata.virtualfolders import path_of
+from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.filesystem import Caller
+from cloudverge_client.operations.names import Names
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode, root_inode

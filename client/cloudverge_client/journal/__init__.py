@@ -4,8 +4,8 @@ Reading order:
 
 - on disk: records, segments, retention;
 - accepting an operation: order (the heart of this room), unsavedattributes, quota, entries, filewrites,
-  accept;
-- sending: outbox, sender, refused, barriers;
+  accept, subscribers;
+- sending: outbox, leasecover, sender, refused;
 - after a crash: replay, rebuild, recovery;
 - after changes by others: reconcile, merging, amend, conflictlist.
 """

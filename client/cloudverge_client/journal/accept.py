@@ -12,26 +12,30 @@ contains the future attributes of dirty files.
 
 import itertools
 import stat
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
-from cloudverge_mount.journal.entries import Entries, attributes_of
-from cloudverge_mount.journal.filewrites import Writes
-from cloudverge_mount.journal.order import HELD_MAX, Held
-from cloudverge_mount.journal.outbox import Item
-from cloudverge_mount.journal.records import HeldRecord
-from cloudverge_mount.journal.segments import Journal
-from cloudverge_mount.journal.unsavedattributes import Pending
-from cloudverge_mount.metadata.cache import Rows
-from cloudverge_mount.metadata.workingset import LocalSet
-from cloudverge_mount.servers.sessioninfo import Rights
-from cloudverge_protocol.ids import ROOT_INODE, InodeId
+from cloudverge_client.journal.entries import Entries, attributes_of
+from cloudverge_client.journal.filewrites import Writes
+from cloudverge_client.journal.leasecover import LeaseCover
+from cloudverge_client.journal.order import HELD_MAX, Held
+from cloudverge_client.journal.outbox import Item
+from cloudverge_client.journal.records import HeldRecord
+from cloudverge_client.journal.segments import Journal
+from cloudverge_client.journal.subscribers import Subscribers
+from cloudverge_client.journal.unsavedattributes import Pending
+from cloudverge_client.metadata.cache import Rows
+from cloudverge_client.metadata.workingset import LocalSet
+from cloudverge_client.servers.sessioninfo import Rights
+from cloudverge_protocol.ids import FILE_BYTES_MAX, ROOT_INODE, InodeId
 from cloudverge_protocol.operations import (
     RENAME_EXCHANGE,
     ChunkDone,
     Create,
     Link,
     Operation,
+    PunchHole,
     Rename,
+    Truncate,
     Write,
 )
 from cloudverge_protocol.rules import apply
@@ -55,9 +59,8 @@ class Ledger:
         self.writes = Writes(self.entries, self.local, journal)
         self.pendings = self.writes.pendings
         self.unbuilt: Touched | None = None  # rows that lack our changes, because ``Rebase`` has failed
-        self.on_accepted: Callable[[Operation], None] = lambda op: (
-            None
-        )  # hears of each change of names and attributes
+        self.cover = LeaseCover()
+        self.subscribers = Subscribers()
 
     def accept(self, op: Operation, newborn: int = 0, sources: tuple[int, ...] = (), growth: int = 0) -> None:
         """Do ``op``. ``sources``: dirty files whose bytes must be committed before it. They are in the spill already.
@@ -82,7 +85,7 @@ class Ledger:
         else:
             self.entries.enter(op, item)
         local.commit()
-        self.on_accepted(op)
+        self.subscribers.accepted(op)
         if self.pendings and not newborn:
             self.overtake(op)
         if ended:
@@ -91,8 +94,19 @@ class Ledger:
     def _hold_back(self, op: Operation, met: tuple[int, ...], sources: tuple[int, ...], item: Item) -> None:
         if len(self.holding) >= HELD_MAX and self.rights.contact.is_away:
             raise self.rights.contact.out_of("renames and links of files that are not uploaded")
+        if isinstance(op, Truncate | PunchHole) and self.holding.waits_for(op.ino):
+            self._check_cut(op)
         waits = tuple((InodeId(ino), self.writes.spilled_through(InodeId(ino))) for ino in sources)
         self.holding.add(self.entries.hold(op, met, item, waits), waits)
+
+    def _check_cut(self, op: Truncate | PunchHole) -> None:
+        """A rename that still waits for dirty bytes lets later Writes pass. Behind it, ``op`` would cut their bytes."""
+        start, end = (
+            (op.size, FILE_BYTES_MAX) if isinstance(op, Truncate) else (op.offset, op.offset + op.length)
+        )
+        dirty = self.writes.content.dirty_ranges
+        if dirty(op.ino, 0, start) or dirty(op.ino, end, FILE_BYTES_MAX):
+            raise self.rights.contact.out_of("cuts in a file that was changed and then renamed")
 
     def _met(self, op: Operation) -> tuple[int, ...]:
         met = inodes_met(op)

@@ -6,10 +6,10 @@ One journal record contains all changes. So after a kill, either all of them are
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from cloudverge_mount.journal.accept import Ledger
-from cloudverge_mount.journal.outbox import entry_of
-from cloudverge_mount.journal.reconcile import Others
-from cloudverge_mount.journal.records import ASIDE, AsideRecord, HeldRecord, encode
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.outbox import entry_of
+from cloudverge_client.journal.reconcile import Others
+from cloudverge_client.journal.records import ASIDE, AsideRecord, HeldRecord, encode
 from cloudverge_protocol.ids import EntryNumber, Incarnation
 from cloudverge_protocol.operations import Entry, Link, Operation, Rename
 from cloudverge_protocol.touched import inodes_met

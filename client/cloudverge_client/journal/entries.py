@@ -14,10 +14,10 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
-from cloudverge_mount.journal.order import Held, Holding
-from cloudverge_mount.journal.outbox import PLAIN, Item, Outbox
-from cloudverge_mount.journal.quota import Quota
-from cloudverge_mount.journal.records import (
+from cloudverge_client.journal.order import Held, Holding
+from cloudverge_client.journal.outbox import PLAIN, Item, Outbox
+from cloudverge_client.journal.quota import Quota
+from cloudverge_client.journal.records import (
     ENTRY,
     HELD,
     RELEASED,
@@ -27,10 +27,10 @@ from cloudverge_mount.journal.records import (
     WriteRecord,
     encode,
 )
-from cloudverge_mount.journal.retention import Needs
-from cloudverge_mount.journal.segments import Journal
-from cloudverge_mount.metadata.cache import Rows
-from cloudverge_mount.servers.sessioninfo import Rights
+from cloudverge_client.journal.retention import Needs
+from cloudverge_client.journal.segments import Journal
+from cloudverge_client.metadata.cache import Rows
+from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ChunkId, EntryNumber, Incarnation, InodeId
 from cloudverge_protocol.inodes import Inode

@@ -5,15 +5,18 @@ with the future attributes over it. One record contains the Write and the number
 replaces.
 """
 
-from collections.abc import Callable, Iterable
+import itertools
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from typing import Final
 
 import structlog
+import trio
 
-from cloudverge_mount.filedata.interface import FileData, Spilled
-from cloudverge_mount.journal.entries import Entries
-from cloudverge_mount.journal.order import Held
-from cloudverge_mount.journal.outbox import Item
-from cloudverge_mount.journal.records import (
+from cloudverge_client.filedata.interface import FileData, Spilled
+from cloudverge_client.journal.entries import Entries
+from cloudverge_client.journal.order import Held
+from cloudverge_client.journal.outbox import Item, entry_of
+from cloudverge_client.journal.records import (
     COMING,
     SETTLED,
     SPILL,
@@ -24,15 +27,17 @@ from cloudverge_mount.journal.records import (
     SpillRecord,
     encode,
 )
-from cloudverge_mount.journal.retention import SpillBook
-from cloudverge_mount.journal.segments import Journal
-from cloudverge_mount.journal.unsavedattributes import Pending
-from cloudverge_mount.metadata.workingset import LocalSet
+from cloudverge_client.journal.retention import SpillBook
+from cloudverge_client.journal.segments import Journal
+from cloudverge_client.journal.unsavedattributes import Pending
+from cloudverge_client.metadata.workingset import LocalSet
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import InodeId
-from cloudverge_protocol.inodes import Extents, Inode
+from cloudverge_protocol.inodes import Extent, Extents, Inode
 from cloudverge_protocol.operations import Write
 from cloudverge_protocol.rules import apply
+
+WORTH_FREEING_BYTES: Final = 16 * 1024 * 1024
 
 _log = structlog.get_logger()
 
@@ -51,6 +56,7 @@ class Writes:
         self._journal = journal
         self.spills = SpillBook(entries.needs)
         self.pendings: dict[int, Pending] = {}
+        self._freeing = trio.Lock()
 
     def log_spill(self, record: Spilled) -> None:
         """See ``Sink``."""
@@ -73,7 +79,9 @@ class Writes:
 
     def spilled(self, record: Spilled, segment: int, size: int) -> None:
         """This record is in the journal."""
-        if not record.forgets and self.spills.add(record, segment, size):
+        if record.forgets:
+            self.spills.cut(record)
+        elif self.spills.add(record, segment, size):
             self._holding.spilled_over(record.ino, record.number)
 
     def enter_write(
@@ -155,6 +163,32 @@ class Writes:
         for record in self.spills.committed(ino, through):
             self.content.free(record)
 
+    async def free_covered(
+        self, sync: Callable[[], Awaitable[None]], least: int = WORTH_FREEING_BYTES
+    ) -> bool:
+        """Free spilled bytes that were deleted or overwritten, without waiting for a commit.
+
+        ``sync`` makes the spill and the journal durable: until then, a power cut can bring the old bytes back. It
+        does nothing for fewer than ``least`` bytes. Returns whether there may be more room now.
+        """
+        if not self.spills.covering:
+            return False
+        async with self._freeing:
+            # A replay undoes a torn save as a whole, so the old bytes stay until all of it is spilled.
+            due = {
+                ino: count
+                for ino, count in self.spills.covering.items()
+                if self.content.is_spilled(InodeId(ino))
+            }
+            if sum(due.values()) < least:
+                return not self.spills.covering  # another task has freed them
+            if records := [record for ino in due for record in self.spills.covered(ino)]:
+                await sync()
+                await self.content.discard(records)
+            for ino, count in due.items():
+                self.spills.examined(ino, count)
+        return bool(records)
+
     def _freed(self, ino: int, ready: Iterable[Held]) -> None:
         self._entries.release_all(ready)
         if not self._holding.waits_for(ino):
@@ -176,6 +210,13 @@ class Writes:
     def spilled_through(self, ino: InodeId) -> int:
         """The spill number that covers all current bytes of a dirty file; 0 if some are not in the spill."""
         return self.spills.last(ino) if self.content.is_spilled(ino) else 0
+
+    def unsent_extents(self) -> Iterator[Extent]:
+        """The extents of all Writes that are not committed."""
+        entered = (entry_of(item).op for item in self._entries.outbox)
+        for op in itertools.chain(entered, (held.op for held in self._holding.held.values())):
+            if isinstance(op, Write):
+                yield from op.extents
 
     # --- lost files --------------------------------------------------------------------------------------
 

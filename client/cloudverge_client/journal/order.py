@@ -19,7 +19,7 @@ Terms: a *held* operation is a waiting one. It *meets* an inode if it touches a 
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
-from cloudverge_mount.journal.outbox import PLAIN, Item
+from cloudverge_client.journal.outbox import PLAIN, Item
 from cloudverge_protocol.operations import ChunkDone, Operation, Setattr, Write
 from cloudverge_protocol.touched import inodes_met
 
@@ -100,6 +100,12 @@ class Holding:
     def before(self, ino: int) -> list[Held]:
         """The operations that must become entries so that all current changes of ``ino`` are entries."""
         return with_earlier(held for held in (self._last.get(ino), self._before.get(ino)) if held is not None)
+
+    def waiting_since(self, ino: int, number: int) -> list[Held]:
+        """The operations that wait for bytes of this file from a spill number on; 0: for any."""
+        return [
+            held for held in self.held.values() if ino in held.sources and not 0 < held.sources[ino] < number
+        ]
 
     def after(self, met: Collection[int]) -> list[Held]:
         """The waiting operations that touch these inodes, directly or through others, in order."""

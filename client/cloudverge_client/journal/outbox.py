@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
-from cloudverge_mount.journal.records import ENTRY, RELEASED, WRITE, Receipts, ReleasedRecord, WriteRecord
-from cloudverge_mount.journal.segments import Found, segment_of
+from cloudverge_client.journal.records import ENTRY, RELEASED, WRITE, Receipts, ReleasedRecord, WriteRecord
+from cloudverge_client.journal.segments import Found, segment_of
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.operations import Entry, Op, Write
 

@@ -13,7 +13,7 @@ they can be deletions. A promise ends with the lease, so only the quota itself c
 from collections.abc import Callable
 from typing import Final
 
-from cloudverge_mount.servers.sessioninfo import Rights
+from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.errors import Code, NoRoom
 
 SPARE_BYTES: Final = 16 << 20  # claimed above the used bytes, for growth until the next renewal

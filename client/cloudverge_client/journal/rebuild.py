@@ -21,14 +21,14 @@ from itertools import islice
 import structlog
 import trio
 
-from cloudverge_mount.journal.accept import Ledger, made
-from cloudverge_mount.journal.order import Held
-from cloudverge_mount.journal.outbox import Item, entry_of
-from cloudverge_mount.journal.reconcile import Reconciler
-from cloudverge_mount.metadata.cache import UNKNOWN
-from cloudverge_mount.metadata.databasewriter import ReplicaWriter
-from cloudverge_mount.metadata.loader import Loader
-from cloudverge_mount.metadata.workingset import LocalSet, NotLoaded
+from cloudverge_client.journal.accept import Ledger, made
+from cloudverge_client.journal.order import Held
+from cloudverge_client.journal.outbox import Item, entry_of
+from cloudverge_client.journal.reconcile import Reconciler
+from cloudverge_client.metadata.cache import UNKNOWN
+from cloudverge_client.metadata.databasewriter import ReplicaWriter
+from cloudverge_client.metadata.loader import Loader
+from cloudverge_client.metadata.workingset import LocalSet, NotLoaded
 from cloudverge_protocol.errors import CloudVergeError, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import Link, Operation, Write
@@ -96,8 +96,9 @@ class Rebase:
         all_touched.inodes.difference_update(kept)
         self._loader.generation += 1
         self._loader.forgot(self._ledger.rows.known_among(all_touched.inodes))
-        await self._writer.forget(all_touched.inodes, all_touched.names)
+        self._ledger.subscribers.forgetting(all_touched.inodes)
         self._ledger.unbuilt = all_touched
+        await self._writer.forget(all_touched.inodes, all_touched.names)
         self._loader.generation += 1
         prepare()
         refused = await self._again(reconciler)

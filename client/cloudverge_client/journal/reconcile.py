@@ -11,8 +11,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cloudverge_mount.journal.order import Held
-from cloudverge_mount.journal.outbox import Item
+from cloudverge_client.journal.order import Held
+from cloudverge_client.journal.outbox import Item
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import (

@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from cloudverge_mount.filedata.interface import Spilled
+from cloudverge_client.filedata.interface import Spilled
 from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.ids import EntryNumber, Incarnation, InodeId
 from cloudverge_protocol.messages import Receipt

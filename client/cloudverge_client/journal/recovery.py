@@ -18,15 +18,15 @@ from typing import Final, Protocol
 
 import structlog
 
-from cloudverge_mount.filedata.interface import FileData
-from cloudverge_mount.journal.accept import Ledger, made
-from cloudverge_mount.journal.amend import uncommitted
-from cloudverge_mount.journal.reconcile import Others
-from cloudverge_mount.journal.replay import Replay, Verdicts
-from cloudverge_mount.journal.segments import Journal
-from cloudverge_mount.metadata.database import FORMAT, Replica
-from cloudverge_mount.metadata.manyrows import load_all
-from cloudverge_mount.servers.sessioninfo import Rights
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger, made
+from cloudverge_client.journal.amend import uncommitted
+from cloudverge_client.journal.reconcile import Others
+from cloudverge_client.journal.replay import Replay, Verdicts
+from cloudverge_client.journal.segments import Journal
+from cloudverge_client.metadata.database import FORMAT, Replica
+from cloudverge_client.metadata.manyrows import load_all
+from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.codec import encode
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.ids import RESTORE_JUMP, InodeId, Seq
@@ -48,6 +48,7 @@ class FeedSource(Protocol):
 
 def open_replica(path: Path) -> Replica:
     """Open the database in ``path``. A damaged one is replaced."""
+    fall_back(path)
     try:
         replica = Replica(path, encode)
         if replica.state("format") == FORMAT:
@@ -64,6 +65,35 @@ def new_replica(path: Path) -> Replica:
     for suffix in ("", "-wal", "-shm"):
         path.with_name(path.name + suffix).unlink(missing_ok=True)
     return Replica(path, encode)
+
+
+def _fallback_of(path: Path) -> Path:
+    return path.with_name(path.name + "-before")
+
+
+def keep_fallback(replica: Replica) -> None:
+    """Copy the database before a start rebuilds it. If the network goes meanwhile, the next start needs the copy."""
+    scratch = replica.path.with_name(replica.path.name + "-copying")
+    try:
+        scratch.unlink(missing_ok=True)
+        replica.copy_to(scratch)
+        scratch.replace(_fallback_of(replica.path))
+    except (sqlite3.Error, OSError) as error:
+        _log.warning("the local database cannot be copied", error=str(error))
+        scratch.unlink(missing_ok=True)
+
+
+def drop_fallback(path: Path) -> None:
+    """The start has succeeded."""
+    _fallback_of(path).unlink(missing_ok=True)
+
+
+def fall_back(path: Path) -> None:
+    """Use the copy of a start that did not end, if there is one."""
+    if _fallback_of(path).exists():
+        for suffix in ("-wal", "-shm"):
+            path.with_name(path.name + suffix).unlink(missing_ok=True)
+        _fallback_of(path).replace(path)
 
 
 def belongs(replica: Replica, rights: Rights, journal: Journal, *, any_history: bool = False) -> bool:
@@ -85,6 +115,31 @@ class CatchUp:
     def __init__(self, rights: Rights, source: FeedSource) -> None:
         self._rights = rights
         self._source = source
+        self._resumed: tuple[dict[int, int], int] | None = None
+        self._has_lost_entries = False
+
+    def resume(self, known: dict[int, int]) -> None:
+        """The mount has started without the servers, and knows these entries of its earlier incarnations.
+
+        After a power cut the servers can have later ones, which the rows lack.
+        """
+        self._resumed = known, self._rights.incarnation
+
+    @property
+    def is_resumed(self) -> bool:
+        """Whether the rows have not been compared with the oplog since such a start."""
+        return self._resumed is not None
+
+    def caught_up(self) -> None:
+        """The rows contain all changes that were read."""
+        self._resumed, self._has_lost_entries = None, False
+
+    def _is_lost(self, incarnation: int, number: int) -> bool:
+        """Whether the journal has lost this committed entry of an earlier start."""
+        if self._resumed is not None:
+            known, spare = self._resumed
+            self._has_lost_entries |= incarnation < spare and number > known.get(incarnation, 0)
+        return self._has_lost_entries
 
     async def foreign(self, since: int, known: dict[int, int] | None = None, seen: int = 0) -> Others | None:
         """What others have changed since ``seq``. None: a new database is needed.
@@ -93,6 +148,10 @@ class CatchUp:
         running mount, which knows all its entries. ``seen``: changes by others up to this seq are left out.
         """
         others, count = Others(since), 0
+        if self._resumed is not None:
+            self.note_committed(others)
+            if any(self._is_lost(*each) for each in self._rights.high_water.items()):
+                return None
         while True:
             try:
                 reply = await self._source.feed(Feed(self._rights.space, Seq(others.seq)))
@@ -107,6 +166,8 @@ class CatchUp:
                     others.add_own(entry)
                     if known is not None and entry.number > known.get(entry.incarnation, 0):
                         return None
+                    if self._is_lost(entry.incarnation, entry.number):
+                        return None
                 elif entry.seq > seen:
                     others.add(entry)
                     count += 1
@@ -120,9 +181,9 @@ class CatchUp:
         """Find what others may have changed since ``seq``, without the oplog: files of this mount with newer rows.
 
         Changes by this mount and changes of attributes look the same. They can lead to needless conflict copies. After
-        a restore of the servers, all files may have changed.
+        a restore of the servers, or a loss of own entries, all files may have changed.
         """
-        if self._rights.seq_now >= since + RESTORE_JUMP:
+        if self._rights.seq_now >= since + RESTORE_JUMP or self._has_lost_entries:
             since = -1
         others.since = since
         self.note_committed(others)

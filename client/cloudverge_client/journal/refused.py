@@ -19,15 +19,15 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from cloudverge_mount.journal.accept import Ledger
-from cloudverge_mount.journal.order import Held
-from cloudverge_mount.journal.outbox import Item, entry_of
-from cloudverge_mount.journal.rebuild import Gate, Rebase, describe
-from cloudverge_mount.journal.records import ASIDE, AsideRecord, encode
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.order import Held
+from cloudverge_client.journal.outbox import Item, entry_of
+from cloudverge_client.journal.rebuild import Gate, Rebase, describe
+from cloudverge_client.journal.records import ASIDE, AsideRecord, encode
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import EntryNumber, Incarnation, InodeId
 from cloudverge_protocol.operations import Entry, Operation, Write
-from cloudverge_protocol.touched import inodes_met, nothing_touched
+from cloudverge_protocol.touched import Touched, inodes_met, nothing_touched
 
 REASONS_MAX: Final = 20  # shown in the status
 FAILED_MAX: Final = 10_000
@@ -36,11 +36,18 @@ _log = structlog.get_logger()
 
 
 class Aside:
-    """``invalidate(inodes, names)`` makes the kernel forget these. ``save_files`` saves the bytes that only this device
-    has. ``tell_open_files`` keeps the error for each open file.
-    """
+    """``save_files`` saves bytes that only this device has. ``tell_open_files`` keeps the error for open files."""
 
-    def __init__(self, ledger: Ledger, rebase: Rebase, gate: Gate, folder: Path) -> None:
+    def __init__(
+        self,
+        ledger: Ledger,
+        rebase: Rebase,
+        gate: Gate,
+        folder: Path,
+        save_files: Callable[[Collection[InodeId], Path], None],
+        tell_open_files: Callable[[Collection[int], CloudVergeError], None],
+    ) -> None:
+        self._save_files, self._tell_open_files = save_files, tell_open_files
         self._ledger = ledger
         self._rebase = rebase
         self._gate = gate
@@ -49,9 +56,6 @@ class Aside:
         self._saved_in: dict[str, Path] = {}  # by reason
         self.reasons: list[str] = self._told_before()
         self.count = 0  # changes set aside since the start
-        self.invalidate: Callable[..., None] | None = None
-        self.save_files: Callable[[Collection[InodeId], Path], None] = lambda inodes, folder: None
-        self.tell_open_files: Callable[[Collection[int], CloudVergeError], None] = lambda inodes, error: None
 
     def _told_before(self) -> list[str]:
         files = sorted(self._folder.glob("*.jsonl")) if self._folder.exists() else []
@@ -64,7 +68,13 @@ class Aside:
 
     def open_reasons(self) -> list[str]:
         """The reasons for the status, without those whose file the user has deleted."""
-        return [each for each in self.reasons if each not in self._saved_in or self._saved_in[each].exists()]
+        shown = [each for each in self.reasons if each not in self._saved_in or self._saved_in[each].exists()]
+        if len(self.reasons) >= REASONS_MAX:
+            named = {self._saved_in.get(each) for each in shown}
+            if any(path not in named for path in self._folder.glob("*.jsonl")):
+                more = f"earlier changes were set aside, too; they are saved in {self._folder}"
+                return [f"{more}: delete its other files when you do not need them", *shown]
+        return shown
 
     def take_failure(self, ino: int) -> CloudVergeError | None:
         """The error of this inode since the last call, or None."""
@@ -72,10 +82,15 @@ class Aside:
 
     def fail(self, inodes: Collection[int], error: CloudVergeError) -> None:
         """Let the next fsync of each of these inodes fail."""
-        self.tell_open_files(inodes, error)
+        self._tell_open_files(inodes, error)
         for ino in inodes:
             if len(self._failed) < FAILED_MAX:
                 self._failed[ino] = error
+
+    def lost(self, ino: int, error: CloudVergeError) -> None:
+        """The local disk has lost bytes of this closed file."""
+        self.fail([ino], error)
+        self.reasons.append(f"bytes of a closed file were lost: {error.message}")
 
     async def entry(self, item: Item, error: CloudVergeError) -> None:
         """Set aside the first entry of the outbox, which the metaserver has refused."""
@@ -89,13 +104,21 @@ class Aside:
 
     async def held(self, refused: Iterable[Held], error: CloudVergeError) -> None:
         """Set aside these waiting operations, and those that depend on them."""
+        if later := self.with_dependents(refused):
+            await self._take_out([], later, error)
+
+    def held_unapplied(self, held: list[Held], error: CloudVergeError) -> None:
+        """Set aside the result of ``with_dependents``, and leave the rows as they are."""
+        if held:
+            self._record([], held, error)
+
+    def with_dependents(self, refused: Iterable[Held]) -> list[Held]:
+        """These waiting operations, and those that depend on them."""
         met, hopeless = set[int](), list(refused)
         first = min((held.hold for held in hopeless), default=0)
         for held in hopeless:
             met.update(held.met)
-        later = [held for held in self._ledger.holding.after(met) if held.hold >= first]
-        if later:
-            await self._take_out([], later, error)
+        return [held for held in self._ledger.holding.after(met) if held.hold >= first]
 
     def _later_entries(self, item: Item, met: set[int]) -> list[tuple[Item, Entry]]:
         """The refused entry and the later ones that depend on it. Their inodes are added to ``met``."""
@@ -113,11 +136,19 @@ class Aside:
     async def _take_out(
         self, entries: list[tuple[Item, Entry]], held: list[Held], error: CloudVergeError
     ) -> None:
+        touched = self._record(entries, held, error)
+        misfits = await self._rebase.rebase(touched)
+        self._ledger.subscribers.outdated(list(touched.inodes), list(touched.names))
+        if misfits:
+            await self.held(misfits, error)
+
+    def _record(self, entries: list[tuple[Item, Entry]], held: list[Held], error: CloudVergeError) -> Touched:
+        """Save and remove these operations. Returns their rows."""
         numbers = tuple((entry.incarnation, entry.number) for _, entry in entries)
         path = self._tell(entries, held, error)
         self._ledger.journal.append(ASIDE, encode(AsideRecord(numbers, tuple(h.hold for h in held))))
         written = {each.op.ino for _, each in entries if isinstance(each.op, Write)}
-        self.save_files(written, path.with_suffix(""))  # their bytes may be on no server
+        self._save_files(written, path.with_suffix(""))  # their bytes may be on no server
         self._remove(entries, held)
         ops: list[Operation] = [entry.op for _, entry in entries] + [waiting.op for waiting in held]
         touched = nothing_touched()
@@ -128,11 +159,7 @@ class Aside:
         _log.error("changes were set aside", count=len(ops), first=describe(ops[0], error), folder=str(path))
         self.reasons = [*self.reasons, reason][-REASONS_MAX:]
         self.fail(touched.inodes, Unavailable(Code.INTERNAL, reason))
-        misfits = await self._rebase.rebase(touched)
-        if self.invalidate is not None:
-            self.invalidate(list(touched.inodes), list(touched.names))
-        if misfits:
-            await self.held(misfits, error)
+        return touched
 
     def _remove(self, entries: list[tuple[Item, Entry]], held: list[Held]) -> None:
         ledger = self._ledger

@@ -15,10 +15,10 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from cloudverge_mount.filedata.interface import FileData, Spilled
-from cloudverge_mount.journal.accept import Ledger
-from cloudverge_mount.journal.outbox import Item, entry_of, item_of
-from cloudverge_mount.journal.records import (
+from cloudverge_client.filedata.interface import FileData, Spilled
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.outbox import Item, entry_of, item_of
+from cloudverge_client.journal.records import (
     ACKED,
     ASIDE,
     COMING,
@@ -40,10 +40,10 @@ from cloudverge_mount.journal.records import (
     SpillRecord,
     encode,
 )
-from cloudverge_mount.journal.segments import Found, Journal, segment_of
-from cloudverge_mount.journal.unsavedattributes import Pending
+from cloudverge_client.journal.segments import Found, Journal, segment_of
+from cloudverge_client.journal.unsavedattributes import Pending
 from cloudverge_protocol.codec import decode
-from cloudverge_protocol.errors import Code, ProtocolFault
+from cloudverge_protocol.errors import ChunkFault, Code, ProtocolFault
 from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId
 from cloudverge_protocol.operations import CloneRange, Entry, Operation, PunchHole, Truncate, Write
 from cloudverge_protocol.touched import inodes_met, nothing_touched
@@ -303,6 +303,14 @@ class Replay:
         pending.size = record.size
         pending.mtime_ns, pending.ctime_ns = record.mtime_ns, record.ctime_ns
         pending.mode = record.mode
+
+
+def torn_save(ino: int) -> ChunkFault:
+    """The error for a file with a torn record."""
+    return ChunkFault(
+        Code.DAMAGED,
+        f"inode {ino} is as before its last save, because the local disk lacks some of its bytes",
+    )
 
 
 def read_journal(journal: Journal, verdicts: Verdicts) -> None:

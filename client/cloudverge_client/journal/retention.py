@@ -3,12 +3,14 @@
 A segment is needed while it has unsettled entries, waiting operations or live spill records. A spill record is live
 until an entry that *replaces* it is committed. Such an entry contains its bytes and the size that the file had then.
 The size matters because extents do not include a hole at the end.
+
+A live record is *covered* if later records have overwritten or forgotten all its bytes. No replay restores these.
 """
 
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from cloudverge_mount.filedata.interface import Spilled
+from cloudverge_client.filedata.interface import Spilled, covered
 from cloudverge_protocol.ids import InodeId
 
 
@@ -51,6 +53,8 @@ class SpillBook:
         self._live: dict[int, list[Live]] = {}
         self._ends: dict[int, int] = {}  # inode -> highest file offset spilled while it had live records
         self._entered: dict[int, int] = {}  # inode -> highest number that an accepted entry replaces
+        self._cuts: dict[int, list[Spilled]] = {}  # inode -> the records that forget bytes of live ones
+        self.covering: dict[int, int] = {}  # inode -> at most so many bytes were covered since ``examined``
 
     def __contains__(self, ino: int) -> bool:
         return ino in self._live
@@ -64,7 +68,29 @@ class SpillBook:
         self._live.setdefault(ino, []).append(Live(record, segment, size))
         self._needs.add(segment)
         self._ends[ino] = max(end, record.end)
+        self._note_cover(record, end)
         return record.offset < end
+
+    def cut(self, record: Spilled) -> None:
+        """Add a record that forgets bytes."""
+        if record.ino in self._live:
+            self._cuts.setdefault(record.ino, []).append(record)
+            self._note_cover(record, self._ends[record.ino])
+
+    def _note_cover(self, record: Spilled, end: int) -> None:
+        if record.offset < end:
+            self.covering[record.ino] = (
+                self.covering.get(record.ino, 0) + min(end, record.end) - record.offset
+            )
+
+    def covered(self, ino: int) -> list[Spilled]:
+        """The covered records of an inode."""
+        return covered([*(one.record for one in self._live.get(ino, ())), *self._cuts.get(ino, ())])
+
+    def examined(self, ino: int, count: int) -> None:
+        """The bytes are freed that were covered when ``covering`` had this count."""
+        if (left := self.covering.pop(ino, 0) - count) > 0:
+            self.covering[ino] = left
 
     def resized(self, ino: int, size: int) -> None:
         """The journal contains a new size of the file."""
@@ -110,7 +136,11 @@ class SpillBook:
             self._needs.drop(one.segment)
         if len(gone) < len(live):
             self._live[ino] = live[len(gone) :]
+            if ino in self._cuts:
+                self._cuts[ino] = [cut for cut in self._cuts[ino] if cut.number > through]
         else:
+            self._cuts.pop(ino, None)
+            self.covering.pop(ino, None)
             self._ends.pop(ino, None)
             self._entered.pop(ino, None)
         return [one.record for one in gone]

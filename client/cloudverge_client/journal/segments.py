@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from cloudverge_mount.journal.records import HEADER, HeaderRecord, encode, frame, unframe
-from cloudverge_mount.localdisk import DiskTrouble
+from cloudverge_client.journal.records import HEADER, HeaderRecord, encode, frame, unframe
+from cloudverge_client.localdisk import DiskTrouble
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, ProtocolFault, Unavailable
 

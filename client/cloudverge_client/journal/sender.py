@@ -1,7 +1,7 @@
 """Sends the outbox to the metaserver, in order, one batch at a time.
 
 - After the first entry, it waits ``GATHER_S`` for more, unless a barrier waits. While a batch is on its way, the next
-  one collects entries.
+  one collects entries. While an fsync uploads its bytes, it waits longer, so that a save is one batch.
 - Contents of a file with very many extents wait longer. Each commit replaces the list of extents, however little has
   changed, so the mount sends them less often.
 - If the metaserver is unavailable, or the lease is lost, the same batch is sent again later. Entries have numbers, so
@@ -20,15 +20,16 @@ import msgspec
 import structlog
 import trio
 
-from cloudverge_mount.journal.accept import Ledger
-from cloudverge_mount.journal.outbox import Item, entry_of
-from cloudverge_mount.journal.records import ACKED, AckedRecord, encode
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.outbox import Item, entry_of
+from cloudverge_client.journal.records import ACKED, AckedRecord, encode
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable, make_error
 from cloudverge_protocol.ids import EntryNumber, Epoch, Incarnation, SessionId
 from cloudverge_protocol.messages import Batch, BatchReply, Empty, IncarnationClose, Message, Receipt
 from cloudverge_protocol.operations import ChunkDone, Reap, Write
 
 GATHER_S: Final = 0.1
+GATHERS_MAX: Final = 5  # for a barrier that is coming
 LONG_S: Final = 0.3  # contents that take longer are of a file with very many extents, or on a slow line
 REST: Final = 10  # times as long as they took
 REST_MAX_S: Final = 10.0
@@ -65,14 +66,12 @@ _log = structlog.get_logger()
 
 
 class Shipper:
-    """Sends the outbox of one ledger.
+    """Sends the outbox of one ledger. ``secure`` gets the leases for entries that were accepted without them."""
 
-    ``startup`` sets ``on_committed``. It is called with the seqs of a committed batch and the new seq of the space.
-    """
-
-    on_committed: Callable[[Sequence[int], int], None]
-
-    def __init__(self, ledger: Ledger, meta: BatchTarget, set_aside: SetAside) -> None:
+    def __init__(
+        self, ledger: Ledger, meta: BatchTarget, set_aside: SetAside, secure: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._secure = secure
         self._ledger = ledger
         self._outbox = ledger.outbox
         self._meta = meta
@@ -86,10 +85,9 @@ class Shipper:
         self._close_after: int | None = None
         # The last acknowledgement, if the journal could not store it.
         self._unrecorded: tuple[Incarnation, EntryNumber] | None = None
-        # Gets the leases for entries that were accepted without them; None: there are no such entries.
-        self.secure: Callable[[], Awaitable[None]] | None = None
         self.old: set[int] = set()  # incarnations to close after their entries are sent
         self.old_orphans: set[int] = set()  # and after these unlinked inodes of theirs are not open any more
+        self.barriers_coming = 0  # tasks that will call ``barrier`` when their bytes are uploaded
         self.trouble = ""
 
     async def run(self) -> None:
@@ -113,9 +111,18 @@ class Shipper:
             await self._work.wait()
         await self._collect_contents()
         if not self._urgent.is_set() and len(self._next()) == len(self._outbox) < BATCH_ENTRIES:
+            await self._gather()
+        self._urgent = trio.Event()
+
+    async def _gather(self) -> None:
+        left = GATHERS_MAX
+        while left:
+            settled = self._outbox.settled
             with trio.move_on_after(GATHER_S):
                 await self._urgent.wait()
-        self._urgent = trio.Event()
+            if self._urgent.is_set() or not self.barriers_coming:
+                return
+            left = left - 1 if settled == self._outbox.settled else GATHERS_MAX
 
     async def _collect_contents(self) -> None:
         """After a long batch of contents, wait until there is something else to send, or a full batch."""
@@ -129,13 +136,13 @@ class Shipper:
 
     async def ship_once(self) -> None:
         """Send one batch and process the reply."""
-        if self.secure is not None and self._needs_lease():
-            await self.secure()
+        if self._needs_lease():
+            await self._secure()
         try:
             self._busy.acquire_nowait()  # usually free; an await would cost a scheduler turn
         except trio.WouldBlock:
             await self._busy.acquire()
-            if self.secure is not None and self._needs_lease():  # reconciling has made new entries meanwhile
+            if self._needs_lease():  # reconciling has made new entries meanwhile
                 return self._busy.release()
         try:
             items = self._next()
@@ -157,8 +164,10 @@ class Shipper:
         self._contents_due_at = trio.current_time() + rest_s
 
     def _needs_lease(self) -> bool:
-        """Whether other mounts may depend on rows that the next entries change."""
-        return not all(isinstance(entry_of(item).op, Reap | ChunkDone) for item in self._next())
+        """Whether other mounts may depend on rows that the next entries change, and may have changed them."""
+        return self._ledger.cover.is_doubtful and not all(
+            isinstance(entry_of(item).op, Reap | ChunkDone) for item in self._next()
+        )
 
     def _next(self) -> list[Item]:
         """The entries of the next batch."""
@@ -203,7 +212,7 @@ class Shipper:
             self._ledger.committed(done)
             if reply.used_bytes or reply.used_inodes:
                 self._ledger.rights.note_use(reply.used_bytes, reply.used_inodes, reply.seq)
-            self.on_committed(reply.seqs, reply.seq)
+            self._ledger.subscribers.committed(reply.seqs, reply.seq)
             self._wake()
         if reply.refused_number:
             await self._refused(items[count], make_error(reply.refused_code, reply.refused_message))

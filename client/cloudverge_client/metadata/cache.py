@@ -18,9 +18,9 @@ import stat
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 
-from cloudverge_mount.metadata.changes import Changes, Node
-from cloudverge_mount.metadata.database import EXTENTS, LISTED, XATTRS, Group, Listed, Replica
-from cloudverge_mount.metadata.filecache import FileRows
+from cloudverge_client.metadata.changes import Changes, Node
+from cloudverge_client.metadata.database import EXTENTS, HAS_XATTRS, LISTED, XATTRS, Group, Listed, Replica
+from cloudverge_protocol.extents import pack
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
 
@@ -29,6 +29,9 @@ NAMES_MAX: Final = 20_000
 CROWDED: Final = 24_000  # with more changed rows, new changes wait for the writer
 WHOLE_FILE: Final = EXTENTS | XATTRS
 WHOLE_FOLDER: Final = EXTENTS | XATTRS | LISTED
+REGIONS_MAX: Final = 4_000  # in memory
+EXTENTS_MAX: Final = 3_000_000  # in these regions
+XATTRS_MAX: Final = 500  # inodes with extended attributes
 
 
 class _Unknown:
@@ -39,7 +42,7 @@ UNKNOWN: Final = _Unknown()
 _MISSING: Final = object()
 
 
-class Rows(FileRows):
+class Rows:
     """All rows that this mount knows, over the database ``replica``."""
 
     def __init__(self, replica: Replica) -> None:
@@ -57,6 +60,7 @@ class Rows(FileRows):
         self._names: dict[tuple[int, bytes], Dentry | None] = {}
         self._old_names: dict[tuple[int, bytes], Dentry | None] = {}
         self._regions: dict[tuple[int, int], Extents] = {}
+        self._extents_count = 0  # in these regions, about
         self._xattrs: dict[int, dict[bytes, bytes]] = {}
 
     @property
@@ -110,6 +114,8 @@ class Rows(FileRows):
         if node is None or node.row is None:
             self.put_new_inode(inode)
         else:
+            if not node.row.size:
+                node.known |= EXTENTS  # it had none
             node.row = inode
             self.changes.nodes[ino] = node
 
@@ -348,3 +354,96 @@ class Rows(FileRows):
         self._resident.clear()
         self._unstored.clear()
         self.epoch += 1
+
+    # --- extents and attributes --------------------------------------------------------------------------
+
+    def extents(self, ino: int, region: int) -> Extents:
+        """The extents of a region. They must be known."""
+        key = (ino, region)
+        found = self._regions.get(key)
+        if found is None:
+            found = self._find_extents(ino, region)
+            self._cache_extents(key, found)
+        return found
+
+    def _cache_extents(self, key: tuple[int, int], extents: Extents) -> None:
+        self._extents_count += len(extents) - len(self._regions.get(key, ()))
+        if len(self._regions) >= REGIONS_MAX or self._extents_count > EXTENTS_MAX:
+            self._regions.clear()
+            self._extents_count = len(extents)
+        self._regions[key] = extents
+
+    def _find_extents(self, ino: int, region: int) -> Extents:
+        for rows in (self.changes, self._flushing, self._recent):
+            place = rows.regions.get(ino)
+            if place is not None and region in place:
+                return place[region]
+        return self.replica.extents(ino, region)
+
+    def regions(self, ino: int) -> set[int]:
+        """The regions with extents. They must be known."""
+        held = self.replica.regions(ino)
+        for place in (self._flushing.regions.get(ino), self.changes.regions.get(ino)):
+            for region, extents in (place or {}).items():
+                (held.add if extents else held.discard)(region)
+        return held
+
+    def put_extents(self, ino: int, region: int, extents: Extents) -> None:
+        """Replace the extents of a region."""
+        extents = pack(extents)
+        self._cache_extents((ino, region), extents)
+        self.changes.regions.setdefault(ino, {})[region] = extents
+
+    def _forget_parts(self, inodes: set[int]) -> None:
+        """Forget the extents and attributes of these inodes."""
+        for key in [key for key in self._regions if key[0] in inodes]:
+            del self._regions[key]
+        for parts in (self._xattrs, self.changes.regions, self.changes.xattrs, self._recent.regions):
+            for ino in inodes & parts.keys():
+                del parts[ino]
+
+    def xattrs(self, ino: int) -> dict[bytes, bytes]:
+        """The attributes of an inode. They must be known, and the caller must not change the result."""
+        node = self.node(ino)
+        if node is None or not node.known & HAS_XATTRS:
+            return {}
+        found = self._xattrs.get(ino)
+        if found is None:
+            found = self._find_xattrs(ino)
+            self._cache_xattrs(ino, found)
+        return found
+
+    def _find_xattrs(self, ino: int) -> dict[bytes, bytes]:
+        for rows in (self.changes, self._flushing):
+            if ino in rows.xattrs:
+                return rows.xattrs[ino]
+        return self.replica.xattrs(ino)
+
+    def put_xattrs(self, ino: int, values: dict[bytes, bytes]) -> None:
+        """Replace all attributes of an inode."""
+        node = self.node(ino)
+        if node is None or node.row is None:
+            return
+        node.known |= XATTRS | HAS_XATTRS  # stays set without attributes, because it only saves queries
+        self.changes.nodes[ino] = node
+        self.changes.xattrs[ino] = values
+        self._cache_xattrs(ino, values)
+
+    def _cache_xattrs(self, ino: int, values: dict[bytes, bytes]) -> None:
+        if len(self._xattrs) >= XATTRS_MAX:
+            self._xattrs.clear()
+        self._xattrs[ino] = values
+
+    # --- orphans -----------------------------------------------------------------------------------------
+
+    def add_orphan(self, ino: int) -> None:
+        """The inode has lost its last name, but is still needed here."""
+        self.orphans.add(ino)
+        self.changes.orphans.add(ino)
+        self.changes.not_orphans.discard(ino)
+
+    def drop_orphan(self, ino: int) -> None:
+        """The inode does not exist any more, or has a name again."""
+        self.orphans.discard(ino)
+        self.changes.orphans.discard(ino)
+        self.changes.not_orphans.add(ino)

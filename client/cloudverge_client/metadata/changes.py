@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, Self
 
-from cloudverge_mount.metadata.database import Group
+from cloudverge_client.metadata.database import Group
 from cloudverge_protocol.extents import LONG
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
 

@@ -14,12 +14,14 @@ The event loop's thread reads and sees only committed data. ``write`` and ``forg
 time, on a separate connection. Only the writer makes checkpoints of the write-ahead log.
 """
 
+import contextlib
 import json
 import sqlite3
 from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from cloudverge_client.localdisk import sync_path
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
@@ -253,6 +255,16 @@ class Replica:
             for table in ("inode", "region", "xattr"):
                 self._writer.execute(f"delete from {table} where ino >= ?", (PRESENT_END,))  # noqa: S608
             self._writer.execute("delete from dentry where parent >= ?", (PRESENT_END,))
+
+    def copy_to(self, path: Path) -> None:
+        """Write a durable copy."""
+        with contextlib.closing(sqlite3.connect(path)) as copy:
+            self._reader.backup(copy)
+
+    def sync(self) -> None:
+        """Make all written groups durable. Raises OSError."""
+        with contextlib.suppress(FileNotFoundError):  # SQLite has synced all that is not in the log
+            sync_path(self.path.with_name(self.path.name + "-wal"))
 
     def _checkpoint(self) -> None:
         log = self.path.with_name(self.path.name + "-wal")

@@ -7,29 +7,45 @@ long lists of extents, the next one waits longer. Tasks that make changes faster
 
 import contextlib
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 import structlog
 import trio
 
-from cloudverge_mount.metadata.cache import Rows
+from cloudverge_client.metadata.cache import Rows
 from cloudverge_protocol.errors import Code, Unavailable
 
 AGE_S: Final = 1.0
 MANY: Final = 16_000
+FEW: Final = 500
 RETRY_S: Final = 2.0
-CALM_S: Final = 0.2  # between two checks
+CALM_S: Final = 0.2  # between two checks, with more than FEW changes
 REST: Final = 10  # times as long as the last group took
+# The key of the state that says which rows lack changes of this mount: a JSON list of inodes, or all that it changed.
+UNBUILT: Final = "unbuilt"
+ALL_OWN: Final = "all"
 
 _log = structlog.get_logger()
 
 
 class ReplicaWriter:
-    """``state`` returns the state that a group includes. ``trim`` is called afterwards with its journal position."""
+    """``state`` returns the state that a group includes. ``trim`` is called afterwards with its journal position.
 
-    def __init__(self, rows: Rows, state: Callable[[], dict[str, Any]], trim: Callable[[int], None]) -> None:
+    With ``sync_journal``, the database and the journal still fit together after a power cut: the journal is durable
+    before a group that includes it, and the database before segments of the journal are deleted.
+    """
+
+    def __init__(
+        self,
+        rows: Rows,
+        state: Callable[[], dict[str, Any]],
+        trim: Callable[[int], None],
+        sync_journal: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
         self._rows = rows
+        self._sync_journal = sync_journal
+        self._synced_segment = -1  # of the position that the database has durably
         self._state = state
         self._trim = trim
         self._lock = trio.Lock()
@@ -42,7 +58,7 @@ class ReplicaWriter:
         """Write changes; runs until cancelled."""
         due_at = 0.0
         while True:
-            await trio.sleep(CALM_S)
+            await trio.sleep(CALM_S if self._rows.changes.count > FEW else AGE_S)
             began_at = trio.current_time()
             if self._rows.changes.count >= MANY or began_at >= due_at:
                 try:
@@ -64,12 +80,32 @@ class ReplicaWriter:
             if self._rows.changes.count or state != self._written:
                 await self._write_group(state)
                 self._written = state
-                self._trim(int(state["position"]))
+                position = int(state["position"])
+                if self._sync_journal is not None and position >> 32 != self._synced_segment:
+                    if not await self._sync():
+                        return
+                    self._synced_segment = position >> 32
+                self._trim(position)
+
+    async def write_durably(self) -> None:
+        """``write``, so that the rows outlast a power cut."""
+        await self.write()
+        await self._sync()
+
+    async def _sync(self) -> bool:
+        try:
+            await self._in_thread(self._rows.replica.sync)
+        except OSError as error:
+            _log.warning("the local database cannot be synced", error=str(error))
+            return False
+        return True
 
     async def _write_group(self, state: dict[str, Any]) -> None:
         group = self._rows.snapshot(list(state.items()))
         try:
             with trio.CancelScope(shield=True):  # the result of the write must be known
+                if self._sync_journal is not None:
+                    await self._sync_journal()
                 await self._in_thread(lambda: self._rows.replica.write(group))
         except sqlite3.Error as error:
             self._rows.not_written()
@@ -85,8 +121,9 @@ class ReplicaWriter:
         The stored position stays the same, so that a restart in between replays the changes that these rows lack.
         """
         async with self._lock:
-            if self._rows.changes.count:
-                await self._write_group({})
+            if self._rows.changes.count or self._sync_journal is not None:
+                self._written = {}
+                await self._write_group({UNBUILT: ALL_OWN})
             await self._delete(inodes, names)
             self._rows.clear()
 

@@ -4,8 +4,8 @@ from bisect import bisect_right
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from cloudverge_mount.metadata.cache import Rows
-from cloudverge_mount.metadata.database import Listed
+from cloudverge_client.metadata.cache import Rows
+from cloudverge_client.metadata.database import Listed
 from cloudverge_protocol.ids import ID_MAX
 
 PAGE: Final = 256  # names fetched at once

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from cloudverge_mount.metadata.cache import Rows
+from cloudverge_client.metadata.cache import Rows
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Dentry
 
@@ -39,6 +39,11 @@ class KnownPaths:
         """The path of a name in the space, from '/' on."""
         above = Path() if folder == ROOT_INODE else self.of(InodeId(folder))
         return f"/{above / os.fsdecode(name)}"
+
+    def in_folder(self, folder: int, name: bytes, ino: int) -> Path:
+        """The path of a name of ``ino``, like that of ``of``."""
+        above = Path() if folder == ROOT_INODE else self.of(InodeId(folder))
+        return above / (os.fsdecode(name) if _is_a_name(name) else f"inode-{ino}")
 
     def of(self, ino: InodeId) -> Path:
         """The path of ``ino``: relative, and without '..'."""

@@ -17,14 +17,14 @@ from typing import Final, Protocol
 
 import trio
 
-from cloudverge_mount.metadata.cache import UNKNOWN, Rows
-from cloudverge_mount.metadata.changes import Node
-from cloudverge_mount.metadata.database import EXTENTS, LISTED, XATTRS
-from cloudverge_mount.metadata.manyrows import LOAD_MAX, load_all
-from cloudverge_mount.metadata.prefetch import Ahead, Attributed
-from cloudverge_mount.metadata.treerows import TreeRows
-from cloudverge_mount.metadata.virtualfolders import PastSource, VirtualFolders
-from cloudverge_mount.metadata.workingset import NotLoaded
+from cloudverge_client.metadata.cache import UNKNOWN, Rows
+from cloudverge_client.metadata.changes import Node
+from cloudverge_client.metadata.database import EXTENTS, LISTED, XATTRS
+from cloudverge_client.metadata.manyrows import LOAD_MAX, load_all
+from cloudverge_client.metadata.prefetch import Ahead, Attributed
+from cloudverge_client.metadata.treerows import TreeRows
+from cloudverge_client.metadata.virtualfolders import PastSource, VirtualFolders
+from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_protocol.ids import REGION_BYTES, DentryId, InodeId, SpaceId, region_of
 from cloudverge_protocol.inodes import Extents, Inode
 from cloudverge_protocol.messages import Load, LoadReply, Tree, TreeReply
@@ -47,7 +47,12 @@ class Loader:
     """``relief``: waits until the writer has caught up."""
 
     def __init__(
-        self, rows: Rows, meta: TreeSource, space: SpaceId, relief: Callable[[], Awaitable[None]]
+        self,
+        rows: Rows,
+        meta: TreeSource,
+        space: SpaceId,
+        relief: Callable[[], Awaitable[None]],
+        trash_owner: tuple[int, int] = (0, 0),
     ) -> None:
         self._rows = rows
         self._meta = meta
@@ -55,7 +60,7 @@ class Loader:
         self._relief = relief
         self._under_way: dict[object, trio.Event] = {}
         self._asked_names: dict[int, int] = {}  # large folder -> number of names requested one by one
-        self.virtual = VirtualFolders(rows, meta, space)
+        self.virtual = VirtualFolders(rows, meta, space, trash_owner)
         self.ahead = Ahead(self._entries_to_load)
         self._attributed = Attributed()
         self._forgotten: list[int] = []  # inodes that others have changed, sorted

@@ -5,9 +5,9 @@ from typing import Final
 
 import trio
 
-from cloudverge_mount.metadata.cache import Rows
-from cloudverge_mount.metadata.changes import Node
-from cloudverge_mount.metadata.database import EXTENTS, HAS_XATTRS, LISTED, XATTRS
+from cloudverge_client.metadata.cache import Rows
+from cloudverge_client.metadata.changes import Node
+from cloudverge_client.metadata.database import EXTENTS, HAS_XATTRS, LISTED, XATTRS
 from cloudverge_protocol import extents as arithmetic
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
 from cloudverge_protocol.messages import Folder, TreeReply

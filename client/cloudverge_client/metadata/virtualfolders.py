@@ -20,10 +20,10 @@ from urllib.parse import quote
 
 import trio
 
-from cloudverge_mount.metadata.cache import Rows
-from cloudverge_mount.metadata.changes import Node
-from cloudverge_mount.metadata.database import LISTED
-from cloudverge_mount.metadata.momentnames import names_of, short_name
+from cloudverge_client.metadata.cache import Rows
+from cloudverge_client.metadata.changes import Node
+from cloudverge_client.metadata.database import LISTED
+from cloudverge_client.metadata.momentnames import names_of, short_name
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE, DentryId, InodeId, SpaceId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.messages import Deleted, Moment, Moments, MomentsReply, Trash, TrashReply
@@ -60,7 +60,7 @@ def snapshots_in(parent: int) -> InodeId:
 class VirtualFolders:
     """``texts``: the contents of the files in ``info``. ``items``: what is in the trash, by its name there."""
 
-    def __init__(self, rows: Rows, meta: PastSource, space: SpaceId) -> None:
+    def __init__(self, rows: Rows, meta: PastSource, space: SpaceId, owner: tuple[int, int] = (0, 0)) -> None:
         self._rows, self._meta, self._space = rows, meta, space
         self._read_at: dict[int, float] = {}
         self.items: dict[bytes, Deleted] = {}
@@ -71,7 +71,7 @@ class VirtualFolders:
         self._info_numbers: dict[bytes, InodeId] = {}
         self._trash_names: dict[tuple[int, bytes, float], bytes] = {}  # never given to another file
         self._copies = Counter[bytes]()  # of each name
-        self.owner = (0, 0)  # uid and gid of the trash
+        self.owner = owner  # uid and gid of the trash
 
     def is_fresh(self, folder: int) -> bool:
         """Whether this folder is new enough. Files in ``info`` are read with their folder."""

@@ -8,8 +8,8 @@ A missing row raises ``NotLoaded``, which names the rows to load. Then the opera
 
 from collections.abc import Iterable, Mapping
 
-from cloudverge_mount.metadata.cache import UNKNOWN, Rows
-from cloudverge_mount.metadata.database import EXTENTS, XATTRS
+from cloudverge_client.metadata.cache import UNKNOWN, Rows
+from cloudverge_client.metadata.database import EXTENTS, XATTRS
 from cloudverge_protocol.ids import REGION_BYTES, InodeId
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
 

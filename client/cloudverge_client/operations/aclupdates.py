@@ -21,8 +21,8 @@ that it may have some. This is known without a request for all listed folders.
 import stat
 from typing import Final, NamedTuple
 
-from cloudverge_mount.metadata.database import HAS_XATTRS, XATTRS
-from cloudverge_mount.operations.acl import (
+from cloudverge_client.metadata.database import HAS_XATTRS, XATTRS
+from cloudverge_client.operations.acl import (
     ACCESS,
     DEFAULT,
     PERMISSIONS,
@@ -34,7 +34,7 @@ from cloudverge_mount.operations.acl import (
     mode_of,
     parse_acl,
 )
-from cloudverge_mount.operations.context import Core
+from cloudverge_client.operations.context import Core
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import Removexattr, Setattr, Setxattr

@@ -7,10 +7,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cloudverge_mount.journal.unsavedattributes import Pending
-from cloudverge_mount.operations.aclupdates import before_chmod
-from cloudverge_mount.operations.context import Core, NotStored
-from cloudverge_mount.operations.filesystem import Caller, SetattrRequest, Statfs
+from cloudverge_client.journal.unsavedattributes import Pending
+from cloudverge_client.operations.aclupdates import before_chmod
+from cloudverge_client.operations.context import Core, NotStored
+from cloudverge_client.operations.filesystem import Caller, SetattrRequest, Statfs
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId
 from cloudverge_protocol.inodes import Inode

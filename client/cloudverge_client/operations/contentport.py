@@ -7,9 +7,8 @@ from typing import Final
 
 import trio
 
-from cloudverge_mount.journal.accept import Ledger
-from cloudverge_mount.journal.records import Receipts
-from cloudverge_mount.operations.context import Core
+from cloudverge_client.journal.records import Receipts
+from cloudverge_client.operations.context import Core
 from cloudverge_protocol import extents as arithmetic
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.ids import InodeId, region_of
@@ -20,14 +19,13 @@ FRAGMENTS_MAX: Final = 10_000
 
 
 class ContentPort:
-    """The ``Sink`` of the file contents, over the ledger, the loader and the gate. ``core`` is set once it exists.
+    """The ``Sink`` of the file contents, over the ledger, the loader and the gate.
 
     While rows are being rebuilt, no Write can be made: the bytes stay dirty and are offered again.
     """
 
-    core: Core
-
-    def __init__(self, ledger: Ledger) -> None:
+    def __init__(self, core: Core) -> None:
+        self.core, ledger = core, core.ledger
         self.log_spill, self.chunk_done = ledger.writes.log_spill, ledger.entries.chunk_done
 
     async def file_extents(self, ino: InodeId, offset: int, length: int) -> Extents:
@@ -56,6 +54,7 @@ class ContentPort:
         if not self._are_rows_whole():
             raise Unavailable(Code.UNAVAILABLE, "the local view is being rebuilt")
         self.core.ledger.writes.enter_write(ino, extents, receipts, durable_below, spilled_through)
+        self.core.subscribers.written(ino)
         for region in {region_of(extent.offset) for extent in extents}:
             is_known = (ino, region) in self.core.fragments or len(self.core.fragments) < FRAGMENTS_MAX
             if is_known and len(self.core.rows.extents(ino, region)) > MANY_EXTENTS:

@@ -18,9 +18,9 @@ long. The caller continues with the rest, as copy_file_range(2) allows.
 from collections.abc import Iterator
 from typing import Final
 
-from cloudverge_mount.operations.attributes import without_setid
-from cloudverge_mount.operations.context import Core, NotStored
-from cloudverge_mount.operations.openfiles import FileHandle
+from cloudverge_client.operations.attributes import without_setid
+from cloudverge_client.operations.context import Core, NotStored
+from cloudverge_client.operations.openfiles import FileHandle
 from cloudverge_protocol import extents as arithmetic
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId, region_of

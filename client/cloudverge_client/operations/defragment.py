@@ -13,14 +13,13 @@ region waits until it is rewritten, on any line. If that fails, does not help or
 programs do not wait for this region again for a while.
 """
 
-from collections.abc import Coroutine, Iterator
-from typing import Any, Final
+from collections.abc import Iterator
+from typing import Final
 
 import structlog
 import trio
 
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.files import Files
+from cloudverge_client.operations.context import Core
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.extents import bytes_within, meeting
 from cloudverge_protocol.ids import InodeId, region_of
@@ -42,8 +41,8 @@ _log = structlog.get_logger()
 class Defragment:
     """Works on ``core.fragments``."""
 
-    def __init__(self, core: Core, files: Files) -> None:
-        self._core, self._files = core, files
+    def __init__(self, core: Core) -> None:
+        self._core = core
         self._making_room = trio.Lock()
         self._resting: dict[tuple[InodeId, int], float] = {}  # until when no program waits for these regions
 
@@ -64,24 +63,18 @@ class Defragment:
                     _log.exception("a region could not be rewritten", inode=ino, region=region)
                 await trio.sleep(PAUSE_FACTOR * (trio.current_time() - began_at))
 
-    def write(self, fh: int, offset: int, data: bytes) -> Coroutine[Any, Any, int]:
-        """``Files.write``, which waits if the region has so many extents that it must be rewritten first."""
-        if self._core.fragments:
-            key = InodeId(self._core.handles.file(fh).ino), region_of(offset)
-            if key in self._core.fragments and self._is_crowded(*key):
-                return self._write_with_room(key, fh, offset, data)
-        return self._files.write(fh, offset, data)
+    async def before_write(self, ino: InodeId, offset: int) -> None:
+        """Wait if the region has so many extents that it must be rewritten first."""
+        key = ino, region_of(offset)
+        if key in self._core.fragments and self._is_crowded(*key):
+            async with self._making_room:
+                if self._is_crowded(*key):
+                    await self._make_room(*key)
 
     def _is_crowded(self, ino: InodeId, region: int) -> bool:
         if self._core.rights.contact.is_away or trio.current_time() < self._resting.get((ino, region), 0.0):
             return False
         return len(self._core.rows.extents(ino, region)) > CROWDED
-
-    async def _write_with_room(self, key: tuple[InodeId, int], fh: int, offset: int, data: bytes) -> int:
-        async with self._making_room:
-            if self._is_crowded(*key):
-                await self._make_room(*key)
-        return await self._files.write(fh, offset, data)
 
     async def _make_room(self, ino: InodeId, region: int) -> None:
         try:
@@ -126,7 +119,7 @@ class Defragment:
             if bytes_within(before, start, end) != end - start:
                 raise Changed  # the file was cut before the bytes were read
 
-        pending = await core.change(self._files.begin_dirty, ino)
+        pending = await core.change(core.begin_dirty, ino)
         pending.writers += 1
         try:
             before = stored()

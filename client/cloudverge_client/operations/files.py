@@ -7,26 +7,28 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from cloudverge_mount.journal.quota import Spent
-from cloudverge_mount.journal.unsavedattributes import Pending
-from cloudverge_mount.metadata.database import EXTENTS
-from cloudverge_mount.metadata.workingset import NotLoaded
-from cloudverge_mount.operations.attributes import may_keep_setgid, truncate, without_setid
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.filesystem import Caller, Opened
-from cloudverge_mount.operations.leasechecks import NotHeld, past_is_fixed
-from cloudverge_mount.operations.locking import Locking
-from cloudverge_mount.operations.nameless import pin_nameless, reap
-from cloudverge_mount.operations.names import Names
-from cloudverge_mount.operations.openfiles import FileHandle
+from cloudverge_client.journal.quota import Spent
+from cloudverge_client.journal.unsavedattributes import Pending
+from cloudverge_client.metadata.database import HAS_XATTRS, XATTRS
+from cloudverge_client.operations.attributes import may_keep_setgid, truncate, without_setid
+from cloudverge_client.operations.context import Core, NotHeld, past_is_fixed
+from cloudverge_client.operations.defragment import Defragment
+from cloudverge_client.operations.filesystem import Caller, Opened
+from cloudverge_client.operations.inheritance import CAPABILITY
+from cloudverge_client.operations.locking import Locking
+from cloudverge_client.operations.nameless import pin_nameless, reap
+from cloudverge_client.operations.names import Names
+from cloudverge_client.operations.openfiles import FileHandle
 from cloudverge_protocol.checksum import Buffer
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
 from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
+from cloudverge_protocol.operations import Removexattr
 
 SETID: Final = stat.S_ISUID | stat.S_ISGID
 CREATE_TRIES: Final = 10
+_KNOWN_XATTRS: Final = XATTRS | HAS_XATTRS
 
 
 class _Forked(Exception):
@@ -36,10 +38,11 @@ class _Forked(Exception):
 class Files:
     """The calls on open files."""
 
-    def __init__(self, core: Core, names: Names, locking: Locking) -> None:
+    def __init__(self, core: Core, names: Names, locking: Locking, defragment: Defragment) -> None:
         self.core = core
         self._names = names
         self._locking = locking
+        self._defragment = defragment
 
     async def create(
         self, parent: int, name: bytes, mode: int, flags: int, ctx: Caller, tries: int = CREATE_TRIES
@@ -186,7 +189,19 @@ class Files:
         """Write a range. With O_APPEND, write at the current end of the file."""
         core = self.core
         handle = core.handles.file(fh)
-        end = await self._put(handle, offset, data) + len(data)
+        if handle.write_text is not None:
+            return handle.write_text(offset, data)
+        if not handle.mappable and self._has_capability(handle.ino):
+            await core.change(self._drop_capability, handle)
+        if core.fragments:
+            await self._defragment.before_write(InodeId(handle.ino), offset)
+        try:
+            end = await self._put(handle, offset, data) + len(data)
+        except NoRoom:
+            if not await core.ledger.writes.free_covered(core.disk.sync, least=1):
+                raise
+            end = await self._put(handle, offset, data) + len(data)
+            core.rights.contact.shortage = ""
         ino = InodeId(handle.ino)
         if ino not in core.pendings:
             core.content.drop(ino)
@@ -195,6 +210,19 @@ class Files:
         if handle.direct:
             core.handles.bypass(ino)
         return len(data)
+
+    def _has_capability(self, ino: int) -> bool:
+        """A write must remove it. The kernel does that itself only for writes that pass through its pages."""
+        node = self.core.rows.node(ino)
+        if node is None or node.known & _KNOWN_XATTRS != _KNOWN_XATTRS:
+            return False
+        return CAPABILITY in self.core.rows.xattrs(ino)
+
+    def _drop_capability(self, handle: FileHandle) -> None:
+        handle.check_unfenced()
+        self.core.check_writable(handle.ino)
+        if self._has_capability(handle.ino):
+            self.core.ledger.accept(Removexattr(InodeId(handle.ino), CAPABILITY, self.core.clock_ns()))
 
     async def _put(self, handle: FileHandle, offset: int, data: bytes) -> int:
         """Make these bytes dirty. Returns their offset.
@@ -235,22 +263,9 @@ class Files:
 
     def _begin_writing(self, handle: FileHandle) -> Pending:
         handle.check_unfenced()
-        core, pending = self.core, self.begin_dirty(handle.ino)
-        if core.handles.is_exposed and not core.is_doubtful:  # with a lease, all changes of others are known
+        core, pending = self.core, self.core.begin_dirty(handle.ino)
+        if core.handles.is_exposed and not core.cover.is_doubtful:  # then all changes of others are known
             core.handles.cover(lambda fh, ino: all(map(core.leases.may_change, core.unit_known(ino))))
-        return pending
-
-    def begin_dirty(self, ino: int) -> Pending:
-        """The future attributes of a file that will be dirty. Loads its extents first."""
-        core = self.core
-        core.check_writable(ino)
-        pending = core.pendings.get(ino)
-        if pending is None:
-            row = core.row(ino)
-            node = core.rows.node(ino)
-            if row.size and node is not None and not node.known & EXTENTS:
-                raise NotLoaded(extents=ino)
-            pending = core.pendings[ino] = Pending(row.size)
         return pending
 
     def _check_growth(self, handle: FileHandle, ino: InodeId, end: int, size: int, length: int) -> None:

@@ -17,10 +17,10 @@ from collections.abc import Iterable, Iterator
 from heapq import merge
 from typing import Final
 
-from cloudverge_mount.operations.attributes import set_attributes, truncate, without_setid
-from cloudverge_mount.operations.context import Core, NotStored
-from cloudverge_mount.operations.filesystem import SetattrRequest
-from cloudverge_mount.operations.openfiles import FileHandle
+from cloudverge_client.operations.attributes import set_attributes, truncate, without_setid
+from cloudverge_client.operations.context import Core, NotStored
+from cloudverge_client.operations.filesystem import SetattrRequest
+from cloudverge_client.operations.openfiles import FileHandle
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId, region_of
 from cloudverge_protocol.inodes import Inode
@@ -127,7 +127,14 @@ class Holes:
         core, ino = self.core, row.ino
         if core.wants_stored(ino):
             raise NotStored(ino)
-        core.ledger.accept(PunchHole(ino, offset, end - offset, core.clock_ns(), permissions))
+        if core.holding.waits_for(ino) and offset >= core.row(ino).size:  # only dirty bytes are there
+            pending, now_ns = core.begin_dirty(ino), core.clock_ns()
+            mode = pending.mode if permissions is None else permissions
+            core.ledger.writes.log_coming(ino, pending.size, now_ns, mode)
+            pending.touch(now_ns)
+            pending.mode = mode
+        else:
+            core.ledger.accept(PunchHole(ino, offset, end - offset, core.clock_ns(), permissions))
         if ino in core.pendings:
             core.content.cut(ino, offset, end)
             core.ledger.writes.settle_if_clean(ino)

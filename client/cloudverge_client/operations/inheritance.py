@@ -7,7 +7,7 @@ import stat
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from cloudverge_mount.operations.context import Core
+from cloudverge_client.operations.context import Core
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import Operation, Removexattr, Setattr, Setxattr
 

@@ -6,7 +6,7 @@ from typing import Final
 import trio
 from cachetools import LRUCache
 
-from cloudverge_mount.operations.context import Core, NotStored
+from cloudverge_client.operations.context import Core, NotStored
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Dentry, Inode

@@ -13,10 +13,10 @@ bits follow from ``newest``, as long as fewer than 2^19 ids are used during a li
 from collections.abc import AsyncIterator, Iterator
 from typing import Final
 
-from cloudverge_mount.metadata.database import LISTED, Listed
-from cloudverge_mount.metadata.workingset import NotLoaded
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.nameless import reap
+from cloudverge_client.metadata.database import LISTED, Listed
+from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.nameless import reap
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode

@@ -11,9 +11,9 @@ Code that ends locks must never fail or wait. Otherwise, these locks would stay 
 import fcntl
 from typing import Final
 
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.filesystem import Lock
-from cloudverge_mount.operations.locktable import LockTable
+from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.filesystem import Lock
+from cloudverge_client.operations.locktable import LockTable
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.lockrules import END_MAX, Claim, Key
 

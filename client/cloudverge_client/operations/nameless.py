@@ -6,8 +6,8 @@ its bytes. ``openfiles`` counts these reasons.
 
 from collections.abc import Iterable
 
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.openfiles import KNOWN, WAITED
+from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.openfiles import KNOWN, WAITED
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import Reap

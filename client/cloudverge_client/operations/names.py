@@ -4,16 +4,16 @@ import stat
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from cloudverge_mount.metadata.cache import UNKNOWN
-from cloudverge_mount.metadata.database import HAS_XATTRS
-from cloudverge_mount.metadata.virtualfolders import SNAPSHOTS, TRASH, snapshots_in
-from cloudverge_mount.metadata.workingset import NotLoaded
-from cloudverge_mount.operations.aclupdates import OWNER_ONLY, Inherited, bequeath, inherit
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.filesystem import Caller
-from cloudverge_mount.operations.keeping import LastSaves, check_stored
-from cloudverge_mount.operations.nameless import must_outlive_name, pin_nameless, reap
-from cloudverge_mount.operations.openfiles import KNOWN
+from cloudverge_client.metadata.cache import UNKNOWN
+from cloudverge_client.metadata.database import HAS_XATTRS
+from cloudverge_client.metadata.virtualfolders import SNAPSHOTS, TRASH, snapshots_in
+from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.aclupdates import OWNER_ONLY, Inherited, bequeath, inherit
+from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.filesystem import Caller
+from cloudverge_client.operations.keeping import LastSaves, check_stored
+from cloudverge_client.operations.nameless import must_outlive_name, pin_nameless, reap
+from cloudverge_client.operations.openfiles import KNOWN
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE, DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode

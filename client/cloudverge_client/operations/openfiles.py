@@ -17,7 +17,7 @@ from typing import Final
 
 from cachetools import LRUCache
 
-from cloudverge_mount.operations.filesystem import only_appends
+from cloudverge_client.operations.filesystem import only_appends
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import UNITS_MAX
@@ -28,6 +28,8 @@ WAITED: Final = "waited for"
 KNOWN: Final = "known to the kernel"
 TAKEN_OVER: Final = "another device has taken over this file: open it again, and see cv conflicts"
 
+WriteText = Callable[[int, bytes], int]
+
 
 class FileHandle:
     """An open file, with ``flags`` of open(2).
@@ -37,6 +39,7 @@ class FileHandle:
     ``failure``: why changes of the file were lost, until an fsync has returned it here.
     ``locks_ranges``: the program has locked a part of the file, as databases do. ``is_fenced``: see ``Handles.fence``.
     ``is_wal_index``: the file is the shared memory of sqlite.
+    ``write_text`` takes all writes if the file is a text in memory, such as a description in the trash.
     """
 
     __slots__ = (
@@ -52,9 +55,13 @@ class FileHandle:
         "mappable",
         "uid",
         "writable",
+        "write_text",
     )  # fmt: skip
 
-    def __init__(self, ino: int, uid: int, flags: int, keeps_setgid: bool) -> None:
+    def __init__(
+        self, ino: int, uid: int, flags: int, keeps_setgid: bool, write_text: WriteText | None = None
+    ) -> None:
+        self.write_text = write_text
         self.ino = ino
         self.uid = uid
         self.keeps_setgid = keeps_setgid
@@ -119,10 +126,12 @@ class Handles:
         """Whether this inode must stay when it loses its last name."""
         return ino in self._opens
 
-    def open_file(self, ino: int, uid: int, flags: int, keeps_setgid: bool) -> int:
+    def open_file(
+        self, ino: int, uid: int, flags: int, keeps_setgid: bool, write_text: WriteText | None = None
+    ) -> int:
         """Open a file. Returns the new handle."""
         self._next += 1
-        handle = self._files[self._next] = FileHandle(ino, uid, flags, keeps_setgid)
+        handle = self._files[self._next] = FileHandle(ino, uid, flags, keeps_setgid, write_text)
         self._mappable[ino] += handle.mappable
         self._opens[ino] = self._opens.get(ino, 0) + 1
         return self._next

@@ -4,14 +4,14 @@ If the kernel does not enforce these lists, they are refused with EOPNOTSUPP and
 this: after they have set a list, they do not set the mode. Lists that another mount has stored are not changed.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
-from cloudverge_mount.metadata.database import HAS_XATTRS, XATTRS
-from cloudverge_mount.operations.acl import ACCESS, DEFAULT
-from cloudverge_mount.operations.aclupdates import remove_list, set_list, shown_list
-from cloudverge_mount.operations.attributes import with_folder
-from cloudverge_mount.operations.context import Core
+from cloudverge_client.metadata.database import HAS_XATTRS, XATTRS
+from cloudverge_client.operations.acl import ACCESS, DEFAULT
+from cloudverge_client.operations.aclupdates import remove_list, set_list, shown_list
+from cloudverge_client.operations.attributes import with_folder
+from cloudverge_client.operations.context import Core
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import Removexattr, Setxattr
@@ -24,9 +24,16 @@ class Xattrs:
 
     def __init__(self, core: Core) -> None:
         self.core = core
+        self._computed: dict[bytes, Callable[[int], Awaitable[bytes]]] = {}
+
+    def offer(self, name: bytes, value_of: Callable[[int], Awaitable[bytes]]) -> None:
+        """Add an attribute that this device computes. It is neither listed nor stored, so that no copy takes it."""
+        self._computed[name] = value_of
 
     async def getxattr(self, ino: int, name: bytes) -> bytes:
         """A value. Raises Refused(NO_ATTR) if it does not exist."""
+        if name in self._computed:
+            return await self._computed[name](ino)
         self._check_enforced(name)
         node = self.core.rows.node(ino)
         if node is not None and node.known & (XATTRS | HAS_XATTRS) == XATTRS:
@@ -42,13 +49,17 @@ class Xattrs:
     async def listxattr(self, ino: int) -> Sequence[bytes]:
         """All names."""
         names = await self.core.retry(self._values, ino)
-        return [name for name in names if self.core.has_acls or name not in LISTS]
+        return [
+            name for name in names if (self.core.has_acls or name not in LISTS) and name not in self._computed
+        ]
 
     def _values(self, ino: int) -> Mapping[bytes, bytes]:
         self.core.row(ino)
         return self.core.ledger.local.xattrs(InodeId(ino))
 
     def _check_enforced(self, name: bytes) -> None:
+        if name in self._computed:
+            raise Refused(Code.NOT_PERMITTED, "this attribute only shows a state, and cannot be changed")
         if not self.core.has_acls and name in LISTS:
             raise Refused(Code.NOT_SUPPORTED, "this mount does not enforce access control lists")
 

@@ -3,6 +3,7 @@
 Reading order:
 
 - connections: transport, tls, tlserrors, connection, reconnect, metaserver, chunkservers;
-- rights: lease, spaceuse, grantedsession, session, sessioninfo, inodenumbers, chunktickets, contact;
+- the one address: route, webproxy, tunnel, dialing, httpways;
+- rights: lease, session, sessioninfo, inodenumbers, chunktickets, contact;
 - sharing a space with other mounts: heldleases, soleuse, leases.
 """

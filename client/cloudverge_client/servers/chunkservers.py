@@ -11,10 +11,10 @@ from functools import partial
 
 import trio
 
-from cloudverge_mount.servers.connection import Connection
-from cloudverge_mount.servers.metaserver import MetaClient
-from cloudverge_mount.servers.reconnect import Link
-from cloudverge_mount.servers.sessioninfo import Rights
+from cloudverge_client.servers.connection import Connection
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.reconnect import Link
+from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.errors import ChunkFault, Code
 from cloudverge_protocol.ids import ChunkId, ServerId
 from cloudverge_protocol.messages import ChunkLocate, Hello, Place

@@ -13,8 +13,8 @@ from typing import NamedTuple
 import structlog
 import trio
 
-from cloudverge_mount.servers.metaserver import MetaClient
-from cloudverge_mount.servers.sessioninfo import Rights
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import ChunkId, ServerId
 from cloudverge_protocol.messages import ChunkGrant, Tickets

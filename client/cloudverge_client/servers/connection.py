@@ -14,8 +14,9 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
-from cloudverge_mount.servers.tlserrors import tls_expected
-from cloudverge_mount.servers.transport import Transport, connect, speaks_tls
+from cloudverge_client.servers.dialing import dial
+from cloudverge_client.servers.tlserrors import tls_expected
+from cloudverge_client.servers.transport import Transport, speaks_tls
 from cloudverge_protocol import codec
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Unavailable, make_error
@@ -73,7 +74,7 @@ class Connection:
 
         Raises Untrusted if the server cannot prove its identity, or if only one side uses TLS.
         """
-        connection = cls(await connect(host, port, tls=tls, timeout_s=timeout_s), f"{host}:{port}", nursery)
+        connection = cls(await dial(host, port, tls=tls, timeout_s=timeout_s), f"{host}:{port}", nursery)
         nursery.start_soon(connection._receive_frames)
         try:
             await connection.greet(hello, timeout_s=timeout_s)

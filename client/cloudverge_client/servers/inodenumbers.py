@@ -7,7 +7,7 @@ from typing import Final
 import structlog
 import trio
 
-from cloudverge_mount.servers.lease import RETRY_S
+from cloudverge_client.servers.lease import RETRY_S
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 
 REFILL_IDS: Final = 400_000

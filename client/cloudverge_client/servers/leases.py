@@ -17,10 +17,10 @@ from typing import Any, Final, Protocol
 import structlog
 import trio
 
-from cloudverge_mount.servers.heldleases import HeldLeases
-from cloudverge_mount.servers.lease import boottime
-from cloudverge_mount.servers.sessioninfo import Standing
-from cloudverge_mount.servers.soleuse import Leaving, SoleUse, Units
+from cloudverge_client.servers.heldleases import HeldLeases
+from cloudverge_client.servers.lease import boottime
+from cloudverge_client.servers.sessioninfo import Standing
+from cloudverge_client.servers.soleuse import Leaving, SoleUse, Units
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE, InodeId, Seq
 from cloudverge_protocol.messages import (
@@ -52,15 +52,40 @@ class LeaseSource(Protocol):
     async def release(self, request: Release) -> Empty: ...
 
 
+class LeaseHolder(Protocol):
+    """The part of the mount that has the rows and the changes."""
+
+    async def take_in(self, seq: int, changes: Sequence[Change]) -> None:
+        """Return when all changes up to ``seq`` are known."""
+
+    async def answer(self, recall: Recall) -> None:
+        """Return when the recall is answered."""
+
+    async def restore_locks(self) -> None:
+        """Tell the metaserver of all locks, if a new term needs that."""
+
+    def opened(self) -> tuple[InodeId, ...]:
+        """All open files and folders."""
+
+    def space_changed(self, seq: int, changes: Sequence[Change]) -> None:
+        """The space is at ``seq`` now."""
+
+    def others_changed(self) -> None:
+        """``Leases.others`` has changed."""
+
+
 class Leases(SoleUse):
-    """``take_in`` returns when the mount knows all changes up to a seq, and ``answer`` when a recall is answered."""
+    """``holder`` is a function because the holder needs this object first."""
 
-    take_in: Callable[[int, Sequence[Change]], Awaitable[None]]
-    answer: Callable[[Recall], Awaitable[None]]
-
-    def __init__(self, session: Standing, source: LeaseSource, clock: Callable[[], float] = boottime) -> None:
+    def __init__(
+        self,
+        session: Standing,
+        source: LeaseSource,
+        holder: Callable[[], LeaseHolder],
+        clock: Callable[[], float] = boottime,
+    ) -> None:
         super().__init__()
-        self.session, self._source, self._clock = session, source, clock
+        self.session, self._source, self._holder, self._clock = session, source, holder, clock
         self.term = self._heard = self._request = 0
         self._has_term = trio.Event()
         self._has_all = False
@@ -74,10 +99,6 @@ class Leases(SoleUse):
         self.seq = Seq(0)  # of the space, as it was told last
         self.others: tuple[str, ...] = ()  # the other devices that use the space
         self.waits_for: tuple[str, ...] = ()  # devices that have not answered a recall
-        self.opened: Callable[[], tuple[InodeId, ...]] = tuple  # all open files and folders
-        self.restore_locks: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint  # in a new term
-        self.on_changes: Callable[[int, Sequence[Change]], None] = lambda seq, changes: None
-        self.on_others: Callable[[], None] = lambda: None
 
     # --- for operations ----------------------------------------------------------------------------------
 
@@ -165,7 +186,7 @@ class Leases(SoleUse):
         self.waits_for = reply.waits_for
         if not (reply.change or reply.read or reply.once):
             return False
-        await self.take_in(reply.seq, reply.changes)
+        await self._holder().take_in(reply.seq, reply.changes)
         while self._pause is not None:  # the answer to a recall must not get more to commit
             await self._pause.wait()
         self.session.note_use(reply.used_bytes, reply.used_inodes, reply.seq)
@@ -258,7 +279,7 @@ class Leases(SoleUse):
         asked, ref = self.term, self.session.ref()
         request = Release(
             ref.session, ref.incarnation, ref.lease_epoch, asked, number, version,
-            tuple(map(InodeId, units)), tuple(map(InodeId, kept)), rests, self.opened(),
+            tuple(map(InodeId, units)), tuple(map(InodeId, kept)), rests, self._holder().opened(),
         )  # fmt: skip
         while asked == self.term and ref == self.session.ref():
             try:
@@ -283,11 +304,11 @@ class Leases(SoleUse):
             nursery.start_soon(self._answer_all, recalls)
             while True:
                 if not self._heard:
-                    await self.restore_locks()
+                    await self._holder().restore_locks()
                 ref = self.session.ref()
                 request = Events(
                     ref.session, ref.incarnation, ref.lease_epoch, self.term, self._heard, self.seq, self._told_others,
-                    tuple(self.known.held.items()), self.known.may_read(WHOLE_SPACE), opened=self.opened(),
+                    tuple(self.known.held.items()), self.known.may_read(WHOLE_SPACE), opened=self._holder().opened(),
                 )  # fmt: skip
                 try:
                     reply = await self._source.events(request)
@@ -305,7 +326,7 @@ class Leases(SoleUse):
 
     async def _answer_all(self, recalls: trio.MemoryReceiveChannel[Recall]) -> None:
         async for recall in recalls:
-            await self.answer(recall)
+            await self._holder().answer(recall)
 
     async def _begin(self) -> None:
         """Get rights before a program needs them, because the servers may be away then."""
@@ -324,10 +345,10 @@ class Leases(SoleUse):
         self._told_others = len(reply.others)
         if reply.others != self.others:
             self.others = reply.others
-            self.on_others()
+            self._holder().others_changed()
         if reply.seq > self.seq:
             self.seq = reply.seq
-            self.on_changes(reply.seq, reply.changes)
+            self._holder().space_changed(reply.seq, reply.changes)
 
     def begin_term(self, term: int) -> None:
         """The metaserver has lost its memory of leases. The next EVENTS tells it what this mount has."""

@@ -6,7 +6,7 @@ grant chunks or numbers twice, which is harmless but wasteful. All others are id
 
 from typing import TypeVar
 
-from cloudverge_mount.servers.reconnect import Link
+from cloudverge_client.servers.reconnect import Link
 from cloudverge_protocol import messages as m
 from cloudverge_protocol.messages import FrameType, Message
 

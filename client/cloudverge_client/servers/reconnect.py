@@ -13,8 +13,8 @@ from functools import partial
 
 import trio
 
-from cloudverge_mount.servers.connection import Connection, HelloSource
-from cloudverge_mount.servers.contact import Contact
+from cloudverge_client.servers.connection import Connection, HelloSource
+from cloudverge_client.servers.contact import Contact
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.messages import FrameType, HelloReply, Message

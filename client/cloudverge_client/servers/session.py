@@ -13,24 +13,26 @@ renewed at once when a server refuses our ticket (``doubt``). Possible problems 
 
 A session for reading only has no lease. It opens while another mount is active.
 
+A session that cannot be opened can ``resume``: it writes under the spare incarnation of its last opening, and opens as
+soon as the servers answer.
+
 Only ``open``, ``take_lease``, ``ensure_ids``, ``ask_promise``, ``run`` and ``close`` suspend.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 import structlog
 import trio
 from msgspec.structs import replace
 
-from cloudverge_mount.servers.contact import Contact
-from cloudverge_mount.servers.grantedsession import GrantedSession
-from cloudverge_mount.servers.inodenumbers import IdSupply
-from cloudverge_mount.servers.lease import RETRY_S, Lease, boottime, holder_lives
-from cloudverge_mount.servers.metaserver import MetaClient
-from cloudverge_mount.servers.tlserrors import Untrusted
+from cloudverge_client.servers.contact import Contact
+from cloudverge_client.servers.inodenumbers import IdSupply
+from cloudverge_client.servers.lease import RETRY_S, Lease, boottime, holder_lives
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.tlserrors import Untrusted
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
-from cloudverge_protocol.ids import SpaceId
+from cloudverge_protocol.ids import EntryNumber, Epoch, Incarnation, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages import Ids, SessionOpen, SessionRef, SessionRenewed, SessionReply
 
 START_WAIT_S: Final = 30.0  # for servers that are starting
@@ -45,7 +47,7 @@ GRACE_S: Final = 2.0  # after the expected end of another device's lease
 _log = structlog.get_logger()
 
 
-class Session(GrantedSession):
+class Session:
     """The session of one cache folder on one space. Call ``open``, then start ``run``."""
 
     def __init__(
@@ -55,8 +57,8 @@ class Session(GrantedSession):
         clock: Callable[[], float] = boottime,
         entitled: Callable[[], Awaitable[object]] | None = None,
         contact: Contact | None = None,
+        vet: Callable[[SessionReply], Awaitable[None]] | None = None,
     ) -> None:
-        super().__init__()
         self.contact = contact or Contact()
         self._meta = meta
         self._request = request
@@ -76,18 +78,30 @@ class Session(GrantedSession):
         self._tried = trio.Event()  # set after each attempt to renew or open
         self.trouble = ""  # the reason why the space is read-only, for the user
         self.is_stopped = False  # this mount accepts no more changes
-        self.vet: Callable[[SessionReply], Awaitable[None]] | None = None  # before a new incarnation is used
+        self._vet = vet  # before a new incarnation is used
+        self._reply: SessionReply | None = None
+        self._resumed: tuple[str, str] | None = None  # cluster and history, until the session has been opened
+        self.quota_bytes = self.quota_inodes = 0
+        self.promised_bytes = self.promised_inodes = 0
+        self.used_bytes = self.used_inodes = 0
+        self._used_seq = 0  # the seq that the used bytes and inodes belong to
+        self._free_then = self._used_then = 0  # free and used bytes, when the servers reported the free ones
+        self._peak_bytes = 0  # the most used bytes since then
 
     # --- state --------------------------------------------------------------------------------------
 
     @property
     def cluster(self) -> str:
         """The id of the cluster, from the metaserver."""
+        if self._resumed is not None:
+            return self._resumed[0]
         return self._meta.link.server.cluster if self._meta.link.server else ""
 
     @property
     def history(self) -> str:
         """The history id of the metaserver's database."""
+        if self._resumed is not None:
+            return self._resumed[1]
         return self._meta.link.server.history if self._meta.link.server else ""
 
     @property
@@ -101,7 +115,14 @@ class Session(GrantedSession):
     @property
     def read_only(self) -> bool:
         """Whether the space is read-only, because of the user's role or a lost right."""
-        return self._granted.read_only or bool(self.trouble) or self.is_stopped
+        granted = self._granted
+        lacks_spare = self._resumed is not None and granted.spare is None
+        return granted.read_only or bool(self.trouble) or self.is_stopped or lacks_spare
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the metaserver has opened the session since this process began."""
+        return self._reply is not None and self._resumed is None
 
     @property
     def valid_until(self) -> float:
@@ -166,6 +187,25 @@ class Session(GrantedSession):
                 foreign_end = end if foreign_end is None else foreign_end
                 await trio.sleep(min(IN_USE_POLL_S, error.retry_after_s))
 
+    def resume(
+        self, last: SessionReply, cluster: str, history: str, free_bytes: int, why: Unavailable
+    ) -> None:
+        """Begin without the servers, from the last reply to an opening. No entry of its spare may have been sent."""
+        self._request = replace(self._request, read_only=last.read_only)
+        self._resumed, spare = (cluster, history), last.spare
+        self._reply = replace(
+            last,
+            incarnation=spare.incarnation if spare else last.incarnation,
+            lease_epoch=Epoch(0),
+            high_water=(),
+        )
+        self._told(float("-inf"), last)
+        self._restart_use(last.used_bytes, last.used_inodes, last.seq)
+        self._note_free(free_bytes, last.used_bytes)
+        if spare is not None:
+            self._ids.begin(spare.first_id, spare.ids)
+        self.contact.lapsed(why)
+
     async def take_lease(self) -> None:
         """Become the active mount of a space that was opened for reading, because old changes must be sent."""
         self._request = replace(self._request, read_only=False)
@@ -181,8 +221,13 @@ class Session(GrantedSession):
         async with self._asking:
             asked_at = self._clock()
             reply = await self._meta.open_session(self._request)
-            if self.vet is not None:
-                await self.vet(reply)
+            resumed, self._resumed = self._resumed, None  # the vet needs the history of this server
+            try:
+                if self._vet is not None:
+                    await self._vet(reply)
+            except BaseException:
+                self._resumed = resumed
+                raise
             self._reply = reply
             self._told(asked_at, reply)
             self._restart_use(reply.used_bytes, reply.used_inodes, reply.seq)
@@ -214,7 +259,7 @@ class Session(GrantedSession):
             with trio.move_on_after(self._pause_s()):
                 await self._doubted.wait()
             try:
-                await (self._reopen() if self.trouble else self._renew())
+                await (self._reopen() if self.trouble or self._resumed else self._renew())
             except Unavailable as error:
                 _log.info("the lease could not be renewed", reason=error.message)
                 if self.offline and not self.trouble:
@@ -329,6 +374,81 @@ class Session(GrantedSession):
         if ref.incarnation != self.incarnation:
             return range(0)  # the reply belongs to the previous incarnation
         return range(reply.first, reply.first + reply.count)
+
+    # --- what the metaserver has granted --------------------------------------------------------------------
+
+    @property
+    def _granted(self) -> SessionReply:
+        if self._reply is None:
+            raise Unavailable(Code.UNAVAILABLE, "the session is not open yet")
+        return self._reply
+
+    @property
+    def session(self) -> SessionId:
+        return self._granted.session
+
+    @property
+    def incarnation(self) -> Incarnation:
+        return self._granted.incarnation
+
+    @property
+    def lease_epoch(self) -> Epoch:
+        return self._granted.lease_epoch
+
+    @property
+    def seq(self) -> Seq:
+        return self._granted.seq
+
+    @property
+    def confined(self) -> bool:
+        """Whether the session reaches only a granted folder."""
+        return self._granted.confined
+
+    @property
+    def high_water(self) -> Mapping[Incarnation, EntryNumber]:
+        return dict(self._granted.high_water)
+
+    @property
+    def replicas(self) -> int:
+        return self._granted.replicas
+
+    @property
+    def alone(self) -> bool:
+        """Whether no other mount can change the space. Otherwise, this one needs ``Leases``."""
+        return self._granted.alone
+
+    def ref(self) -> SessionRef:
+        """The reference to this session in requests."""
+        granted = self._granted
+        return SessionRef(granted.session, granted.incarnation, granted.lease_epoch)
+
+    # --- used and free space; replies overtake each other, so old ones must not count -----------------------
+
+    @property
+    def free_bytes(self) -> int:
+        """Free bytes on the servers, minus the bytes used since they reported them. Deleted bytes count later."""
+        return max(0, self._free_then - (self._peak_bytes - self._used_then))
+
+    def note_use(self, used_bytes: int, used_inodes: int, seq: int) -> None:
+        """The space uses this much at ``seq``."""
+        if seq >= self._used_seq:
+            self._used_seq = seq
+            self.used_bytes, self.used_inodes = used_bytes, used_inodes
+            self._peak_bytes = max(self._peak_bytes, used_bytes)
+
+    def _restart_use(self, used_bytes: int, used_inodes: int, seq: int) -> None:
+        """As ``note_use``, for a new session, which may begin at a lower seq after a restored database."""
+        self.used_bytes, self.used_inodes, self._used_seq = used_bytes, used_inodes, seq
+
+    def _note_free(self, free_bytes: int, used_bytes: int) -> None:
+        """The servers report their free bytes, and the used bytes at the same time."""
+        self._free_then, self._used_then = free_bytes, used_bytes
+        self._peak_bytes = self.used_bytes
+
+    def _limit_promise(self, claimed_bytes: int, claimed_inodes: int) -> None:
+        """Stay below the claimed level of the quota until the reply to the claim arrives."""
+        self.promised_bytes = min(self.promised_bytes, claimed_bytes)
+        self.promised_inodes = min(self.promised_inodes, claimed_inodes)
 
 
 def _nothing(wants: bool) -> tuple[int, int]:

@@ -6,7 +6,7 @@
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from cloudverge_mount.servers.contact import Contact
+from cloudverge_client.servers.contact import Contact
 from cloudverge_protocol.ids import EntryNumber, Epoch, Incarnation, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages import SessionRef
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 
-from cloudverge_mount.servers.heldleases import HeldLeases
+from cloudverge_client.servers.heldleases import HeldLeases
 
 Units = Collection[int]
 

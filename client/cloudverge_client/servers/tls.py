@@ -30,6 +30,8 @@ class Wire(Protocol):
 
     async def send(self, buffers: Sequence[Buffer]) -> None: ...
 
+    def is_readable(self) -> bool: ...
+
     def close(self) -> None: ...
 
 
@@ -122,6 +124,10 @@ class TlsTransport:
                 await self._wire.send((self._outgoing.read(),))
         finally:
             self._is_flushing = False
+
+    def is_readable(self) -> bool:
+        """See ``Transport``."""
+        return self._wire.is_readable()
 
     def close(self) -> None:
         """See ``Transport``. Frames have a length, so TLS does not need a closing message."""

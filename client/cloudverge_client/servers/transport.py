@@ -9,6 +9,7 @@ method still yields to the loop regularly, so that a fast peer cannot starve oth
 """
 
 import os
+import select
 import socket
 import ssl
 from collections.abc import Sequence
@@ -17,8 +18,8 @@ from urllib.parse import urlsplit
 
 import trio
 
-from cloudverge_mount.servers.tls import TlsTransport
-from cloudverge_mount.servers.tlserrors import Untrusted, tls_expected, tls_fault
+from cloudverge_client.servers.tls import TlsTransport
+from cloudverge_client.servers.tlserrors import Untrusted, tls_expected, tls_fault
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 
@@ -44,6 +45,9 @@ class Transport(Protocol):
 
     async def send(self, buffers: Sequence[Buffer]) -> None:
         """Send all buffers. If this is cancelled or fails, the stream is unusable. Raises OSError."""
+
+    def is_readable(self) -> bool:
+        """Whether bytes or the end of the stream have arrived at the socket."""
 
     def close(self) -> None:
         """Close at once. Tasks that wait in other methods get an error."""
@@ -91,6 +95,13 @@ class PlainTransport:
                 self.sent_at = trio.current_time()
                 continue
             rest = _unsent(rest, sent)
+
+    def is_readable(self) -> bool:
+        if self._sock.fileno() < 0:
+            return True
+        asking = select.poll()
+        asking.register(self._sock, select.POLLIN)
+        return bool(asking.poll(0))
 
     def close(self) -> None:
         if self._sock.fileno() >= 0:

@@ -18,17 +18,17 @@ from typing import Final, NamedTuple
 import structlog
 from msgspec.structs import replace
 
-from cloudverge_mount.journal.amend import Added, revise, uncommitted
-from cloudverge_mount.journal.merging.outcome import Outcome
-from cloudverge_mount.journal.merging.ownview import OwnView, is_stand_in
-from cloudverge_mount.journal.merging.packedrefs import PackedRef, loose_refs
-from cloudverge_mount.journal.merging.survey import FORKED, MISSING
-from cloudverge_mount.journal.reconcile import Others, Place, content_changed, contents_met
-from cloudverge_mount.metadata.database import EXTENTS
-from cloudverge_mount.operations.attributes import truncate
-from cloudverge_mount.operations.context import IDS_AT_ONCE, Core
-from cloudverge_mount.operations.files import Files
-from cloudverge_mount.operations.inheritance import inherit_attributes
+from cloudverge_client.journal.amend import Added, revise, uncommitted
+from cloudverge_client.journal.merging.outcome import Outcome
+from cloudverge_client.journal.merging.ownview import OwnView, is_stand_in
+from cloudverge_client.journal.merging.packedrefs import PackedRef, loose_refs
+from cloudverge_client.journal.merging.survey import FORKED, MISSING
+from cloudverge_client.journal.reconcile import Others, Place, content_changed, contents_met
+from cloudverge_client.metadata.database import EXTENTS
+from cloudverge_client.operations.attributes import truncate
+from cloudverge_client.operations.context import IDS_AT_ONCE, Core
+from cloudverge_client.operations.files import Files
+from cloudverge_client.operations.inheritance import inherit_attributes
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE, DentryId, InodeId, region_of
 from cloudverge_protocol.inodes import Dentry, Inode

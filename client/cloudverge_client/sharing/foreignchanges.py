@@ -15,10 +15,11 @@ from typing import Final
 
 import trio
 
-from cloudverge_mount.metadata.cache import UNKNOWN
-from cloudverge_mount.metadata.workingset import NotLoaded
-from cloudverge_mount.operations.context import Core, NotFresh
-from cloudverge_mount.operations.foreignevents import Event, Kind, Place, difference, events_between
+from cloudverge_client.journal.subscribers import Subscriber
+from cloudverge_client.metadata.cache import UNKNOWN
+from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.context import Core, NotFresh
+from cloudverge_client.sharing.foreignevents import Event, Kind, Place, difference, events_between
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Dentry, Inode
@@ -36,7 +37,7 @@ SETTLED_WITHIN_S: Final = 2.0
 _ITSELF: Final = b"."
 
 
-class ForeignChanges:
+class ForeignChanges(Subscriber):
     """``events`` may be called again when it has returned."""
 
     def __init__(self, core: Core) -> None:

@@ -5,7 +5,7 @@ A plan cannot wait. So it gets a cautious answer at first, and is made again whe
 
 from typing import Final
 
-from cloudverge_mount.operations.context import Core
+from cloudverge_client.operations.context import Core
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.moments import PRESENT_END

@@ -14,16 +14,19 @@ offline (``RemoteChanges``). Otherwise two mounts that were offline could wait f
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from functools import partial
 from typing import Any, Final, Protocol
 
 import structlog
 import trio
 
-from cloudverge_mount.journal.outbox import entry_of
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.sharedlocks import SharedLocks
-from cloudverge_mount.servers.leases import LET_READ, STOP_READING, Leases
-from cloudverge_mount.servers.soleuse import Leaving
+from cloudverge_client.journal.outbox import entry_of
+from cloudverge_client.operations.context import Core
+from cloudverge_client.servers.leases import LET_READ, STOP_READING, Leases
+from cloudverge_client.servers.soleuse import Leaving
+from cloudverge_client.sharing.remotechanges import RemoteChanges
+from cloudverge_client.sharing.securing import secure
+from cloudverge_client.sharing.sharedlocks import SharedLocks
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import WHOLE_SPACE, Change, Recall
@@ -55,20 +58,26 @@ class KernelCaches(Protocol):
 
 
 class Recalls:
-    """``until`` returns when all changes up to a seq are known. ``kernel`` is None until the space is mounted."""
+    """Implements ``LeaseHolder``. ``known`` gives what the kernel may have cached."""
 
     def __init__(
         self,
         core: Core,
         leases: Leases,
         locks: SharedLocks,
-        until: Callable[[int, Sequence[Change]], Awaitable[None]],
+        changes: RemoteChanges,
         known: Callable[[], tuple[list[int], list[tuple[int, bytes]]]],
     ) -> None:
-        self._until = until
+        self._changes = changes
         self._core, self._leases, self.locks, self._known = core, leases, locks, known
         self._turn = trio.Lock()
         self.kernel: KernelCaches | None = None
+
+    def use_kernel(self, kernel: KernelCaches | None) -> None:
+        """The space is mounted, and these are the kernel's caches; None: it is not mounted any more."""
+        self.kernel = kernel
+        if kernel is not None:
+            kernel.watch(self._leases.known.foreign)
 
     async def run(self) -> None:
         """Return leases that no program uses, so that a sleeping device delays no other one."""
@@ -79,6 +88,15 @@ class Recalls:
                 await self._return(Leaving(set(), is_all=True), rests=True)
             elif len(leases.known.held) > HELD_MAX:
                 await self._return(Leaving(set[int](leases.known.held) - self._used()))
+
+    async def rest(self) -> None:
+        """Return all rights now. Then no other device waits for this process, even if it is killed."""
+        leases = self._leases
+        if leases.known.held and not leases.has_all:
+            # Units that were made or kept here have newer versions than this mount knows. Any grant tells the newest.
+            await self._try(partial(leases.acquire, (), (next(iter(leases.known.held)),)))
+        if leases.known.held or leases.known.may_read(WHOLE_SPACE):
+            await self._return(Leaving(set(), is_all=True), rests=True)
 
     async def _return(self, leaving: Leaving, *, rests: bool = False) -> None:
         """Return units without a recall."""
@@ -108,9 +126,9 @@ class Recalls:
     async def _answer(self, recall: Recall) -> None:
         if recall.kind == STOP_READING:
             return await self._stop_reading(recall)
-        if self._core.is_doubtful:
+        if self._core.cover.is_doubtful:
             with trio.move_on_after(COMMIT_WITHIN_S):
-                await self._try(self._core.secure)
+                await self._try(partial(secure, self._core, self._changes, self.locks))
         leases, asked = self._leases, set[int](recall.units)
         await self._use_turn()
         if self.kernel is not None:
@@ -119,9 +137,9 @@ class Recalls:
         unused = set[int](leases.known.held) - used - {WHOLE_SPACE}
         leaving = Leaving(used, is_all=True) if leases.has_all else Leaving(asked | unused)
         kept: set[int] | None = None
-        if not self._core.is_doubtful:
+        if not self._core.cover.is_doubtful:
             kept = await self._commit(leaving, asked, lets_read=recall.kind == LET_READ)
-        if self._core.is_doubtful:  # perhaps only since then
+        if self._core.cover.is_doubtful:  # perhaps only since then
             kept = set()
         if kept is None:
             return await leases.report(recall.number, (), kept=asked)
@@ -142,16 +160,16 @@ class Recalls:
         """
         core, leases, asked = self._core, self._leases, set[int](recall.units)
         await self._prepared()
-        if core.has_moved_folders() and not core.is_doubtful:
-            with trio.CancelScope() as core.committing:
+        if core.has_moved_folders() and not core.cover.is_doubtful:
+            with core.cover.committing():
                 await self._try(core.store_all)
         held = leases.known.may_change
         ours = {
             ino for ino in asked if any(unit != ino and held(InodeId(unit)) for unit in core.unit_known(ino))
         }
         leases.give_back(recall, (), ())
-        if ours and not core.is_doubtful:
-            with trio.CancelScope() as core.committing:
+        if ours and not core.cover.is_doubtful:
+            with core.cover.committing():
                 await self._store_all(Leaving(ours))
         await self._forget(asked)
         await leases.report(
@@ -176,16 +194,31 @@ class Recalls:
     async def _prepared(self) -> None:
         """Let operations finish that have just got a lease. Otherwise they could lose it each time before its use."""
         with trio.move_on_after(PREPARE_S):
-            while self._core.preparing:  # noqa: ASYNC110
+            while self._core.cover.is_preparing:  # noqa: ASYNC110
                 await trio.sleep(IDLE_S)
 
     async def take_in(self, seq: int, changes: Sequence[Change]) -> None:
-        """See ``Leases``."""
-        self._core.preparing += 1
-        try:
-            await self._until(seq, changes)
-        finally:
-            self._core.preparing -= 1
+        """See ``LeaseHolder``."""
+        with self._core.cover.preparing():
+            await self._changes.until(seq, changes)
+
+    async def restore_locks(self) -> None:
+        """See ``LeaseHolder``."""
+        await self.locks.restore()
+
+    def opened(self) -> tuple[InodeId, ...]:
+        """See ``LeaseHolder``."""
+        return self._core.handles.report()
+
+    def space_changed(self, seq: int, changes: Sequence[Change]) -> None:
+        """See ``LeaseHolder``."""
+        if not self._leases.has_all:
+            self._changes.seq_is(seq, changes)
+
+    def others_changed(self) -> None:
+        """See ``LeaseHolder``."""
+        if not self._leases.others and self.kernel is not None:
+            self.kernel.lengthen()
 
     async def _forget(self, units: Collection[int]) -> None:
         if self.kernel is None:
@@ -220,7 +253,7 @@ class Recalls:
 
         Returns the parts of them that the mount must keep, or None if nothing could be committed.
         """
-        with trio.CancelScope() as self._core.committing:
+        with self._core.cover.committing():
             self._leases.pause(Leaving(set()))
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
             with trio.move_on_after(COMMIT_WITHIN_S):

@@ -14,26 +14,26 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from cloudverge_mount.journal.amend import Added, revise, uncommitted
-from cloudverge_mount.journal.conflictlist import Conflict, ConflictList
-from cloudverge_mount.journal.merging.outcome import Outcome
-from cloudverge_mount.journal.merging.ownview import Insisting, OwnView, stand_in
-from cloudverge_mount.journal.merging.packedrefs import PackedRef, hidden_refs
-from cloudverge_mount.journal.merging.plan import Plan
-from cloudverge_mount.journal.merging.programfiles import database_of
-from cloudverge_mount.journal.merging.survey import Survey
-from cloudverge_mount.journal.merging.theirrows import TheirRows
-from cloudverge_mount.journal.rebuild import Rebase
-from cloudverge_mount.journal.reconcile import Others, Place
-from cloudverge_mount.metadata.cache import UNKNOWN
-from cloudverge_mount.metadata.changes import Node
-from cloudverge_mount.metadata.database import EXTENTS, XATTRS
-from cloudverge_mount.metadata.manyrows import load_all
-from cloudverge_mount.metadata.workingset import NotLoaded
-from cloudverge_mount.operations.conflictcopies import WRITTEN_MEANWHILE, ConflictCopies, label_now
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.mergefacts import MergeFacts
-from cloudverge_mount.operations.nameless import freed
+from cloudverge_client.journal.amend import Added, revise, uncommitted
+from cloudverge_client.journal.conflictlist import Conflict, ConflictList
+from cloudverge_client.journal.merging.outcome import Outcome
+from cloudverge_client.journal.merging.ownview import Insisting, OwnView, stand_in
+from cloudverge_client.journal.merging.packedrefs import PackedRef, hidden_refs
+from cloudverge_client.journal.merging.plan import Plan
+from cloudverge_client.journal.merging.programfiles import database_of
+from cloudverge_client.journal.merging.survey import Survey
+from cloudverge_client.journal.merging.theirrows import TheirRows
+from cloudverge_client.journal.rebuild import Rebase
+from cloudverge_client.journal.reconcile import Others, Place
+from cloudverge_client.metadata.cache import UNKNOWN
+from cloudverge_client.metadata.changes import Node
+from cloudverge_client.metadata.database import EXTENTS, XATTRS
+from cloudverge_client.metadata.manyrows import load_all
+from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.nameless import freed
+from cloudverge_client.sharing.conflictcopies import WRITTEN_MEANWHILE, ConflictCopies, label_now
+from cloudverge_client.sharing.mergefacts import MergeFacts
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import REGION_BYTES, ROOT_INODE, InodeId
 from cloudverge_protocol.messages import Load
@@ -228,7 +228,7 @@ class Reconciling:
             core.shipper.retire((), core.shipper.old_orphans)  # new operations may name their orphans
         successors = placing.revived | placing.united
         core.handles.move_folders(successors)
-        core.on_succeeded({ino: new for ino, new in successors.items() if placing.chain(new)})
+        core.subscribers.succeeded({ino: new for ino, new in successors.items() if placing.chain(new)})
         insisting = Insisting(others, self._outcome(others), core.rows)
         await self._rebase.rebase(others.touched, insisting, (), partial(self._install, survey.theirs))
         core.ledger.entries.release_all(core.holding.all_ready())

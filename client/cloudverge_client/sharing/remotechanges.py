@@ -13,23 +13,24 @@ Otherwise the kernel would show zeroes between the old last page and a new, long
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import Final
 
 import structlog
 import trio
 
-from cloudverge_mount.journal.amend import amend, uncommitted
-from cloudverge_mount.journal.conflictlist import Conflict, ConflictList
-from cloudverge_mount.journal.outbox import entry_of
-from cloudverge_mount.journal.rebuild import Rebase
-from cloudverge_mount.journal.reconcile import Others, Reconciler
-from cloudverge_mount.journal.recovery import CatchUp
-from cloudverge_mount.metadata.database import LISTED
-from cloudverge_mount.metadata.knownpaths import KnownPaths
-from cloudverge_mount.operations.conflictcopies import WRITTEN_MEANWHILE, ConflictCopies, label_now
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.nameless import deleted_elsewhere
-from cloudverge_mount.operations.reconciling import NoPlan, Reconciling
+from cloudverge_client.journal.amend import amend, uncommitted
+from cloudverge_client.journal.conflictlist import Conflict, ConflictList
+from cloudverge_client.journal.outbox import entry_of
+from cloudverge_client.journal.rebuild import Rebase
+from cloudverge_client.journal.reconcile import Others, Reconciler
+from cloudverge_client.journal.recovery import CatchUp
+from cloudverge_client.journal.subscribers import Subscriber
+from cloudverge_client.metadata.database import LISTED
+from cloudverge_client.metadata.knownpaths import KnownPaths
+from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.nameless import deleted_elsewhere
+from cloudverge_client.sharing.conflictcopies import WRITTEN_MEANWHILE, ConflictCopies, label_now
+from cloudverge_client.sharing.reconciling import NoPlan, Reconciling
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused, Unavailable
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Dentry
@@ -48,15 +49,8 @@ CHANGED_ELSEWHERE: Final = "the space was changed elsewhere meanwhile"
 _log = structlog.get_logger()
 
 
-class Watchers(Protocol):
-    """Hears of changes, without delaying them. See ``ForeignChanges``."""
-
-    def note(self, touched: Touched) -> None: ...
-    def taken_in(self) -> None: ...
-
-
-class RemoteChanges:
-    """``seq``: all changes up to it are in the rows."""
+class RemoteChanges(Subscriber):
+    """``seq``: all changes up to it are in the rows. ``expose_locks``: see ``Locking.expose``."""
 
     def __init__(
         self,
@@ -66,6 +60,7 @@ class RemoteChanges:
         copies: ConflictCopies,
         conflicts: ConflictList,
         seq: int,
+        expose_locks: Callable[[], None],
     ) -> None:
         self.core, self.rebase, self.seq = core, rebase, seq
         self._catch_up, self._copies, self.conflicts = catch_up, copies, conflicts
@@ -79,12 +74,7 @@ class RemoteChanges:
         self._has_all_names = True  # of the folders that others have changed
         self.is_outdated = False  # the session was opened again, and changes by others are not read yet
         self._in_use: set[int] = set()  # see ``spare_databases``
-        self.expose_locks: Callable[[], None] = lambda: None
-        self.watchers: Watchers | None = None
-        self.followers: list[Watchers] = []  # further ones
-
-    def _listeners(self) -> list[Watchers]:
-        return self.followers if self.watchers is None else [self.watchers, *self.followers]
+        self._expose_locks = expose_locks
 
     async def until(self, seq: int, changes: Sequence[Change] = ()) -> None:
         """Return when all changes up to ``seq`` are known. Raises CloudVergeError."""
@@ -119,8 +109,8 @@ class RemoteChanges:
         if seq > self.seq:
             self._behind.set()
 
-    def note_seq(self, seqs: Sequence[int], seq: int) -> None:
-        """A batch of this mount was committed with these seqs, and the space is at ``seq``."""
+    def committed(self, seqs: Sequence[int], seq: int) -> None:
+        """See ``Subscriber``."""
         fresh = [number for number in seqs if number]
         self._acknowledged = seq
         if seq == self.seq + len(fresh) and len(fresh) == len(seqs):
@@ -130,7 +120,7 @@ class RemoteChanges:
 
     def reopened(self) -> None:
         """The session has been opened again."""
-        self.expose_locks()
+        self._expose_locks()
         self.is_outdated = self.core.rights.seq_now > self.seq
         self._behind.set()
 
@@ -147,7 +137,7 @@ class RemoteChanges:
     async def _take_in(self, seq: int) -> None:
         """Take in all changes that are known, and those up to ``seq`` at least."""
         if not self.core.leases.is_valid():
-            self.expose_locks()
+            self._expose_locks()
         touched, last = self._noted_changes()
         if last <= self.seq or last < seq or self._must_fit() or self._meets_locks(touched):
             touched, last = await self._from_oplog()
@@ -157,8 +147,8 @@ class RemoteChanges:
         if not len(self.core.ledger.outbox):
             self._acknowledged = self.seq
         self.is_outdated = False
-        for each in self._listeners():
-            each.taken_in()
+        self._catch_up.caught_up()
+        self.core.subscribers.taken_in()
         if is_new:
             await self.core.writer.note_seq()
 
@@ -187,7 +177,8 @@ class RemoteChanges:
 
     def _must_fit(self) -> bool:
         """Whether uncommitted operations of this mount may have to be applied again."""
-        return self.core.is_doubtful or self.core.ledger.unbuilt is not None or bool(self._in_use)
+        is_unsure = self.core.cover.is_doubtful or self._catch_up.is_resumed
+        return is_unsure or self.core.ledger.unbuilt is not None or bool(self._in_use)
 
     def _meets_locks(self, touched: Touched) -> bool:
         """Whether these rows include a file whose lock others may have ignored, or the folder with its logs."""
@@ -207,8 +198,7 @@ class RemoteChanges:
         core, is_unbuilt = self.core, self.core.ledger.unbuilt is not None
         if not others.touched.inodes and not is_unbuilt:
             return False
-        for each in self._listeners():
-            each.note(others.touched)
+        self.core.subscribers.note(others.touched)
         others.touched.include(*self._unsettled)
         is_unbuilt = is_unbuilt or bool(self._unsettled.inodes)
         self._unsettled = others.touched
@@ -314,7 +304,7 @@ class RemoteChanges:
             return found
         _log.warning("the oplog does not contain all changes by others: reading everything again")
         others, self._has_all_names = Others(self.core.rights.seq_now, is_complete=False), False
-        if self.core.is_doubtful or self.core.handles.is_exposed or not self.core.leases.is_valid():
+        if self.core.cover.is_doubtful or self.core.handles.is_exposed or not self.core.leases.is_valid():
             await self._catch_up.compare(others, self.core.ledger, self.seq)
         else:
             self._catch_up.note_committed(others)
@@ -334,7 +324,7 @@ class RemoteChanges:
 
     def _check(self, touched: Touched) -> None:
         """Raise Unavailable if a program has changed these rows meanwhile, without a lease."""
-        if self.core.is_doubtful and self._meets_own(touched):
+        if self.core.cover.is_doubtful and self._meets_own(touched):
             raise Unavailable(Code.UNAVAILABLE, WRITTEN_MEANWHILE)
 
     async def _renew(self, touched: Touched) -> None:
@@ -360,8 +350,7 @@ class RemoteChanges:
         if put is None:
             wanted, listed = set(filter(core.handles.must_reap, known)), set()
             put = await core.loader.fetch_again(wanted, ())
-        for each in self._listeners():
-            each.note(touched)
+        self.core.subscribers.note(touched)
         # A folder that has been loaded meanwhile would count as complete without the dropped names.
         await core.writer.drop(known | changed.keys(), names, lambda: self._check(touched))
         core.loader.generation += 1

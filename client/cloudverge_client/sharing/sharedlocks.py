@@ -16,10 +16,9 @@ from typing import Final, Protocol
 import structlog
 import trio
 
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.leasechecks import NotHeld
-from cloudverge_mount.operations.locktable import MountLocks, Moved
-from cloudverge_mount.servers.leases import Leases
+from cloudverge_client.operations.context import Core, NotHeld
+from cloudverge_client.operations.locktable import MountLocks, Moved
+from cloudverge_client.servers.leases import Leases
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.lockrules import END_MAX, Claim, Key
@@ -52,9 +51,11 @@ class LockSource(Protocol):
 
 
 class SharedLocks:
-    """Implements ``LockTable``."""
+    """Implements ``LockTable``. ``on_lost`` hears of each owner whose lock another device has now."""
 
-    def __init__(self, core: Core, leases: Leases, source: LockSource) -> None:
+    def __init__(
+        self, core: Core, leases: Leases, source: LockSource, on_lost: Callable[[Key, int], None]
+    ) -> None:
         self._core, self._leases, self._source = core, leases, source
         self.own = MountLocks()
         self._alone_since: int | None = None  # version of the lease with which this mount decides alone
@@ -64,7 +65,7 @@ class SharedLocks:
         self._number = self._asking = 0
         self._asked: dict[int, tuple[Key, int]] = {}  # requests whose owner was not reported since
         self._is_sending = False
-        self.on_lost: Callable[[Key, int], None] = lambda key, owner: None
+        self._on_lost = on_lost
         core.rights.contact.on_change(self._contact_changed)
 
     # --- LockTable ---------------------------------------------------------------------------------------
@@ -309,7 +310,7 @@ class SharedLocks:
             _log.warning("another device has taken a file lock of this one", inode=lost.ino)
             key = Key(lost.ino, lost.is_flock)
             self.take_away(key, lost.owner)  # it may have others
-            self.on_lost(key, lost.owner)
+            self._on_lost(key, lost.owner)
         if reply.is_alone and not (self._unreported or self._asking or self.own.rules):
             self._alone_since = since if since == self._leases.whole_since else None
         return True

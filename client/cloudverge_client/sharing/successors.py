@@ -2,18 +2,18 @@
 
 That happens if two devices have made the same folder, or if one exists again after others have deleted it. Programs
 can have the old inode as their working directory. So the kernel goes on to use the old number for the new folder, for
-as long as it is mounted. Until there is such a folder, the kernel room calls the file system directly.
+as long as it is mounted. Until there is such a folder, calls are passed on as they are.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
-from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
-from cloudverge_mount.operations.filesystem import FileSystem
-from cloudverge_mount.operations.recalls import KernelCaches
+from cloudverge_client.journal.subscribers import Subscriber
+from cloudverge_client.operations.filesystem import FileSystem
+from cloudverge_client.sharing.recalls import KernelCaches
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode
 
@@ -28,33 +28,33 @@ _CALLS: Final[dict[str, tuple[int, ...]]] = {
 }  # fmt: skip
 
 Names = list[tuple[int, bytes]]
+Call = Callable[..., Awaitable[object]]
 
 
-class Successors:
-    """Translates between the numbers of the kernel and those of the space."""
+class Successors(Subscriber):
+    """Translates between the numbers of the kernel and those of the space. It subscribes while the space is mounted."""
 
     def __init__(self, files: FileSystem) -> None:
         self._files = files
-        self._calls: SimpleNamespace | None = None
         self._new: dict[int, int] = {}
         self._old: dict[int, int] = {}
-        self.on_first: Callable[[], None] = lambda: None
 
     def for_kernel(self) -> FileSystem:
         """The file system to mount."""
-        names = (name for name in vars(FileSystem) if not name.startswith("_"))
-        self._calls = SimpleNamespace(**{name: getattr(self._files, name) for name in names})
-        return cast("FileSystem", self._calls)
+        calls = {name: getattr(self._files, name) for name in vars(FileSystem) if not name.startswith("_")}
+        calls |= {name: self._translating(calls[name], positions) for name, positions in _CALLS.items()}
+        return cast("FileSystem", SimpleNamespace(**calls | {"forget": self._forget}))
 
-    def add(self, folders: Mapping[int, int]) -> None:
-        """These folders have new inodes."""
-        if self._calls is None or not folders or len(self._new) > FOLDERS_MAX:
+    def _translating(self, call: Call, positions: Sequence[int]) -> Call:
+        def translated(*arguments: object) -> Awaitable[object]:
+            return self._call(call, positions, *arguments) if self._new else call(*arguments)
+
+        return translated
+
+    def succeeded(self, folders: Mapping[int, int]) -> None:
+        """See ``Subscriber``."""
+        if not folders or len(self._new) > FOLDERS_MAX:
             return
-        if not self._new:
-            for name, positions in _CALLS.items():
-                setattr(self._calls, name, partial(self._call, getattr(self._files, name), positions))
-            self._calls.forget = self._forget
-            self.on_first()
         self._new = {old: folders.get(new, new) for old, new in self._new.items()} | dict(folders)
         self._old = {new: old for old, new in reversed(self._new.items())}
 
@@ -77,7 +77,7 @@ class Successors:
 
     async def _call(
         self,
-        call: Callable[..., Awaitable[object]],
+        call: Call,
         positions: Sequence[int],
         *arguments: Any,  # noqa: ANN401
     ) -> object:
@@ -89,15 +89,20 @@ class Successors:
         return self.shown(found) if isinstance(found, Inode) else found
 
     async def _forget(self, pairs: Sequence[tuple[int, int]]) -> None:
-        await self._files.forget([(self.real(ino), count) for ino, count in pairs])
+        await self._files.forget([(self.real(ino), count) for ino, count in pairs] if self._new else pairs)
 
 
-class TranslatedCaches:
-    """``KernelCaches`` for the numbers of the space."""
+class TranslatedCaches(Subscriber):
+    """``KernelCaches`` for the numbers of the space. It subscribes after ``successors``."""
 
     def __init__(self, kernel: KernelCaches, successors: Successors) -> None:
         self._kernel, self._successors = kernel, successors
         self.shorten, self.lengthen = kernel.shorten, kernel.lengthen
+        self._foreign: Collection[int] | None = None
+
+    def outdated(self, inodes: list[int], names: Names, done: Callable[[], None]) -> None:
+        """See ``Subscriber``."""
+        self.drop(inodes, names, done)
 
     def drop(self, inodes: list[int], names: Names, done: Callable[[], None] = lambda: None) -> None:
         """See ``KernelCache``."""
@@ -106,8 +111,13 @@ class TranslatedCaches:
 
     def watch(self, foreign: Collection[int]) -> None:
         """See ``KernelCache``."""
+        self._foreign = foreign
         self._kernel.watch(foreign)
-        self._successors.on_first = lambda: self._kernel.watch(_Foreign(foreign, self._successors))
+
+    def succeeded(self, folders: Mapping[int, int]) -> None:
+        """See ``Subscriber``."""
+        if folders and self._foreign is not None:
+            self._kernel.watch(_Foreign(self._foreign, self._successors))
 
     async def forget(self, units: Collection[int]) -> None:
         """See ``KernelCache``."""

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 import platformdirs
 
+from cloudverge_client.localdisk import write_durably
 from cloudverge_protocol.errors import Code, Refused, file_error
 
 CACHE_ID_BYTES: Final = 16
@@ -96,7 +97,7 @@ class CacheFolder:
         if len(known) == CACHE_ID_BYTES:
             return known
         made = secrets.token_bytes(CACHE_ID_BYTES)
-        _write_durably(path, made)
+        write_durably(path, made)
         return made
 
     def belong_to(self, home: Home) -> None:
@@ -109,19 +110,4 @@ class CacheFolder:
                 f"{self.path} belongs to another space or user: choose another folder with --cache-dir",
             )
         if kept != f"{home}\n":
-            _write_durably(path, f"{home}\n".encode())
-
-
-def _write_durably(path: Path, data: bytes) -> None:
-    scratch = path.with_suffix(".new")
-    with scratch.open("wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    scratch.replace(path)
-    folder = os.open(path.parent, os.O_RDONLY)
-    os.fsync(folder)
-    os.close(folder)
-
-
-write_durably = _write_durably
+            write_durably(path, f"{home}\n".encode())

@@ -17,10 +17,11 @@ from typing import Final
 
 import msgspec
 
-from cloudverge_mount.journal.outbox import item_of
-from cloudverge_mount.journal.segments import records_in
-from cloudverge_mount.process.cachefolder import write_durably
-from cloudverge_mount.process.unsent import has_unsent
+from cloudverge_client.journal.outbox import item_of
+from cloudverge_client.journal.segments import records_in
+from cloudverge_client.localdisk import write_durably
+from cloudverge_client.space.lastsession import LAST_SESSION, LastSession
+from cloudverge_client.space.unsent import has_unsent
 from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.messages import SessionReply
@@ -85,6 +86,7 @@ def settle(folder: Path) -> None:
 
 def begin_anew(folder: Path) -> None:
     """Drop the session of this folder. Its id goes last, because no other session can send its journal."""
+    (folder / LAST_SESSION).unlink(missing_ok=True)
     with contextlib.suppress(FileNotFoundError):
         for segment in sorted((folder / "journal").iterdir()):  # acknowledgements outlast their entries
             segment.unlink()
@@ -122,23 +124,28 @@ class Lineage:
     def __init__(self, folder: Path) -> None:
         self._path = folder / "incarnation"
 
-    def follow(self, reply: SessionReply, history: str) -> bool:
-        """The session was opened. Returns False if a copy of the folder has used it meanwhile."""
+    def follow(self, reply: SessionReply, history: str, last: LastSession | None = None) -> bool:
+        """The session was opened, after ``last``. Returns False if a copy of the folder has used it meanwhile."""
         if reply.read_only:
             return True
         session = f"{history} {reply.session}".encode()  # a restored database has another history
-        is_taken = self._is_taken(session, reply)
+        high_water = {int(each): int(number) for each, number in reply.high_water}
+        spare = 0 if last is None else last.spare_in(history, reply.session)
+        if spare and last is not None and last.is_spare_used:
+            is_taken = was_continued(spare, high_water) or high_water[spare] > 0
+        else:
+            high_water = {each: number for each, number in high_water.items() if each != spare or number}
+            is_taken = self._is_taken(session, reply.incarnation, high_water)
         _note(self._path, TAKEN if is_taken else b"%s %d" % (session, reply.incarnation))
         return not is_taken
 
-    def _is_taken(self, session: bytes, reply: SessionReply) -> bool:
+    def _is_taken(self, session: bytes, incarnation: int, high_water: Mapping[int, int]) -> bool:
         note = _read(self._path)
         known, _, last = note.rpartition(b" ")
-        high_water = {int(each): int(number) for each, number in reply.high_water}
         if known.removeprefix(CLOSED) != session or not last.isdigit():
             return note == TAKEN
         if known.startswith(CLOSED):  # a new id costs nothing then, so a suspicion is enough
-            is_open = any(int(last) < each < reply.incarnation for each in high_water)
+            is_open = any(int(last) < each < incarnation for each in high_water)
             return is_open and not has_unsent(self._path.parent)
         # Earlier versions do not keep the note, but their entries are in the journal.
         return was_continued(int(last), high_water) and was_continued(

@@ -6,6 +6,8 @@ from typing import Final
 
 import trio
 
+from cloudverge_protocol.bufferpool import BUFFERS
+
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
 M_ARENA_MAX: Final = -8
@@ -39,4 +41,5 @@ async def trim_now_and_then() -> None:
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     while trim is not None:
         await trio.sleep(TRIM_EVERY_S)
+        BUFFERS.release()
         await trio.to_thread.run_sync(trim, 0)

@@ -7,9 +7,10 @@ cache folder is used again.
 """
 
 import socket
-from collections.abc import Awaitable, Callable
+import ssl
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from importlib.metadata import PackageNotFoundError, version
 from typing import Final, TypeVar
@@ -17,35 +18,39 @@ from typing import Final, TypeVar
 import structlog
 import trio
 
-from cloudverge_mount.account.authserver import Ticket
-from cloudverge_mount.account.clusteraddress import Endpoints
-from cloudverge_mount.account.credentials import Expired, SignedOut
-from cloudverge_mount.account.identity import TicketKeeper
-from cloudverge_mount.filedata.content import Content
-from cloudverge_mount.filedata.interface import Sink
-from cloudverge_mount.filedata.limits import Budgets
-from cloudverge_mount.operations.startup import OwnerPolicy, Vfs, open_vfs
-from cloudverge_mount.process.cachefolder import CacheFolder
-from cloudverge_mount.process.copiedfolder import Lineage, begin_anew
-from cloudverge_mount.process.revoked import Eviction
-from cloudverge_mount.process.salvage import save_files, try_salvage
-from cloudverge_mount.process.stalls import Stalls
-from cloudverge_mount.process.unsent import has_unsent, note_all_sent
-from cloudverge_mount.servers.contact import Contact
-from cloudverge_mount.servers.leases import Leases
-from cloudverge_mount.servers.metaserver import MetaClient
-from cloudverge_mount.servers.reconnect import Link
-from cloudverge_mount.servers.session import START_WAIT_S, Session
-from cloudverge_mount.servers.tlserrors import Untrusted
+from cloudverge_client.account.authserver import Ticket
+from cloudverge_client.account.clusteraddress import Endpoints
+from cloudverge_client.account.credentials import Expired, SignedOut
+from cloudverge_client.account.identity import TicketKeeper
+from cloudverge_client.filedata.content import Content
+from cloudverge_client.filedata.interface import Sink
+from cloudverge_client.filedata.limits import Budgets
+from cloudverge_client.pins.store import KEPT, KeptStore
+from cloudverge_client.servers.contact import Contact
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.reconnect import Link
+from cloudverge_client.servers.session import START_WAIT_S, Session
+from cloudverge_client.servers.tlserrors import Untrusted
+from cloudverge_client.space.cachefolder import CacheFolder
+from cloudverge_client.space.copiedfolder import Lineage, begin_anew
+from cloudverge_client.space.offlinenotes import OfflineNotes
+from cloudverge_client.space.ondevice import OnDevice
+from cloudverge_client.space.revoked import Eviction
+from cloudverge_client.space.salvage import save_files, try_salvage
+from cloudverge_client.space.stalls import Stalls
+from cloudverge_client.space.startup import OwnerPolicy, Sharing, Vfs, open_vfs
+from cloudverge_client.space.unsent import has_unsent, note_all_sent
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Unavailable
 from cloudverge_protocol.ids import PROTOCOL_VERSION, SpaceId
 from cloudverge_protocol.jsontext import readable
-from cloudverge_protocol.messages import Hello, Purge, SessionOpen, SessionReply
+from cloudverge_protocol.messages import Hello, SessionOpen, SessionReply
 
 RETRY_S: Final = 0.25
 DRAIN_S: Final = 5.0
 CLOSE_WAIT_S: Final = 5.0
 WATCH_EVERY_S: Final = 1.0
+REFUSED_S: Final = 2.0  # a mount that can start offline does so after failures for this long,
+SILENT_S: Final = 8.0  # or after this time without any answer
 COPIED: Final = "a copy of its folder is used by another mount: unmount and mount again"
 
 T = TypeVar("T")
@@ -74,6 +79,13 @@ async def patiently(action: Callable[[], Awaitable[T]], wait_s: float = START_WA
         await trio.sleep(RETRY_S)
 
 
+async def briefly(action: Callable[[], Awaitable[T]]) -> T:
+    """``patiently`` for a mount that can start offline. Raises Unavailable soon."""
+    with trio.move_on_after(SILENT_S):
+        return await patiently(action, REFUSED_S)
+    raise Unavailable(Code.TIMEOUT, "the servers do not answer")
+
+
 def sole_error(error: BaseException) -> BaseException:
     """The only error in an exception group of a nursery, for the message to the user; else the group itself."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
@@ -83,7 +95,11 @@ def sole_error(error: BaseException) -> BaseException:
 
 @dataclass(frozen=True)
 class SpaceUse:
-    """How a space is used. ``shown_as`` and ``program`` are shown to other devices."""
+    """How a space is used. ``shown_as`` and ``program`` are shown to other devices.
+
+    ``names``: see ``lastsession.name_of``. With any, the folder can start without the servers, and keeps pinned files.
+    ``limits`` replace the stored ones of the same names.
+    """
 
     owners: OwnerPolicy
     shown_as: str
@@ -93,18 +109,22 @@ class SpaceUse:
     is_strict: bool = False  # an fsync always needs the servers
     budgets: Budgets | None = None
     outlasts_sign_in: bool = False  # unsent changes wait for cv login
+    names: tuple[str, ...] = ()
+    limits: Mapping[str, int] = field(default_factory=dict)
 
 
 class OpenSpace:
     """One space from its opening to its end: ``await OpenSpace(...).run(work)``.
 
     ``locate`` gives the current addresses of the servers. ``ticket`` is the first ticket, and names the space.
+    With a spent one, auth was not reached, and the space starts offline at once.
     """
 
     vfs: Vfs
     content: Content
     session: Session
     meta: MetaClient
+    on_device: OnDevice | None = None  # with ``SpaceUse.names``
 
     def __init__(
         self,
@@ -116,7 +136,7 @@ class OpenSpace:
     ) -> None:
         self.identity = identity
         self.folder = folder
-        self.eviction = Eviction(folder.blocks)
+        self.eviction = Eviction(folder.blocks, self._was_restored)
         self.stalls = Stalls()
         self.failures: list[str] = []
         self.endpoints = locate(ticket)
@@ -124,6 +144,7 @@ class OpenSpace:
         self._locate = locate
         self._use = use
         self._lineage = Lineage(folder.path)
+        self._offline = OfflineNotes(folder.path, use.names)
         self._is_taken = False  # a copy of the folder has continued its session
         self._is_serving = False
         self._dead_work = ""
@@ -140,7 +161,25 @@ class OpenSpace:
                     await (self._give_way() if self._is_taken else self._serve(work))
                     nursery.cancel_scope.cancel()
         finally:
+            if self.on_device is not None:
+                self.on_device.close()
             self.folder.unlock()
+
+    async def evict(self, refusal: Denied) -> Denied:
+        """Auth has refused a start. Do what a running mount does then, and return the error for the user."""
+
+        async def let_go(_: trio.Nursery) -> None:
+            await self.eviction.run(self.folder.path, tuple, self.vfs, self.content, lambda *_: None)
+
+        if isinstance(refusal, SignedOut):
+            self._signed_out()
+        self.eviction.lost(refusal)
+        try:
+            await self.run(let_go)
+        except* CloudVergeError as errors:
+            _log.warning("unsent changes stay in the journal", reason=str(sole_error(errors)))
+            await self.eviction.forget_contents(self.folder.path)
+        return type(refusal)(refusal.code, self.eviction.reason or refusal.message)
 
     async def _serve(self, work: Callable[[trio.Nursery], Awaitable[None]]) -> None:
         self._is_serving = True
@@ -148,6 +187,8 @@ class OpenSpace:
             await life.start(self._live)
             await work(life)
             shipped = await self.ship(DRAIN_S)
+            if shipped and self.on_device is not None:
+                await self.on_device.finish()
             life.cancel_scope.cancel()
         await self._close(shipped and await self._ship_rest())
 
@@ -165,12 +206,14 @@ class OpenSpace:
                 Code.NO_SPACE, f"unsent changes cannot be saved in {recovery}: make room, and try again"
             )
         begin_anew(self.folder.path)
-        self._is_taken = False
+        self._is_taken, self._offline = False, OfflineNotes(self.folder.path, self._use.names)
 
     # --- the session and its identity --------------------------------------------------------------------
 
     async def _vet(self, reply: SessionReply) -> None:
-        self._is_taken = not self._lineage.follow(reply, self.session.history)
+        self._is_taken = not self._lineage.follow(reply, self.session.history, self._offline.last)
+        if not self._is_taken:
+            self._offline.opened(reply, self.session, self._ticket, self.identity.account)
         if self._is_taken and self._is_serving:
             self.eviction.headline = "this mount has stopped"
             self.eviction.lost(Denied(Code.FENCED, COPIED))
@@ -200,9 +243,21 @@ class OpenSpace:
             await self._ask_ticket()
         except SignedOut:
             if self._use.outlasts_sign_in:
-                self.eviction.is_signed_out = True
-                self.eviction.headline = "this mount has stopped until you sign in and mount again"
+                self._signed_out()
             raise
+
+    async def _was_restored(self) -> bool:
+        """Whether auth has another database than at the last opening of the session. True if it does not say."""
+        if (last := self._offline.last) is None or not last.ticket.history:
+            return False
+        try:
+            return await briefly(self.identity.history) != last.ticket.history
+        except CloudVergeError:
+            return True
+
+    def _signed_out(self) -> None:
+        self.eviction.is_signed_out = True
+        self.eviction.headline = "this mount has stopped until you sign in and mount again"
 
     def _address(self) -> tuple[str, int]:
         try:
@@ -212,49 +267,84 @@ class OpenSpace:
         return self.endpoints.metaserver
 
     async def _open(self, nursery: trio.Nursery) -> None:
-        use, tls, cache = self._use, self.endpoints.tls(), self.folder.path
-        contact = Contact()
+        use, tls, contact = self._use, self.endpoints.tls(), Contact()
         link = Link(
             self._address, self._hello, nursery, tls=tls, distrusted=self._distrusted, contact=contact
         )
-        meta = self.meta = MetaClient(link)
+        self.meta = MetaClient(link)
         space, host = SpaceId(self._ticket.space), readable(socket.gethostname())
         request = SessionOpen(
-            space, self.folder.cache_id(), host, readable(use.shown_as), use.read_only, shares=True
+            space,
+            self.folder.cache_id(),
+            host,
+            readable(use.shown_as),
+            use.read_only,
+            shares=True,
+            wants_spare=bool(use.names),
         )
-        session = self.session = Session(meta, request, entitled=self._is_entitled, contact=contact)
+        session = self.session = Session(
+            self.meta, request, entitled=self._is_entitled, contact=contact, vet=self._vet
+        )
         session.on_revoked(self.eviction.lost)
-        session.vet = self._vet
-        await session.open()
-        nursery.start_soon(self.keep, "session", session.run)
+        spare_ids = await self._open_session(session)
+        if spare_ids is None:
+            nursery.start_soon(self.keep, "session", session.run)
+        await self._open_files(tls, self._ticket.device_name or host, spare_ids)
+        if spare_ids is not None:
+            if not self.eviction.is_lost:  # only now can all parts hear of its opening
+                nursery.start_soon(self.keep, "session", session.run)
+        elif use.read_only and (self.vfs.status()["pending_entries"] or self.content.pending_files):
+            await session.take_lease()
+
+    async def _open_files(self, tls: ssl.SSLContext | None, device: str, spare_ids: range | None) -> None:
+        use, cache, meta, session = self._use, self.folder.path, self.meta, self.session
+        store = KeptStore(cache / KEPT) if use.names else None
 
         def make_content(sink: Sink) -> Content:
+            cluster, blocks = self.identity.cluster, self.folder.blocks
             self.content = Content(
-                meta,
-                session,
-                self.identity.cluster,
-                cache,
-                sink,
-                use.budgets,
-                tls=tls,
-                blocks=self.folder.blocks,
+                meta, session, cluster, cache, sink, use.budgets, tls=tls, blocks=blocks, kept=store
             )
             return self.content
 
-        vfs = self.vfs = await open_vfs(
-            cache, session, meta, make_content, use.owners, device_name=self._ticket.device_name or host
+        self.vfs = await open_vfs(
+            cache,
+            session,
+            meta,
+            make_content,
+            use.owners,
+            device_name=device,
+            is_strict=use.is_strict,
+            shows_past=use.shows_past and not session.confined,
+            sharing=None if session.alone else Sharing(session, meta, meta),
+            save_files=lambda vfs, inodes, folder: save_files(vfs, self.content, inodes, folder),
+            is_resumable=bool(use.names),
+            spare_ids=spare_ids,
         )
-        if use.shows_past and not session.confined:
-            vfs.show_past(lambda inos: meta.purge(Purge(space, session.session, inos)))
-        vfs.core.is_strict = use.is_strict
-        vfs.core.aside.save_files = partial(save_files, vfs, self.content)
-        if not session.alone:
-            leases = Leases(session, meta)
-            session.on_reopened(leases.reset)
-            vfs.share(leases, meta)
         session.on_reopened(self.content.reopened)
-        if use.read_only and (vfs.status()["pending_entries"] or self.content.pending_files):
-            await session.take_lease()
+        if store is not None:
+            self.on_device = OnDevice(self.vfs, self.content, store, cache, use.limits)
+            session.contact.on_change(lambda _: self._offline.note_use(session))
+
+    async def _open_session(self, session: Session) -> range | None:
+        """Returns the ids of the spare if the session was resumed instead."""
+        reply = None if self._use.is_strict else self._offline.reply_to_resume(reads=self._use.read_only)
+        if reply is None and self.eviction.is_lost:
+            raise Unavailable(Code.UNAVAILABLE, "this folder cannot be opened without the servers")
+        if reply is None:
+            await session.open()
+        elif self._ticket.is_spent:
+            why = Unavailable(Code.UNREACHABLE, "the auth server could not be reached")
+            return self._offline.resume(session, reply, why)
+        else:
+            try:
+                await briefly(partial(session.open, 0))
+            except Unavailable as error:
+                if not session.is_open:
+                    return self._offline.resume(session, reply, error)
+                await session.open()
+        self._offline.note_use(session)
+        return None
 
     # --- background --------------------------------------------------------------------------------------
 
@@ -265,6 +355,8 @@ class OpenSpace:
                 await nursery.start(self.keep, "content", self.content.run)
                 await nursery.start(self.keep, "vfs", self.vfs.run)
                 nursery.start_soon(self._watch)
+                if self.on_device is not None:
+                    nursery.start_soon(self.on_device.run)
                 task_status.started()
         self.eviction.life_ended.set()
 
@@ -338,6 +430,7 @@ class OpenSpace:
             if not self.eviction.reason:
                 await self.vfs.aclose()
                 await self.content.aclose()
+                self._offline.note_use(self.session)
                 if shipped:
                     note_all_sent(self.folder.path)
                     self._lineage.end()

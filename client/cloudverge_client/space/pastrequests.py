@@ -8,20 +8,21 @@ UTF-8 are escaped as in Python file names. Each answer is one JSON object.
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import asdict
 
-from cloudverge_mount.journal.merging.programfiles import LOGS
-from cloudverge_mount.metadata.momentnames import exact_time, just_before
-from cloudverge_mount.metadata.virtualfolders import path_of, snapshots_in
-from cloudverge_mount.operations.filesystem import Caller
-from cloudverge_mount.operations.keeping import keep_state
-from cloudverge_mount.operations.pastfiles import PastFiles, Source, shown
-from cloudverge_mount.operations.restore import PLAIN, Job, Manner, Restoring, may_be_database
-from cloudverge_mount.operations.undo import Undo
-from cloudverge_mount.operations.vfs import Vfs
-from cloudverge_mount.servers.metaserver import MetaClient
+from cloudverge_client.history.pastfiles import PastFiles, Source, shown
+from cloudverge_client.history.restore import PLAIN, Job, Manner, Restoring, may_be_database
+from cloudverge_client.history.undo import Undo
+from cloudverge_client.journal.merging.programfiles import LOGS
+from cloudverge_client.metadata.momentnames import exact_time, just_before
+from cloudverge_client.metadata.virtualfolders import path_of, snapshots_in
+from cloudverge_client.operations.filesystem import Caller
+from cloudverge_client.operations.keeping import keep_state
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused, make_error
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode
@@ -35,6 +36,19 @@ LEFT_MAX: Final = 20  # paths in the message of an incomplete restore
 _TOLD: Final = {"rewrite": "replace", "link": "restore"}
 
 Answer = dict[str, Any]
+
+
+async def _for_a_guest(handler: Callable[[Answer], Awaitable[Answer]], request: Answer) -> Answer:
+    """The servers answer a guest as if there were no such folder."""
+    try:
+        return await handler(request)
+    except Refused as error:
+        if error.code != Code.NOT_FOUND:
+            raise
+        raise Refused(
+            Code.NOT_FOUND,
+            "only the owners and editors of a whole space see its earlier states: ask one of them",
+        ) from None
 
 
 class PastRequests:
@@ -53,6 +67,8 @@ class PastRequests:
             "retention": self._retention,
             "purge": self._purge,
         }
+        if vfs.core.rights.confined:
+            self.handlers = {name: partial(_for_a_guest, each) for name, each in self.handlers.items()}
 
     def _restoring(self, manner: Manner = PLAIN) -> Restoring:
         return Restoring(self._core, self._vfs.names, self._vfs.listing, manner)

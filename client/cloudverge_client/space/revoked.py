@@ -1,10 +1,12 @@
 """What a mount does when its right to the space has been taken away: it lets go of everything it was given.
 
-In this order: requests of the kernel fail from now on (``REVOKED``), the kernel forgets what it had cached, background
-work ends, what was not shipped is kept for its author (``salvage``), and all that the cache folder holds of the
-space is removed. The mountpoint stays, answering EACCES, so that nobody writes into the bare folder below it.
+In this order: starts without the servers are barred, requests of the kernel fail (``REVOKED``), the kernel forgets what
+it had cached, background work ends, what was not shipped is kept for its author (``salvage``), and all that the cache
+folder holds of the space is removed. The mountpoint stays, answering EACCES, so that nobody writes into the bare folder
+below it.
 
-If only the sign-in has ended, or ``salvage`` fails, the journal and the spill stay for the next mount.
+If only the sign-in has ended, or ``salvage`` fails, the journal and the spill stay for the next mount. If the servers
+were restored since the last session, pinned files are saved, too (``lastcopies``).
 
 What had been read before cannot be unread; this is for an honest mount. Must never ship or apply anything.
 """
@@ -18,23 +20,38 @@ from typing import Final
 import structlog
 import trio
 
-from cloudverge_mount.filedata.content import Content
-from cloudverge_mount.operations.vfs import Vfs
-from cloudverge_mount.process.salvage import try_salvage
+from cloudverge_client.filedata.content import Content
+from cloudverge_client.pins.pinlist import PINS
+from cloudverge_client.pins.store import KEPT
+from cloudverge_client.space import lastsession
+from cloudverge_client.space.lastcopies import save_pinned
+from cloudverge_client.space.salvage import try_salvage
+from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied
 
 _log = structlog.get_logger()
 
-GIVEN: Final = ("replica.sqlite3", "replica.sqlite3-wal", "replica.sqlite3-shm", "journal", "spill", "blocks")
+DATABASE: Final = tuple(f"replica.sqlite3{suffix}" for suffix in ("", "-wal", "-shm", "-before", "-copying"))
+GIVEN: Final = (*DATABASE, "journal", "spill", "blocks")
 UNWIND_S: Final = 5.0  # for background work that was cancelled
 
 Drop = Callable[[list[int], list[tuple[int, bytes]]], None]
 
 
-class Eviction:
-    """``lost`` when the right is gone; ``run`` beside the mount does the rest; ``reason`` tells people."""
+async def _never() -> bool:
+    return False
 
-    def __init__(self, blocks: Path | None = None) -> None:
+
+class Eviction:
+    """``lost`` when the right is gone; ``run`` beside the mount does the rest; ``reason`` tells people.
+
+    ``was_restored``: whether the servers may have been restored from a backup since the last session.
+    """
+
+    def __init__(
+        self, blocks: Path | None = None, was_restored: Callable[[], Awaitable[bool]] = _never
+    ) -> None:
+        self._was_restored = was_restored
         self.reason = ""
         self.headline = "your right to this space has ended"
         self.is_signed_out = False  # the user has the right, and can sign in again
@@ -49,6 +66,11 @@ class Eviction:
         """The right to the space has been taken away, as auth says."""
         self._error = error
         self._noted.set()
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether ``lost`` was called."""
+        return self._error is not None
 
     async def unless_lost(self, action: Callable[[], Awaitable[None]]) -> None:
         """Do ``action``, which may wait for background work; raises Denied if the right is gone, or goes meanwhile."""
@@ -72,6 +94,7 @@ class Eviction:
         error = self._error
         assert error is not None
         self.reason = reason = f"{self.headline}: {error.message}"
+        lastsession.bar(cache)
         listed = bar()
         inodes, names = vfs.cached_by_kernel()
         drop([*inodes, *listed], names)  # first: until then the kernel answers by itself
@@ -83,15 +106,36 @@ class Eviction:
         if not self.is_signed_out:
             folder, is_saved = try_salvage(vfs, content, cache / "recovery", error)
         stays = not is_saved and await _keep_unsent(vfs, content)
+        pinned, may_go = None, True
+        if await self._has_last_copies(cache):
+            pinned, may_go = await save_pinned(cache / KEPT, vfs.known_paths, cache / "recovery")
         await content.aclose()
         vfs.abandon()
-        given = [] if stays else [cache / name for name in GIVEN]
-        await trio.to_thread.run_sync(_remove, [*given, self._blocks or cache / "blocks"])
+        given = [] if stays else [cache / name for name in GIVEN if may_go or name not in DATABASE]
+        await trio.to_thread.run_sync(_remove, given)
+        await self._forget_contents(cache, pinned_too=may_go)
         _log.critical("the right to the space is lost", reason=error.message, kept=str(folder or ""))
         if stays:
             self.reason = f"{reason}; unsent changes are kept in {cache} for the next mount"
         elif folder:
             self.reason = f"{reason}; what was not stored is kept in {folder}"
+        if not may_go:
+            self.reason += f"; the servers were restored, and pinned files could not be saved: keep {cache}"
+        elif pinned:
+            self.reason += f"; the servers were restored from a backup, so pinned files are saved in {pinned}"
+
+    async def forget_contents(self, cache: Path) -> None:
+        """Instead of ``run``, for a folder that cannot be opened."""
+        await self._forget_contents(cache, pinned_too=not await self._has_last_copies(cache))
+
+    async def _has_last_copies(self, cache: Path) -> bool:
+        return await trio.Path(cache / KEPT).exists() and await self._was_restored()
+
+    async def _forget_contents(self, cache: Path, *, pinned_too: bool) -> None:
+        """Remove cached and pinned bytes. The pins themselves wait for a user who can sign in again."""
+        lastsession.bar(cache)
+        pins = [cache / KEPT, *([] if self.is_signed_out else [cache / PINS])] if pinned_too else []
+        await trio.to_thread.run_sync(_remove, [self._blocks or cache / "blocks", *pins])
 
 
 async def _keep_unsent(vfs: Vfs, content: Content) -> bool:

@@ -18,17 +18,18 @@ from typing import Final
 
 import structlog
 
-from cloudverge_mount.filedata.content import Content
-from cloudverge_mount.filedata.interface import Spilled
-from cloudverge_mount.journal.refused import write_changes
-from cloudverge_mount.localdisk import sync_path, sync_tree
-from cloudverge_mount.operations.vfs import Vfs
+from cloudverge_client.filedata.content import Content
+from cloudverge_client.filedata.interface import Spilled
+from cloudverge_client.journal.refused import write_changes
+from cloudverge_client.localdisk import sync_path, sync_tree
+from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.operations import Write
 
 NOT_SHIPPED: Final = "-not-shipped"
+BEFORE_RESTORE: Final = "-pinned-before-restore"
 
 _log = structlog.get_logger()
 
@@ -65,10 +66,15 @@ def try_salvage(
 
 
 def saved_instead(cache: Path) -> list[str]:
-    """A line for ``cv status`` about each folder of ``salvage`` that the user has not deleted."""
+    """A line for ``cv status`` about each folder of ``salvage`` or ``lastcopies`` that the user has not deleted."""
     return [
-        f"changes were not sent; they are saved in {path}: delete this folder when you do not need them"
+        f"changes were not sent, because access had ended or a copy of this mount was used; they are saved in {path}: "
+        "delete this folder when you do not need them. Its files have the bytes that you wrote, and zeroes for the rest"
         for path in sorted(cache.glob(f"recovery/*{NOT_SHIPPED}"))
+    ] + [
+        f"access ended after the servers were restored from a backup, which may lack your pinned files; they are saved "
+        f"in {path}: move them to a safe place, then delete this folder"
+        for path in sorted(cache.glob(f"recovery/*{BEFORE_RESTORE}"))
     ]
 
 

@@ -6,46 +6,65 @@
 import contextlib
 import json
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
-from cloudverge_mount.filedata.interface import FileData, Sink
-from cloudverge_mount.journal import recovery
-from cloudverge_mount.journal.accept import Ledger
-from cloudverge_mount.journal.amend import uncommitted
-from cloudverge_mount.journal.conflictlist import ConflictList
-from cloudverge_mount.journal.order import Held
-from cloudverge_mount.journal.rebuild import Gate, Rebase
-from cloudverge_mount.journal.reconcile import Others
-from cloudverge_mount.journal.records import FORMAT, HeaderRecord
-from cloudverge_mount.journal.recovery import CatchUp, FeedSource
-from cloudverge_mount.journal.refused import Aside
-from cloudverge_mount.journal.replay import Replay, Verdicts, read_journal
-from cloudverge_mount.journal.segments import Journal
-from cloudverge_mount.journal.sender import BatchTarget, Shipper
-from cloudverge_mount.metadata.cache import Rows
-from cloudverge_mount.metadata.database import Replica
-from cloudverge_mount.metadata.databasewriter import ReplicaWriter
-from cloudverge_mount.metadata.loader import Loader, TreeSource
-from cloudverge_mount.metadata.workingset import NotLoaded
-from cloudverge_mount.operations.conflictcopies import label_now
-from cloudverge_mount.operations.contentport import ContentPort
-from cloudverge_mount.operations.context import Core, OwnerPolicy
-from cloudverge_mount.operations.nameless import freed
-from cloudverge_mount.operations.openfiles import WAITED
-from cloudverge_mount.operations.vfs import Vfs
-from cloudverge_mount.servers.sessioninfo import Rights
-from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code
+from cloudverge_client.filedata.interface import FileData, Sink
+from cloudverge_client.journal import recovery
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.amend import uncommitted
+from cloudverge_client.journal.conflictlist import ConflictList
+from cloudverge_client.journal.rebuild import Gate, Rebase
+from cloudverge_client.journal.reconcile import Others
+from cloudverge_client.journal.records import FORMAT, HeaderRecord
+from cloudverge_client.journal.recovery import CatchUp, FeedSource
+from cloudverge_client.journal.refused import Aside
+from cloudverge_client.journal.replay import Replay, Verdicts, read_journal, torn_save
+from cloudverge_client.journal.segments import Journal
+from cloudverge_client.journal.sender import BatchTarget, Shipper
+from cloudverge_client.metadata.cache import Rows
+from cloudverge_client.metadata.database import Replica
+from cloudverge_client.metadata.databasewriter import UNBUILT, ReplicaWriter
+from cloudverge_client.metadata.loader import Loader, TreeSource
+from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.contentport import ContentPort
+from cloudverge_client.operations.context import Behaviour, Core, OwnerPolicy
+from cloudverge_client.operations.nameless import freed
+from cloudverge_client.operations.openfiles import WAITED, Handles
+from cloudverge_client.servers.leases import LeaseHolder, Leases, LeaseSource
+from cloudverge_client.servers.sessioninfo import Rights, Standing
+from cloudverge_client.servers.soleuse import SoleUse
+from cloudverge_client.sharing.conflictcopies import label_now
+from cloudverge_client.sharing.sharedlocks import LockSource
+from cloudverge_client.space import offlinestart
+from cloudverge_client.space.unsent import has_unsent
+from cloudverge_client.space.vfs import Vfs
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
+from cloudverge_protocol.messages import Purge
 from cloudverge_protocol.operations import ChunkDone, Reap
+from cloudverge_protocol.touched import Touched
 
-__all__ = ["Meta", "OwnerPolicy", "Vfs", "open_vfs"]
+__all__ = ["Meta", "OwnerPolicy", "Sharing", "Vfs", "open_vfs"]
 
 
 class Meta(TreeSource, BatchTarget, FeedSource, Protocol):
     """The part of the metaserver's client that ``Vfs`` needs."""
+
+    async def purge(self, request: Purge) -> object: ...
+
+
+class Sharing(NamedTuple):
+    """What a mount needs if other mounts can change the space, too."""
+
+    session: Standing
+    leases: LeaseSource
+    locks: LockSource
+
+
+SaveFiles = Callable[[Vfs, Collection[InodeId], Path], None]
 
 
 async def open_vfs(
@@ -57,13 +76,24 @@ async def open_vfs(
     *,
     clock_ns: Callable[[], int] = time.time_ns,
     device_name: str = "",
+    is_strict: bool = False,
+    shows_past: bool = False,
+    sharing: Sharing | None = None,
+    save_files: SaveFiles = lambda vfs, inodes, folder: None,
+    is_resumable: bool = False,
+    spare_ids: range | None = None,
 ) -> Vfs:
     """Restore the state in the cache folder, and make the file system ready. ``make_content(sink)`` creates Content.
 
     The session must be open, and ``Content.run`` must start only afterwards, followed by ``vfs.run``.
+    ``save_files`` saves the bytes of changes that are set aside. See ``Behaviour`` for the other options.
+    With ``spare_ids``, the session was resumed with these ids instead, and the start needs no server.
     """
-    start = _Start(cache_dir, session, meta, device_name)
+    behaviour = Behaviour(device_name, is_strict, shows_past, is_resumable)
+    start = _Start(cache_dir, session, meta, behaviour, sharing, save_files)
     try:
+        if spare_ids is not None:
+            return await start.resume(make_content, owners, clock_ns, spare_ids)
         return await start.open(make_content, owners, clock_ns)
     except BaseException:
         start.close()
@@ -73,8 +103,16 @@ async def open_vfs(
 class _Start:
     """The steps of ``recovery`` over one cache folder."""
 
-    def __init__(self, cache_dir: Path, rights: Rights, meta: Meta, device_name: str) -> None:
-        self._device_name = device_name
+    def __init__(
+        self,
+        cache_dir: Path,
+        rights: Rights,
+        meta: Meta,
+        behaviour: Behaviour,
+        sharing: Sharing | None,
+        save_files: SaveFiles,
+    ) -> None:
+        self._behaviour, self._sharing, self._save_files = behaviour, sharing, save_files
         self._rights = rights
         self._meta = meta
         self._cache_dir = cache_dir
@@ -84,6 +122,8 @@ class _Start:
         self._numbers: dict[int, int] = {}
         self._replica: Replica | None = None
         self._seen = -1  # the mount knew all changes up to this seq; -1: unknown
+        self._hidden: Touched | None = None  # see ``offlinestart``
+        self._synced = 0  # the position up to which the journal is durable
 
     def close(self) -> None:
         """Close the files after a failed start, without changing the folder."""
@@ -99,10 +139,10 @@ class _Start:
         replica, others = await self._open_replica(catch_up)
         position = int(replica.state("position") or 0)
         ledger = Ledger(Rows(replica), self._journal, self._rights)
-        port = ContentPort(ledger)
-        vfs = self._assemble(ledger, port, catch_up, owners, clock_ns, self._seen)
-        ledger.writes.content = vfs.core.content = make_content(port)
+        vfs = self._assemble(ledger, catch_up, owners, clock_ns, self._seen)
+        ledger.writes.content = vfs.core.content = make_content(ContentPort(vfs.core))
         replay = recovery.replay_into(ledger, vfs.core.content, self._verdicts, position)
+        replay.doubtful.inodes.update(offlinestart.hidden_in(replica))
         if not others.is_complete:
             await catch_up.compare(others, ledger, self._seen)
         recovery.forget_clean(ledger)
@@ -116,7 +156,55 @@ class _Start:
         await self._load_root(vfs.core)
         with contextlib.suppress(CloudVergeError):  # a full disk; ``ReplicaWriter`` tries again
             await vfs.core.writer.write()  # after a kill now, later changes must not look like conflicts
+        recovery.drop_fallback(self._path)
+        vfs.recovered()
         return vfs
+
+    async def resume(
+        self,
+        make_content: Callable[[Sink], FileData],
+        owners: OwnerPolicy,
+        clock_ns: Callable[[], int],
+        spare_ids: range,
+    ) -> Vfs:
+        """``open`` without the servers: the local database is taken as it is, and the journal continues it."""
+        read_journal(self._journal, self._verdicts)
+        replica = self._replica = recovery.open_replica(self._path)
+        if not recovery.belongs(replica, self._rights, self._journal, any_history=True):
+            raise self._needs_servers("has no usable list of your files")
+        self._numbers = {int(k): v for k, v in json.loads(replica.state("numbers") or "{}").items()}
+        self._seen, known, spare = int(replica.state("seq") or 0), self._known(), self._rights.incarnation
+        if spare_ids and any(number for each, number in known.items() if each > spare):
+            raise self._needs_servers("was last used by an earlier version of CloudVerge")
+        catch_up, position = CatchUp(self._rights, self._meta), int(replica.state("position"))
+        catch_up.resume(known)
+        ledger = Ledger(Rows(replica), self._journal, self._rights)
+        ledger.entries.number = known.get(spare, 0)
+        vfs = self._assemble(ledger, catch_up, owners, clock_ns, self._seen)
+        core = vfs.core
+        ledger.writes.content = core.content = make_content(ContentPort(core))
+        replay = recovery.replay_into(ledger, core.content, self._verdicts, position)
+        recovery.forget_clean(ledger)
+        offlinestart.skip_used_ids(ledger, spare_ids)
+        self._hidden = await offlinestart.continue_rows(core, replay, position)
+        if core.rows.node(ROOT_INODE) is None:
+            raise self._needs_servers("has no usable list of your files")
+        self._drop_orphans(core)
+        offlinestart.forget_ended(core)
+        core.contact_changed(is_away=True)
+        with contextlib.suppress(CloudVergeError):  # a full disk; ``Vfs`` tries again
+            await core.writer.write()
+            ledger.writes.retry()
+        ledger.drop_dead_spill()
+        vfs.recovered()
+        return vfs
+
+    def _needs_servers(self, why: str) -> Unavailable:
+        return Unavailable(
+            Code.UNREACHABLE,
+            f"{self._rights.contact.reason}; {self._cache_dir} {why}, so this mount cannot start offline. "
+            "Unsent changes stay there: mount again when the servers can be reached",
+        )
 
     async def _open_replica(self, catch_up: CatchUp) -> tuple[Replica, Others]:
         """The local database, and what others have done since then."""
@@ -124,6 +212,8 @@ class _Start:
         if recovery.belongs(
             replica, self._rights, self._journal, any_history=self._verdicts.may_have_unsent()
         ):
+            if self._behaviour.is_resumable and has_unsent(self._cache_dir):
+                recovery.keep_fallback(replica)
             self._numbers = {int(k): v for k, v in json.loads(replica.state("numbers") or "{}").items()}
             self._seen = int(replica.state("seq") or 0)
             is_restored = replica.state("history") != self._rights.history
@@ -168,21 +258,36 @@ class _Start:
     def _assemble(
         self,
         ledger: Ledger,
-        port: ContentPort,
         catch_up: CatchUp,
         owners: OwnerPolicy,
         clock_ns: Callable[[], int],
         seq: int,
     ) -> Vfs:
-        gate = Gate()
-        writer = ReplicaWriter(ledger.rows, lambda: self._state(ledger, vfs), ledger.trim)
-        loader = Loader(ledger.rows, self._meta, self._rights.space, writer.relief)
+        """Lower parts call upper ones through functions that name ``vfs``, which exists before any call."""
+
+        def holder() -> LeaseHolder:
+            assert vfs.recalls is not None
+            return vfs.recalls
+
+        def save_files(inodes: Collection[InodeId], folder: Path) -> None:
+            self._save_files(vfs, inodes, folder)
+
+        def purge(inos: tuple[InodeId, ...]) -> Awaitable[object]:
+            return self._meta.purge(Purge(self._rights.space, self._rights.session, inos))
+
+        gate, handles, sharing = Gate(), Handles(), self._sharing
+        sync = (lambda: self._sync_journal(vfs.core)) if self._behaviour.is_resumable else None
+        writer = ReplicaWriter(ledger.rows, lambda: self._state(ledger, vfs), ledger.trim, sync)
+        loader = Loader(ledger.rows, self._meta, self._rights.space, writer.relief, (owners.uid, owners.gid))
         rebase = Rebase(ledger, loader, writer)
-        aside = Aside(ledger, rebase, gate, self._cache_dir / "recovery")
-        shipper = Shipper(ledger, self._meta, aside.entry)
-        core = port.core = Core(ledger, loader, writer, shipper, aside, gate, owners, clock_ns)
-        core.device_name = self._device_name or core.device_name
-        vfs = Vfs(core, rebase, catch_up, ConflictList(self._cache_dir), seq)
+        aside = Aside(ledger, rebase, gate, self._cache_dir / "recovery", save_files, handles.fail)
+        shipper = Shipper(ledger, self._meta, aside.entry, lambda: vfs.secure())
+        shared = (Leases(sharing.session, sharing.leases, holder), sharing.locks) if sharing else None
+        leases = shared[0] if shared else SoleUse()
+        core = Core(
+            ledger, loader, writer, shipper, aside, gate, handles, leases, owners, self._behaviour, clock_ns
+        )
+        vfs: Vfs = Vfs(core, rebase, catch_up, ConflictList(self._cache_dir), seq, shared, purge)
         self._connect(vfs)
         return vfs
 
@@ -191,10 +296,19 @@ class _Start:
         ledger, shipper = vfs.core.ledger, vfs.core.shipper
         ledger.outbox.on_push = shipper.wake
         ledger.writes.on_freed = partial(freed, vfs.core)
-        shipper.on_committed = vfs.changes.note_seq
         self._rights.on_claim(ledger.quota.claims)
         self._rights.on_reopened(vfs.reopened)
         self._rights.on_seq(vfs.seq_is)
+
+    async def _sync_journal(self, core: Core) -> None:
+        """With the spill, so that the database has no rename of a file whose bytes a power cut takes."""
+        end = self._journal.end
+        if end != self._synced:
+            with contextlib.suppress(CloudVergeError):  # cv status shows it
+                await core.disk.sync()
+                self._synced = end
+                if core.rights.contact.is_away:
+                    await core.ledger.writes.free_covered(core.disk.sync)
 
     def _state(self, ledger: Ledger, vfs: Vfs) -> dict[str, Any]:
         """The state of the mount that the local database contains."""
@@ -207,6 +321,7 @@ class _Start:
             "position": ledger.journal.end,
             "seq": vfs.changes.seq,
             "numbers": json.dumps(dict(sorted(numbers.items())[-16:])),
+            UNBUILT: offlinestart.stored_form(ledger.unbuilt, self._hidden),
         }
 
     # --- rebuilding --------------------------------------------------------------------------------------
@@ -234,7 +349,7 @@ class _Start:
             kept = await vfs.copies.restore(others)
             await vfs.changes.fit_own(others, label_now(core.clock_ns()), {}, kept)
         core.doubt()
-        if not core.is_doubtful and not must_reconcile:
+        if not core.cover.is_doubtful and not must_reconcile:
             vfs.changes.seq = others.seq
         self._drop_orphans(core)
         for ino in list(ledger.pendings):
@@ -245,10 +360,7 @@ class _Start:
             ledger.writes.forget_content(ino)
         for ino, number in replay.torn.items():
             if await vfs.rebase.load_whole(ino) and not self._has_ended(core, ino):
-                why = (
-                    f"inode {ino} is as before its last save, because the local disk lacks some of its bytes"
-                )
-                await self._set_lost_aside(core, ino, ChunkFault(Code.DAMAGED, why), number)
+                await self._set_lost_aside(core, ino, torn_save(ino), number)
         for ino, said in replay.last.items():
             if await vfs.rebase.load_whole(ino):
                 ledger.show_last(ino, said)
@@ -277,14 +389,8 @@ class _Start:
 
     async def _set_lost_aside(self, core: Core, ino: InodeId, error: CloudVergeError, since: int = 0) -> None:
         """Set aside the operations that wait for lost bytes of this file, from spill number ``since`` on."""
-        waiting: Iterable[Held] = [
-            held
-            for held in core.holding.held.values()
-            if ino in held.sources and not 0 < held.sources[ino] < since
-        ]
-        await core.aside.held(waiting, error)
-        core.aside.fail([ino], error)
-        core.aside.reasons.append(f"bytes of a closed file were lost: {error.message}")
+        await core.aside.held(core.holding.waiting_since(ino, since), error)
+        core.aside.lost(ino, error)
 
     def _note_high_water(self, core: Core) -> None:
         """Record the committed entries of each incarnation, which the metaserver forgets when it is closed."""

@@ -38,10 +38,10 @@ def _journal_end(folder: Path) -> bytes:
 
 def _finds_unsent(folder: Path) -> bool:
     # These are slow to import, and cv status and cvumount seldom need them.
-    from cloudverge_mount.journal import records
-    from cloudverge_mount.journal.outbox import entry_of, item_of
-    from cloudverge_mount.journal.replay import Verdicts
-    from cloudverge_mount.journal.segments import records_in
+    from cloudverge_client.journal import records
+    from cloudverge_client.journal.outbox import entry_of, item_of
+    from cloudverge_client.journal.replay import Verdicts
+    from cloudverge_client.journal.segments import records_in
     from cloudverge_protocol.codec import decode
     from cloudverge_protocol.operations import ChunkDone, Reap
 

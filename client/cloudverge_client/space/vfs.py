@@ -1,38 +1,40 @@
 """The class that implements ``filesystem.FileSystem``, with its background tasks."""
 
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
-from functools import partial
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import structlog
 import trio
 
-from cloudverge_mount.filedata.interface import Spilled
-from cloudverge_mount.journal.conflictlist import ConflictList
-from cloudverge_mount.journal.order import Held
-from cloudverge_mount.journal.outbox import entry_of
-from cloudverge_mount.journal.rebuild import Rebase
-from cloudverge_mount.journal.recovery import CatchUp
-from cloudverge_mount.metadata.knownpaths import KnownPaths
-from cloudverge_mount.operations.attributes import Attributes
-from cloudverge_mount.operations.conflictcopies import ConflictCopies
-from cloudverge_mount.operations.context import Core
-from cloudverge_mount.operations.copyrange import Copying
-from cloudverge_mount.operations.defragment import Defragment
-from cloudverge_mount.operations.files import Files
-from cloudverge_mount.operations.holes import Holes
-from cloudverge_mount.operations.listing import Listing
-from cloudverge_mount.operations.locking import Locking
-from cloudverge_mount.operations.locktable import MountLocks
-from cloudverge_mount.operations.names import Names
-from cloudverge_mount.operations.recalls import KernelCaches, Recalls
-from cloudverge_mount.operations.remotechanges import RemoteChanges
-from cloudverge_mount.operations.sharedlocks import LockSource, SharedLocks
-from cloudverge_mount.operations.successors import Successors, TranslatedCaches
-from cloudverge_mount.operations.trashfolder import TrashFolder
-from cloudverge_mount.operations.xattrs import Xattrs
-from cloudverge_mount.servers.leases import Leases
+from cloudverge_client.filedata.interface import Spilled
+from cloudverge_client.history.trashfolder import TrashFolder
+from cloudverge_client.journal.conflictlist import ConflictList
+from cloudverge_client.journal.order import Held
+from cloudverge_client.journal.outbox import entry_of
+from cloudverge_client.journal.rebuild import Rebase
+from cloudverge_client.journal.recovery import CatchUp
+from cloudverge_client.journal.subscribers import Subscriber
+from cloudverge_client.metadata.knownpaths import KnownPaths
+from cloudverge_client.operations.attributes import Attributes
+from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.copyrange import Copying
+from cloudverge_client.operations.defragment import Defragment
+from cloudverge_client.operations.files import Files
+from cloudverge_client.operations.holes import Holes
+from cloudverge_client.operations.listing import Listing
+from cloudverge_client.operations.locking import Locking
+from cloudverge_client.operations.locktable import MountLocks
+from cloudverge_client.operations.names import Names
+from cloudverge_client.operations.xattrs import Xattrs
+from cloudverge_client.pins.listings import Listings
+from cloudverge_client.servers.leases import Leases
+from cloudverge_client.sharing.conflictcopies import ConflictCopies
+from cloudverge_client.sharing.recalls import KernelCaches, Recalls
+from cloudverge_client.sharing.remotechanges import RemoteChanges
+from cloudverge_client.sharing.securing import secure
+from cloudverge_client.sharing.sharedlocks import LockSource, SharedLocks
+from cloudverge_client.sharing.successors import Successors, TranslatedCaches
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.operations import Entry
@@ -45,94 +47,100 @@ _log = structlog.get_logger()
 
 
 class Vfs:
-    """The file system. Each call is a method of the class for its family. ``open_vfs`` creates it."""
+    """The file system. Each call is a method of the class for its family. ``open_vfs`` creates it.
+
+    ``shared`` is None if no other mount can change the space. ``purge`` removes inodes from the history.
+    """
 
     def __init__(
-        self, core: Core, rebase: Rebase, catch_up: CatchUp, conflicts: ConflictList, seq: int
+        self,
+        core: Core,
+        rebase: Rebase,
+        catch_up: CatchUp,
+        conflicts: ConflictList,
+        seq: int,
+        shared: tuple[Leases, LockSource] | None,
+        purge: Callable[[tuple[InodeId, ...]], Awaitable[object]],
     ) -> None:
-        self.core = core
+        self.core, self.rebase = core, rebase
+        self.leases = shared[0] if shared else None
+        self._locks = shared and SharedLocks(core, *shared, lambda key, owner: self.locking.lost(key, owner))
+        self.locking: Locking = Locking(core, self._locks or MountLocks())
         self.names = names = Names(core)
+        self.listing = listing = Listing(core)
+        self._defragment = Defragment(core)
+        attributes, files = Attributes(core), Files(core, names, self.locking, self._defragment)
+        trash = TrashFolder(core, names, attributes, files, listing, purge) if core.shows_past else None
+        self._offer_names(names, attributes, listing, trash)
+        self._offer_files(files, trash)
+        self.copies = ConflictCopies(core, files)
+        self.changes = RemoteChanges(core, rebase, catch_up, self.copies, conflicts, seq, self.locking.expose)
+        self.recalls: Recalls | None = None
+        if self.leases is not None and self._locks is not None:
+            self.recalls = Recalls(core, self.leases, self._locks, self.changes, self.cached_by_kernel)
+        self.successors = Successors(self)
+        self.listings = Listings(core)
+        core.subscribers.add(self.changes)
+        core.subscribers.add(self.listings)
+        core.rights.contact.on_change(lambda is_away: self.locking.expose())
+
+    def _offer_names(
+        self, names: Names, attributes: Attributes, listing: Listing, trash: TrashFolder | None
+    ) -> None:
         self.lookup, self.forget = names.lookup, names.forget
         self.mknod, self.mkdir, self.symlink, self.link = names.mknod, names.mkdir, names.symlink, names.link
-        self.unlink, self.rmdir, self.rename = names.unlink, names.rmdir, names.rename
-        self.rename_with_whiteout = names.rename_with_whiteout
-        attributes = Attributes(core)
-        self.getattr, self.setattr, self.readlink = (
-            attributes.getattr,
-            attributes.setattr,
-            attributes.readlink,
-        )
-        self.access, self.statfs = attributes.access, attributes.statfs
-        self.locking = locking = Locking(core, MountLocks())
-        self.getlk, self.setlk = locking.getlk, locking.setlk
-        files = Files(core, names, locking)
-        self.create, self.tmpfile, self.open, self.release = (
-            files.create,
-            files.tmpfile,
-            files.open,
-            files.release,
-        )
-        self._defragment = Defragment(core, files)
-        self.read, self.views, self.write = files.read, files.views, self._defragment.write
-        self.flush, self.fsync = files.flush, files.fsync
-        holes = Holes(core)
-        self.lseek, self.fallocate = holes.lseek, holes.fallocate
-        self.copy_file_range = Copying(core).copy_file_range
-        self.listing = listing = Listing(core)
+        self.unlink, self.rename = (trash or names).unlink, (trash or names).rename
+        self.rmdir, self.rename_with_whiteout = names.rmdir, names.rename_with_whiteout
+        self.getattr, self.setattr = attributes.getattr, (trash or attributes).setattr
+        self.readlink, self.access, self.statfs = attributes.readlink, attributes.access, attributes.statfs
         self.opendir, self.releasedir, self.fsyncdir = listing.opendir, listing.releasedir, listing.fsyncdir
         self.readdir, self.listdir = listing.readdir, listing.listdir
-        xattrs = Xattrs(core)
+        self.xattrs = xattrs = Xattrs(self.core)
         self.getxattr, self.listxattr = xattrs.getxattr, xattrs.listxattr
         self.setxattr, self.removexattr = xattrs.setxattr, xattrs.removexattr
-        self.rebase = rebase
-        self.copies = ConflictCopies(core, files)
-        self.changes = RemoteChanges(core, rebase, catch_up, self.copies, conflicts, seq)
-        self.changes.expose_locks = locking.expose
-        core.rights.contact.on_change(lambda is_away: locking.expose())
-        core.catch_up = lambda: self.changes.until(core.rights.seq_now)
-        self.leases: Leases | None = None
-        self._recalls: Recalls | None = None
-        self.successors = Successors(self)
-        core.on_succeeded = self.successors.add
 
-    def share(self, leases: Leases, source: LockSource) -> None:
-        """Other mounts can change the space, too."""
+    def _offer_files(self, files: Files, trash: TrashFolder | None) -> None:
+        self.create, self.open = (trash or files).create, (trash or files).open
+        self.tmpfile, self.release = files.tmpfile, files.release
+        self.read, self.views, self.write = files.read, files.views, files.write
+        self.flush, self.fsync = files.flush, files.fsync
+        self.getlk, self.setlk = self.locking.getlk, self.locking.setlk
+        holes = Holes(self.core)
+        self.lseek, self.fallocate = holes.lseek, holes.fallocate
+        self.copy_file_range = Copying(self.core).copy_file_range
+
+    def recovered(self) -> None:
+        """The state in the cache folder is restored. From now on, operations need leases."""
         core = self.core
-        core.leases = self.leases = leases
-        self.locking.locks = locks = SharedLocks(core, leases, source)
-        leases.restore_locks, leases.opened = locks.restore, core.handles.report
-        locks.on_lost = self.locking.lost
-        core.spare_databases = partial(self.changes.spare_databases, locks.is_used_elsewhere)
-        core.rights.on_reopened(locks.report_all)
-        self._recalls = Recalls(core, leases, locks, self.changes.until, self.cached_by_kernel)
-        leases.take_in, leases.answer = self._recalls.take_in, self._recalls.answer
-        leases.on_changes = lambda seq, changes: None if leases.has_all else self.changes.seq_is(seq, changes)
-        core.rights.contact.on_change(core.contact_changed)
+        core.recovered()
+        if self.leases is not None and self._locks is not None:
+            core.rights.on_reopened(self.leases.reset)
+            core.rights.on_reopened(self._locks.report_all)
+            core.rights.contact.on_change(core.contact_changed)
 
-    def show_past(self, purge: Callable[[tuple[InodeId, ...]], Awaitable[object]]) -> None:
-        """Each folder gets a folder .snapshots, and the root the trash of the desktop."""
-        self.core.shows_past = True
-        self.core.loader.virtual.owner = self.core.owners.uid, self.core.owners.gid
-        trash = TrashFolder(self.core, self.names, self.listing, purge)
-        self.create, self.open = partial(trash.create, self.create), partial(trash.open, self.open)
-        self.setattr, self.write = partial(trash.setattr, self.setattr), partial(trash.write, self.write)
-        self.unlink, self.rename = partial(trash.unlink, self.unlink), partial(trash.rename, self.rename)
+    async def secure(self) -> None:
+        """Get the leases for all uncommitted operations. Raises Unavailable if that is not possible now."""
+        await secure(self.core, self.changes, self._locks)
 
-    def use_kernel(self, kernel: KernelCaches | None) -> None:
-        """The space is mounted, and these are the kernel's caches; None: it is not mounted any more."""
-        kernel = None if kernel is None else TranslatedCaches(kernel, self.successors)
-        self.core.aside.invalidate = None if kernel is None else kernel.drop
-        if self.leases is not None and self._recalls is not None:
-            self._recalls.kernel = kernel
-            self.leases.on_others = self._others_changed
-            if kernel is not None:
-                kernel.watch(self.leases.known.foreign)
+    def subscribe(self, subscriber: Subscriber) -> None:
+        """Tell it of all changes from now on."""
+        self.core.subscribers.add(subscriber)
 
-    def _others_changed(self) -> None:
-        assert self.leases is not None
-        assert self._recalls is not None
-        if not self.leases.others and self._recalls.kernel is not None:
-            self._recalls.kernel.lengthen()
+    @contextmanager
+    def mounted(self, kernel: KernelCaches, *, has_acls: bool) -> Iterator[None]:
+        """A kernel with these caches uses ``successors.for_kernel()`` within this block."""
+        caches = TranslatedCaches(kernel, self.successors)
+        self.core.mounted(has_acls=has_acls)
+        self.subscribe(self.successors)
+        self.subscribe(caches)
+        if self.recalls is not None:
+            self.recalls.use_kernel(caches)
+        try:
+            yield
+        finally:
+            self.core.subscribers.remove(caches)
+            if self.recalls is not None:
+                self.recalls.use_kernel(None)
 
     # --- background --------------------------------------------------------------------------------------
 
@@ -145,10 +153,10 @@ class Vfs:
             nursery.start_soon(self._keep_trying)
             nursery.start_soon(self.changes.follow)
             nursery.start_soon(self._defragment.run)
-            if self.leases is not None and self._recalls is not None:
+            if self.leases is not None and self.recalls is not None:
                 nursery.start_soon(self.leases.run)
-                nursery.start_soon(self._recalls.run)
-                nursery.start_soon(self._recalls.locks.run)
+                nursery.start_soon(self.recalls.run)
+                nursery.start_soon(self.recalls.locks.run)
             task_status.started()
 
     async def _keep_trying(self) -> None:

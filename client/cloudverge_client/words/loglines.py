@@ -11,8 +11,8 @@ from typing import Final
 
 import msgspec
 
-from cloudverge_mount.account.answers import Grant, Log, LogEntry
-from cloudverge_mount.commands.units import seconds_of
+from cloudverge_client.account.answers import Grant, Log, LogEntry
+from cloudverge_client.words.units import seconds_of
 
 ABOUT_PARTS: Final = ("grant.", "token.", "link.")
 _NAMED: Final = re.compile(r"(\d+): (.*)", re.DOTALL)

@@ -29,3 +29,23 @@ def pending_in_words(status: dict[str, Any]) -> str:
     told = [f"{count_in_words(files, 'file')} ({size})"] if files else []
     told += [count_in_words(entries, "change")] if entries else []
     return " and ".join(told)
+
+
+def fetching_in_words(status: dict[str, Any]) -> str:
+    """What the mount has still to download for its pins; empty if it has all."""
+    pinned = status.get("pinned", {})
+    if pinned.get("files_to_fetch"):
+        return (
+            f"{count_in_words(pinned['files_to_fetch'], 'file')} ({size_in_words(pinned['bytes_to_fetch'])})"
+        )
+    return "" if pinned.get("is_complete", True) else "lists of files"
+
+
+def pinned_in_words(status: dict[str, Any]) -> str:
+    """The state of the pins of a mount; empty if it has none."""
+    pinned = status.get("pinned", {})
+    if not pinned.get("pins"):
+        return ""
+    left = fetching_in_words(status)
+    state = f"still to download: {left}" if left else "all files are on this device"
+    return f"{count_in_words(pinned['pins'], 'path')}, {size_in_words(pinned['bytes'])}; {state}"

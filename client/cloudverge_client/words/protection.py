@@ -6,7 +6,7 @@ then there is nothing to say.
 
 from typing import Any, Final, NamedTuple
 
-from cloudverge_mount.process.pendingwork import count_in_words, size_in_words
+from cloudverge_client.words.pendingwork import count_in_words, size_in_words
 
 DAY_S: Final = 86_400
 TOO_OLD_S: Final = 2 * DAY_S  # as in the alert CompleteBackupTooOld

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from cloudverge_mount.account.answers import Grant, Member
-from cloudverge_mount.commands.units import seconds_of, show_when
+from cloudverge_client.account.answers import Grant, Member
+from cloudverge_client.words.units import seconds_of, show_when
 
 WRITERS: Final = ("owner", "editor")
 

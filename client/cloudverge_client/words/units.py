@@ -9,8 +9,8 @@ from collections.abc import Collection
 from datetime import UTC, datetime
 from typing import Final
 
-from cloudverge_mount.metadata.momentnames import exact_time, is_repeated, micros, roundings
-from cloudverge_mount.process.pendingwork import size_in_words
+from cloudverge_client.metadata.momentnames import exact_time, is_repeated, micros, roundings
+from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ID_MAX
 

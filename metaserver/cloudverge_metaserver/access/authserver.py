@@ -17,7 +17,7 @@ import msgspec
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, make_error
 from cloudverge_protocol.ids import GrantId, InodeId, SpaceId
 from cloudverge_protocol.refusals import read_refusal
-from cloudverge_wire.listen import client_tls
+from cloudverge_wire.listen import client_tls, trust_for
 
 ASK_WITHIN_S: Final = 5.0
 REPLACED_AT_ONCE: Final = 1000
@@ -59,7 +59,7 @@ class Authority:
                 base_url=self._url,
                 headers={"Authorization": f"Bearer {join_token}"},
                 timeout=ASK_WITHIN_S,
-                verify=client_tls(ca) if ca else True,
+                verify=trust_for(url, client_tls(ca) if ca else None),
                 trust_env=False,
             )
             for _ in range(2)

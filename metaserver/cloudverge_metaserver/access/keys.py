@@ -18,6 +18,7 @@ from cloudverge_auth.keys import KeyRing, SigningKey
 from cloudverge_auth.tokens import Identity, VerifiedTokens, kid_of_token, verify_identity
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Unavailable
+from cloudverge_wire.listen import trust_for
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
@@ -41,7 +42,7 @@ class PublishedKeys:
         self.ring = KeyRing({})
         self._tokens = VerifiedTokens(lambda token, now_s: verify_identity(self.ring, token, cluster, now_s))
         self._client = httpx.AsyncClient(
-            timeout=FETCH_WITHIN_S, trust_env=False, verify=tls if tls is not None else True
+            timeout=FETCH_WITHIN_S, trust_env=False, verify=trust_for(auth_url, tls)
         )
         self.check: Callable[[Identity], None] = lambda identity: None  # raises if the right has ended since
         self._tried_at = float("-inf")

@@ -13,9 +13,11 @@ The first session on a space creates the space.
 """
 
 import time
+from collections.abc import Callable
 from typing import Final
 
 import asyncpg
+from msgspec.structs import replace
 
 from cloudverge_auth.tokens import INVALID_MESSAGE, Identity
 from cloudverge_metaserver.access.admission import (
@@ -35,6 +37,7 @@ from cloudverge_protocol.inodes import root_inode
 from cloudverge_protocol.messages import (
     SessionOpen,
     SessionReply,
+    Spare,
 )
 
 CACHE_ID_BYTES: Final = 16
@@ -106,6 +109,15 @@ _TAKE_LEASE: Final = """
             where i.session = $2 and i.closed_at is null) as open_incarnations
     from raised
 """
+_SPARE: Final = """
+    with made as (
+        insert into meta.incarnations (session, space) values ($2, $1) returning incarnation
+    ), raised as (
+        update meta.spaces set next_id = next_id + $3 where space = $1 returning next_id - $3 as first
+    )
+    insert into meta.id_ranges (incarnation, first, count, session) select incarnation, first, $3, $2 from made, raised
+    returning incarnation, first, count
+"""
 READER: Final = """
     select s.seq, s.used_bytes, s.used_inodes, s.replicas
     from meta.spaces s join meta.sessions ss on ss.space = s.space and ss.session = $2 and ss.user_id = $4
@@ -116,10 +128,16 @@ READER: Final = """
 
 
 class SessionOpener:
-    """Opens sessions, with the lease time and the number of replicas that the operator has set."""
+    """Opens sessions, with the lease time and the number of replicas that the operator has set.
 
-    def __init__(self, database: Database, lease_s: float, replicas: int) -> None:
+    ``spare_ids`` decides how many ids a spare incarnation gets.
+    """
+
+    def __init__(
+        self, database: Database, lease_s: float, replicas: int, spare_ids: Callable[[Identity], int]
+    ) -> None:
         self._database, self._lease_s, self._replicas = database, lease_s, replicas
+        self._spare_ids = spare_ids
 
     async def open(self, identity: Identity, message: SessionOpen) -> SessionReply:
         """Open a session; raises Denied(SPACE_IN_USE) while another mount needs the space for itself."""
@@ -146,7 +164,11 @@ class SessionOpener:
                     raise in_use(others[-1], wait_s, shares=message.shares)
                 await fence(connection, identity.space, [each.session for each in others])
             keeps = any(each.session == session and each.left_s > 0 for each in held)
-            return await self._take(connection, identity, session, keeps=keeps, shares=message.shares)
+            reply = await self._take(connection, identity, session, keeps=keeps, shares=message.shares)
+            if not message.wants_spare:
+                return reply
+            (spare,) = await connection.fetch(_SPARE, identity.space, session, self._spare_ids(identity))
+            return replace(reply, spare=Spare(*spare))
 
     async def _state(self, connection: Connection, identity: Identity) -> asyncpg.Record:
         """Facts about the space. Its leases are locked: renewals wait until this transaction ends."""

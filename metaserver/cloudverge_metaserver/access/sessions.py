@@ -10,7 +10,7 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import admit, check_writer, fenced, sharer_of, terms_of
 from cloudverge_metaserver.access.freespace import placeable_now
 from cloudverge_metaserver.access.leases import add_range, close_incarnation
-from cloudverge_metaserver.access.opensession import NO_LEASE, READER, SessionOpener
+from cloudverge_metaserver.access.opensession import IDS_AT_OPEN, NO_LEASE, READER, SessionOpener
 from cloudverge_metaserver.access.quotas import Told, alone_of, promise, tell
 from cloudverge_metaserver.access.subtree import check_root
 from cloudverge_metaserver.database.database import Database
@@ -22,6 +22,7 @@ from cloudverge_protocol.messages import Ids, IdsReply, IncarnationClose, Sessio
 IDS_MAX: Final = 1_000_000
 IDS_A_MINUTE: Final = 10_000_000  # of one space: all numbers last for three years
 IDS_OF_ONE_A_MINUTE: Final = 2_000_000  # so that one user cannot take those of all others
+SPARE_IDS: Final = 200_000  # for 100,000 new files
 
 _RENEW: Final = """
     update meta.leases l set expires_at = clock_timestamp() + $5::float8 * interval '1 s'
@@ -49,7 +50,7 @@ class Sessions:
     def __init__(self, database: Database, lease_s: float, replicas: int) -> None:
         self._database, self._lease_s = database, lease_s
         self._minute, self._given = 0, Counter[tuple[int, ...]]()
-        self.open = SessionOpener(database, lease_s, replicas).open
+        self.open = SessionOpener(database, lease_s, replicas, self._spare_ids).open
 
     async def renew(self, identity: Identity, message: SessionRef) -> SessionRenewed:
         """Extend the lease. This works after it has expired, too, unless the session has been fenced."""
@@ -153,12 +154,20 @@ class Sessions:
             await add_range(connection, message.session, message.incarnation, first, message.count)
         return IdsReply(first, message.count)
 
-    def _count_ids(self, identity: Identity, count: int) -> None:
+    def _spare_ids(self, identity: Identity) -> int:
+        """A mount that opens its session again and again still gets some."""
+        try:
+            self._count_ids(identity, SPARE_IDS, is_spare=True)
+        except Unavailable:
+            return IDS_AT_OPEN
+        return SPARE_IDS
+
+    def _count_ids(self, identity: Identity, count: int, *, is_spare: bool = False) -> None:
         """Raise Unavailable if a space gets numbers so fast that it would have used up all of them one day."""
         minute = int(time.monotonic() // 60)
         if minute != self._minute:
             self._minute, self._given = minute, Counter()
-        space, caller = (identity.space,), (identity.space, identity.user, identity.grant)
+        space, caller = (identity.space,), (identity.space, identity.user, identity.grant, is_spare)
         if self._given[space] + count > IDS_A_MINUTE or self._given[caller] + count > IDS_OF_ONE_A_MINUTE:
             raise Unavailable(Code.BUSY, "this space has got very many inode numbers: try again in a minute")
         self._given.update({space: count, caller: count})

@@ -6,13 +6,13 @@ Handlers keep no state between requests except caches (``recentrows``), so any m
 """
 
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any, Final
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.sessions import Sessions
 from cloudverge_metaserver.chunks.allocate import Chunks
-from cloudverge_metaserver.commit.batch import commit_batch
+from cloudverge_metaserver.commit.batch import commit_batch, is_small
 from cloudverge_metaserver.commit.recentrows import KeptSpaces
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.leasing.filelocks import FileLocking
@@ -23,7 +23,6 @@ from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.ids import SpaceId, UserId
 from cloudverge_protocol.messages import (
     Batch,
-    BatchReply,
     Empty,
     FrameType,
     IncarnationClose,
@@ -44,6 +43,7 @@ USER_BYTES: Final = (
     4 * 1024 * 1024
 )  # of all unanswered requests of one user; decoded, they take ten times as much
 AT_ONCE: Final = 3  # requests of one user that are handled at the same time
+SAVES_AT_ONCE: Final = 64  # in addition: small batches, while they need no connection of their own
 SEALS_AT_ONCE: Final = 1  # in addition: seals wait for chunkservers
 RENEWALS_AT_ONCE: Final = 2  # in addition: a lease must not expire while other requests wait
 RELEASES_AT_ONCE: Final = 8  # in addition: other requests may wait for them
@@ -74,6 +74,7 @@ class FrameRoutes:
         self._database, self._sessions, self._leasing, self._check = database, sessions, leasing, check
         self._kept = KeptSpaces()
         self._turns = Turns(AT_ONCE)
+        self._saves = Turns(SAVES_AT_ONCE)
         self._own_turns = {
             FrameType.CHUNK_SEAL: Turns(SEALS_AT_ONCE),
             FrameType.SESSION_RENEW: Turns(RENEWALS_AT_ONCE),
@@ -92,7 +93,6 @@ class FrameRoutes:
             FrameType.SESSION_CLOSE: self._close,
             FrameType.INCARNATION_CLOSE: self._close_old,
             FrameType.IDS: sessions.ids,
-            FrameType.BATCH: self._batch,
             FrameType.TREE: reading.tree,
             FrameType.LOAD: reading.load,
             FrameType.FEED: Feeding(database).feed,
@@ -113,26 +113,27 @@ class FrameRoutes:
     def handle(self, peer: Peer, kind: FrameType, message: Message, body: memoryview) -> Awaitable[Answer]:
         """Answer one request, unless the caller's right has ended since the connection was opened."""
         handler = self._handlers.get(kind)
-        if handler is None:
+        if handler is None and kind is not FrameType.BATCH:
             raise ProtocolFault(Code.BAD_REQUEST, f"a metaserver does not answer {kind.name}")
         assert isinstance(peer.identity, Identity)
         self._check(peer.identity)
-        turns = self._own_turns.get(kind, self._turns)
-        answer = _answer(handler, peer.identity, message, turns.of(caller_of(peer.identity)))
-        if isinstance(message, Batch):
-            answer = self._commit(peer.identity, message, answer)
-        return self._meter.measured(kind.name, answer)
+        if handler is None:
+            assert isinstance(message, Batch)
+            return self._meter.measured(kind.name, self._commit(peer.identity, message))
+        turn = self._own_turns.get(kind, self._turns).of(caller_of(peer.identity))
+        return self._meter.measured(kind.name, _answer(handler, peer.identity, message, turn))
 
-    async def _commit(self, identity: Identity, batch: Batch, answer: Awaitable[Answer]) -> Answer:
+    async def _commit(self, identity: Identity, batch: Batch) -> Answer:
+        caller = caller_of(identity)
+        turn = self._turns.of(caller)
+        first, then = (self._saves.of(caller), turn) if is_small(batch) else (turn, nullcontext())
         with self._leasing.committing(identity, batch):  # also while it waits for its turn
-            return await answer
-
-    async def _batch(self, identity: Identity, message: Batch) -> BatchReply:
-        opened = await self._leasing.open_elsewhere(identity.space, message)
-        reply = await commit_batch(self._database, self._kept, identity, message, opened)
-        self.committed(identity.space, reply.seq)
-        self._leasing.committed(identity, message, reply)
-        return reply
+            async with first:
+                opened = await self._leasing.open_elsewhere(identity.space, batch)
+                reply = await commit_batch(self._database, self._kept, identity, batch, opened, then)
+                self.committed(identity.space, reply.seq)
+                self._leasing.committed(identity, batch, reply)
+        return reply, ()
 
     async def _open(self, identity: Identity, message: SessionOpen) -> SessionReply:
         reply = await self._sessions.open(identity, message)

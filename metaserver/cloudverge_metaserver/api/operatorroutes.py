@@ -24,6 +24,7 @@ from cloudverge_metaserver.upkeep.copycount import list_copies, set_copies
 from cloudverge_metaserver.upkeep.serverremoval import Removal
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ServerId
+from cloudverge_wire.listen import bracketed
 from cloudverge_wire.openapi import problems, text
 
 MOUNTS: Final = "/v1/mounts"
@@ -31,6 +32,7 @@ METRICS: Final = "/metrics"
 REPAIRS: Final = "/v1/repairs"
 CHECK: Final = "/v1/check"
 COPIES: Final = "/v1/servers/copies"
+ADDRESSES: Final = "/v1/servers/addresses"
 
 _ACTIVE: Final = """
     select s.user_name as user, s.device_name as device, s.mountpoint from meta.sessions s
@@ -96,12 +98,22 @@ def make_operator_routes(cluster: Cluster) -> APIRouter:
 
     _add_check(router, cluster)
     _add_copies(router, cluster)
+    _add_addresses(router, cluster)
 
     @router.get(METRICS, response_class=Response, responses={200: text("Prometheus' text format")})
     async def metrics() -> Response:
         return Response(await cluster.metrics(), media_type=CONTENT_TYPE_LATEST)
 
     return router
+
+
+def _add_addresses(router: APIRouter, cluster: Cluster) -> None:
+    """The route of the relay."""
+
+    @router.get(ADDRESSES)
+    async def addresses() -> list[str]:
+        """HOST:PORT of the frame listener of each storage server."""
+        return [f"{bracketed(row.state.host)}:{row.state.port}" for row in await cluster.servers.all()]
 
 
 def _add_copies(router: APIRouter, cluster: Cluster) -> None:

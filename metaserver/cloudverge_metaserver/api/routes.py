@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from fastapi import FastAPI
+from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from cloudverge_auth.tokens import Identity
@@ -25,7 +26,7 @@ from cloudverge_metaserver.upkeep.filehealth import FileHealth
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_wire.bodylimit import LimitBody
 from cloudverge_wire.httperrors import answer_errors, send_error
-from cloudverge_wire.jointoken import INVALID_MESSAGE, check_join_token, node_of
+from cloudverge_wire.jointoken import INVALID_MESSAGE, check_join_token, is_join_token, node_of
 from cloudverge_wire.metrics import MeasureHttp
 from cloudverge_wire.openapi import describe
 from cloudverge_wire.tokencheck import RequireToken
@@ -84,6 +85,20 @@ class _LimitStrangers:
             await absent_page()(scope, receive, send)
 
 
+class _BelieveWeb:
+    """The web server passes on the address of a link's visitor, with the join token as a proof."""
+
+    def __init__(self, app: ASGIApp, cluster: Cluster) -> None:
+        self._app, self._cluster = app, cluster
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] == "http" and scope["path"].startswith(LINKS):
+            headers = Headers(scope=scope)
+            if (proof := headers.get("x-join-token")) and is_join_token(proof, self._cluster.join_token):
+                scope["client"] = headers.get("x-client-address", ""), 0
+        await self._app(scope, receive, send)
+
+
 class LinksOnly:
     """The application for the browsers' address: only links. Other paths get the page for links that do not exist."""
 
@@ -124,7 +139,7 @@ def make_app(cluster: Cluster, people: ForPeople) -> ASGIApp:
 
     app = _RequireJoin(_LimitStrangers(MeasureHttp(make_api(cluster, people), cluster.meter)))
     return RequireToken(
-        app,
+        _BelieveWeb(app, cluster),
         public=PUBLIC,
         public_below=(LINKS,),
         verify=verify,

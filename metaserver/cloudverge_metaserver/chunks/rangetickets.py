@@ -27,7 +27,7 @@ from cloudverge_protocol.messages import Place, RangeTicket, Span
 SPANS_MAX: Final = 256
 RANGES_MAX: Final = 4_096  # of one request
 RANGES_PER_TICKET: Final = 64
-REGIONS_MAX: Final = 64  # that the spans of one request may touch
+REGIONS_MAX: Final = 64  # that are read for one request
 
 PIECES_MAX: Final = 100_000  # that are read for one request, or one region
 
@@ -38,7 +38,7 @@ _REGIONS: Final = f"""
         cross join lateral (
             select packed, pieces from meta.extents where space = $1 and ino = k.ino and region = k.region offset 0
         ) e
-    ) f where so_far - pieces = 0 or so_far <= {PIECES_MAX} order by n
+    ) f where so_far - pieces = 0 or so_far <= {PIECES_MAX} order by n limit $4
 """  # noqa: S608  # our own number
 
 Range = tuple[int, int]
@@ -91,14 +91,17 @@ async def _extents(connection: Connection, space: SpaceId, spans: Sequence[Span]
     """The extents in these spans, cut to the spans, from the first ones on, at most RANGES_MAX."""
     keys: dict[tuple[InodeId, int], list[Span]] = {}
     for span in dict.fromkeys(spans):
-        last = region_of(span.offset + span.length - 1)
-        for region in range(region_of(span.offset), min(last, region_of(span.offset) + REGIONS_MAX) + 1):
-            if len(keys) < REGIONS_MAX or (span.ino, region) in keys:
+        first, last = region_of(span.offset), region_of(span.offset + span.length - 1)
+        for region in range(first, min(last, first + REGIONS_MAX) + 1):
+            # Many spans name numbers that are no files. Looking for the first region of each costs little.
+            if region == first or len(keys) < REGIONS_MAX or (span.ino, region) in keys:
                 keys.setdefault((span.ino, region), []).append(span)
     found: list[Extent] = []
     wanted = list(keys)
     inos, regions = [ino for ino, _ in wanted], [region for _, region in wanted]
-    for number, packed in await connection.fetch(_REGIONS, space, inos, regions) if wanted else ():
+    for number, packed in (
+        await connection.fetch(_REGIONS, space, inos, regions, REGIONS_MAX) if wanted else ()
+    ):
         extents = unpack_extents(packed)
         for span in keys[wanted[number - 1]]:
             found += clip(extents, span.offset, span.offset + span.length)

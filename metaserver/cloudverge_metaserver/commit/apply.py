@@ -59,6 +59,7 @@ from cloudverge_protocol.operations import (
     Link,
     Operation,
     Rename,
+    Setattr,
     Unlink,
     Write,
     preserved_by,
@@ -219,26 +220,29 @@ class Applier:
             self._confinement.check(op)
         if self._standing.unpreserved and preserved_by(op) in self._standing.unpreserved:
             raise NoRoom(Code.QUOTA, "the space has recorded too many states in one day: try again later")
-        if isinstance(op, Write):
+        if type(op) is Setattr:  # the most frequent one: it has no ids, bytes or inodes to count
+            rules.apply(op, self._ws)
+            return self._note(op)
+        if type(op) is Write:
             check_chunks(op.extents, self._chunks, self._standing.session)
         else:
             self._check_ids(op)
         before = self._ws.work
         rules.apply(op, self._ws)
-        if isinstance(op, CloneRange | Create):
+        if type(op) in (CloneRange, Create):
             self._ws.work += CLONED_WEIGHS * (self._ws.work - before)
-        elif isinstance(op, Write) and self._bytes_exact is None:
+        elif type(op) is Write and self._bytes_exact is None:
             self._ws.work = before + (self._ws.work - before) // COPIED_AT_ONCE + len(op.extents)
         if self._ws.is_too_fragmented():
             raise Refused(Code.FILE_TOO_BIG, f"more than {PIECES_PER_REGION} pieces in 64 MiB of a file")
         used = self.result.used_inodes + self._ws.inodes_grown()
         if used > self.result.used_inodes and 0 < self._standing.quota_inodes < used:
             raise NoRoom(Code.QUOTA, f"the quota of {self._standing.quota_inodes} files is used up")
-        if isinstance(op, Write):
+        if type(op) is Write:
             self._count_bytes(bytes_in(op.extents))
-        elif isinstance(op, CloneRange):
+        elif type(op) is CloneRange:
             self._count_bytes(op.length)
-        elif isinstance(op, Create) and op.like:
+        elif type(op) is Create and op.like:
             self._count_bytes(self._ws.inodes[op.ino].size)
         elif self._bytes_exact is not None:
             self._bytes_exact += self._ws.bytes_grown()
@@ -249,20 +253,20 @@ class Applier:
         """Record what else the transaction must write for ``op``. After this, the entry must not be refused."""
         if self._confinement is not None:
             self._confinement.applied(op, self._ws.is_orphan)
-        if isinstance(op, Write):
+        if type(op) is Write:
             ends = self.result.ends
             for extent in op.extents:
                 end = extent.chunk_offset + extent.length
                 if end > ends.get(extent.chunk, 0):
                     ends[extent.chunk] = end
-        elif isinstance(op, Unlink):
+        elif type(op) is Unlink:
             if op.ino not in self._ws.ended:
                 self._ws.unlinked.add((op.parent, op.name))
             if op.trashed:
                 self._ws.trashed.add(op.ino)
         elif preserved := preserved_by(op):
             self._ws.trashed.add(preserved)
-        elif isinstance(op, ChunkDone):
+        elif type(op) is ChunkDone:
             facts = self._chunks.get(op.chunk)
             if facts is not None and facts.session == self._standing.session:
                 self.result.done.add(op.chunk)

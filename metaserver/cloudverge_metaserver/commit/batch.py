@@ -2,8 +2,8 @@
 
 One transaction locks the space, checks the session, counts receipts, loads rows, applies the entries and writes the
 changes. The number of round trips decides how long a single entry takes, so each step is one statement, and
-unnecessary steps are skipped. A batch that needs only rows of the batch before it takes one statement in total (see
-``recentrows``).
+unnecessary steps are skipped. A batch that needs only new rows and those of earlier batches takes one statement in
+total (see ``recentrows``). Small ones of different spaces share a transaction (see ``database.grouping``).
 
 A mount sends one batch at a time. Numbers may have gaps, because the mount removes refused entries. So an entry
 counts as applied if a later one has been applied.
@@ -15,6 +15,7 @@ those after it are not touched. Receipts are counted even if nothing else is.
 import dataclasses
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Final
 
 from msgspec.structs import replace
@@ -34,18 +35,18 @@ from cloudverge_metaserver.commit.apply import (
     fresh,
 )
 from cloudverge_metaserver.commit.history import replaced
-from cloudverge_metaserver.commit.load import TooMuch, is_at_hand, load_batch
+from cloudverge_metaserver.commit.load import TooMuch, load_batch, presumed_absent
 from cloudverge_metaserver.commit.manyextents import commit_writes
 from cloudverge_metaserver.commit.preserving import committable, record, unrecorded
-from cloudverge_metaserver.commit.recentrows import Kept, KeptSpaces
+from cloudverge_metaserver.commit.recentrows import WEIGH_EVERY, Kept, KeptSpaces
 from cloudverge_metaserver.commit.workingset import usage_of
 from cloudverge_metaserver.commit.write import (
-    run_at,
     write_chunks,
     write_growth,
     write_log,
     write_rows,
     write_space,
+    write_space_at,
 )
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.restored import ADOPT, ID_RANGES
@@ -53,15 +54,33 @@ from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.database.statement import Statement
 from cloudverge_protocol.errors import ChunkFault, Code
 from cloudverge_protocol.ids import ID_MAX, ChunkId, EntryNumber, Incarnation, InodeId, Seq
+from cloudverge_protocol.keys import Keys
 from cloudverge_protocol.messages import Batch, BatchReply, Receipt
-from cloudverge_protocol.operations import ChunkDone, Create, Link, Operation, Rename, Write
+from cloudverge_protocol.operations import ChunkDone, Create, Link, Operation, Rename, Setattr, Write
 from cloudverge_protocol.touched import inodes_met
 from cloudverge_wire.misconduct import misconduct
 
+SMALL_ENTRIES: Final = 8
+SMALL_EXTENTS: Final = 8  # of one entry
 _NO_IDS: Final = IdRanges(())
+_NO_TURN: Final = nullcontext()
 
 OpenElsewhere = Mapping[InodeId, Openers]
 _NONE: Final[OpenElsewhere] = {}
+
+
+def is_small(batch: Batch) -> bool:
+    """Whether a batch is as cheap as a save of a few small files, whatever the space contains."""
+    if len(batch.entries) > SMALL_ENTRIES or len(batch.receipts) > SMALL_ENTRIES * SMALL_EXTENTS:
+        return False
+    for entry in batch.entries:
+        op = entry.op
+        if type(op) is Write:
+            if len(op.extents) > SMALL_EXTENTS:
+                return False
+        elif type(op) is not Setattr and (type(op) is not Create or op.like):
+            return False
+    return True
 
 
 async def commit_batch(
@@ -70,30 +89,34 @@ async def commit_batch(
     identity: Identity,
     batch: Batch,
     open_elsewhere: OpenElsewhere = _NONE,
+    turn: AbstractAsyncContextManager[object] = _NO_TURN,
 ) -> BatchReply:
     """Commit the entries that can be committed; raises Denied if the session may not act at all.
 
     ``open_elsewhere``: the inodes among those that may lose a name that other mounts have open.
+    ``turn`` is held while the batch needs a database connection for itself.
     """
     check_writer(identity)
     check_batch(batch)
     if (count := committable(batch.entries)) < len(batch.entries):
         batch = replace(batch, entries=batch.entries[:count])  # the mount sends the rest again
     if identity.is_confined:
-        return await _commit_confined(database, identity, batch, open_elsewhere)
+        async with turn:
+            return await _commit_confined(database, identity, batch, open_elsewhere)
     kept = kept_spaces.take(identity.space, batch.session)
     if kept is not None and not kept.is_for(identity, batch):
         kept = None
     applied = None
-    if kept is not None and _has_all(kept, batch):
-        applied = await _commit_kept(database, kept, batch, open_elsewhere)
+    absent = None if kept is None or database.is_changing(identity.space) else _presumed_absent(kept, batch)
+    if kept is not None and absent is not None:
+        applied = await _commit_kept(database, kept, batch, open_elsewhere, absent)
         if applied is None:
             kept = None  # its rows contain changes that were not committed
     if kept is None or applied is None:
-        kept, applied = await _commit(database, kept, identity, batch, open_elsewhere)
-    kept_spaces.put(
-        identity.space, kept, {InodeId(ino) for entry in applied.entries for ino in inodes_met(entry.op)}
-    )
+        async with turn:
+            kept, applied = await _commit(database, kept, identity, batch, open_elsewhere)
+    met = (InodeId(ino) for entry in applied.entries for ino in inodes_met(entry.op))
+    kept_spaces.put(identity.space, kept, set(met) if kept_spaces.has(identity.space) else ())
     _note(identity, applied)
     return _reply(applied, kept.admitted.used_bytes)
 
@@ -122,6 +145,7 @@ async def _commit(
             admitted, kept = await _adopt(connection, admitted, lost), None
         if kept is None or kept.admitted.revision + 1 != admitted.revision:
             kept = Kept(admitted)
+        kept.unweighed = WEIGH_EVERY  # any rows may be loaded
         ops = fresh(batch.entries, admitted.high_water)
         kept.chunks |= await load_chunks(connection, admitted.space, _chunks_of(batch, ops))
         confinement = None
@@ -157,10 +181,10 @@ async def _adopt(connection: Connection, admitted: Admitted, lost: set[Incarnati
 
 
 async def _commit_kept(
-    database: Database, kept: Kept, batch: Batch, open_elsewhere: OpenElsewhere
+    database: Database, kept: Kept, batch: Batch, open_elsewhere: OpenElsewhere, absent: Keys
 ) -> Applied | None:
-    """Commit in one statement if the space is unchanged. Otherwise return None; then ``kept`` must not be used any
-    more.
+    """Commit in one statement if the space is unchanged, and lacks the rows ``absent``. Otherwise return None; then
+    ``kept`` must not be used any more.
 
     The receipt keys of servers are not rows of the space. If receipts seem to be missing, the entries are tried again
     with fresh keys.
@@ -168,21 +192,28 @@ async def _commit_kept(
     applied, statement, used_bytes = _apply(kept, batch, open_elsewhere)
     if isinstance(applied.error, ChunkFault):
         return None
-    async with database.turn(kept.admitted.space), database.connection() as connection:
-        written = await run_at(statement, connection, kept.admitted.revision, applied, used_bytes)
+    write_space_at(statement, applied, used_bytes, kept.admitted.revision, absent)
+    async with database.turn(kept.admitted.space):
+        if is_small(batch):
+            written = await statement.commit_in(database.grouping)
+        else:
+            async with database.connection() as connection:
+                written = await statement.commit_on(connection)
     if not written:
         return None
+    kept.ws.known.add(absent)
     kept.settle(applied, used_bytes, kept.admitted.revision + 1)
     return applied
 
 
-def _has_all(kept: Kept, batch: Batch) -> bool:
+def _presumed_absent(kept: Kept, batch: Batch) -> Keys | None:
+    """See ``presumed_absent``. None if anything must be loaded."""
     if not _incarnations_of(batch) <= kept.admitted.high_water.keys():
-        return False
+        return None
     ops = fresh(batch.entries, kept.admitted.high_water)
     if (kept.ids is None and _brings_ids(ops)) or unrecorded(ops, kept.ws, kept.admitted):
-        return False
-    return _chunks_of(batch, ops) <= kept.chunks.keys() and is_at_hand(ops, kept.ws)
+        return None
+    return presumed_absent(ops, kept.ws) if _chunks_of(batch, ops) <= kept.chunks.keys() else None
 
 
 async def _load(connection: Connection, kept: Kept, ops: Sequence[Operation]) -> None:
@@ -220,7 +251,7 @@ def _apply(
     applied = Applier(ws, standing, chunks, confinement).run(batch.entries)
     applied.forged = len(forged)
     for entry in applied.entries:
-        if isinstance(entry.op, Create):
+        if type(entry.op) is Create:
             ws.known.add_made(entry.op.ino)
     applied.last = admitted.last_moment(changes=bool(applied.entries))
     past = replaced(ws, applied.last, time.time_ns())
@@ -245,15 +276,15 @@ def _incarnations_of(batch: Batch) -> set[Incarnation]:
 def _chunks_of(batch: Batch, ops: Sequence[Operation]) -> set[ChunkId]:
     chunks = {receipt.chunk for receipt in batch.receipts}
     for op in ops:
-        if isinstance(op, Write):
+        if type(op) is Write:
             chunks.update(extent.chunk for extent in op.extents)
-        elif isinstance(op, ChunkDone):
+        elif type(op) is ChunkDone:
             chunks.add(op.chunk)
     return chunks
 
 
 def _brings_ids(ops: Sequence[Operation]) -> bool:
-    return any(isinstance(op, Create | Link | Rename) for op in ops)
+    return any(type(op) in (Create, Link, Rename) for op in ops)
 
 
 def _note(identity: Identity, applied: Applied) -> None:

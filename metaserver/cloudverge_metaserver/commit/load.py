@@ -21,9 +21,9 @@ from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.extents import sums_by_chunk
 from cloudverge_protocol.ids import Incarnation, InodeId, SessionId, SpaceId, region_of
 from cloudverge_protocol.inodes import Extent
-from cloudverge_protocol.keys import Keys, Span, named_all, read_all, then_all
+from cloudverge_protocol.keys import Keys, Name, Span, named_all, read_all, then_all
 from cloudverge_protocol.moments import at_moment, moment_of, present
-from cloudverge_protocol.operations import Create, Operation, Write
+from cloudverge_protocol.operations import Create, Link, Operation, Rename, Write
 
 _INODES = f"""
     select {INODE} from unnest($2::bigint[]) k(ino)
@@ -106,16 +106,37 @@ async def load_batch(
     first.orphans |= first.inodes & ws.nameless  # the trash may need what the batch changes in them
     first.inodes = set()
     # Only inodes that really do not exist need no lookup: a manipulated client may "create" an existing one.
-    made = {op.ino for op in ops if isinstance(op, Create) and ws.inode(op.ino) is None}
+    made = {op.ino for op in ops if type(op) is Create and ws.inode(op.ino) is None}
     first.dentries = {name for name in first.dentries if name[0] not in made}
     await _load(connection, space, session, ops, _without(first, made), ws)
     await _load(connection, space, session, ops, _without(ws.unknown(_then(ops, named, ws)), made), ws)
 
 
-def is_at_hand(ops: Sequence[Operation], ws: BatchSet) -> bool:
-    """Whether all rows that ``load_batch`` would load are in memory."""
+def presumed_absent(ops: Sequence[Operation], ws: BatchSet) -> Keys | None:
+    """The unknown inodes and names that the operations create. None if ``load_batch`` would load other rows, too.
+
+    An honest mount creates only what does not exist. So the commit can check that, and need not load it first.
+    """
     named = named_all(ops)
-    return not ws.unknown(named) and not ws.unknown(_then(ops, named, ws))
+    missing = ws.unknown(named)
+    made, names = set[InodeId](), set[Name]()
+    for op in ops:
+        if type(op) is Create:
+            made.add(op.ino)
+            names.add((op.parent, op.name))
+        elif type(op) is Link:
+            names.add((op.parent, op.name))
+        elif type(op) is Rename and not op.target:
+            names.add((op.new_parent, op.new_name))
+    made &= missing.inodes
+    missing.dentries = {name for name in missing.dentries if name[0] not in made}
+    absent = Keys(inodes=made, dentries=missing.dentries & names)
+    missing.inodes -= made
+    missing.dentries -= names
+    missing.orphans -= made
+    if _without(missing, made) or ((more := _then(ops, named, ws)) and _without(ws.unknown(more), made)):
+        return None
+    return absent
 
 
 def _then(ops: Sequence[Operation], named: Keys, ws: BatchSet) -> Keys:

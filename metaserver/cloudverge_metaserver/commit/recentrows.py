@@ -4,7 +4,7 @@ A mount that calls fsync often sends many small batches about the same few rows.
 these rows, their chunks, and the session with the lease. ``spaces.revision`` tells whether they are still current,
 because every transaction that locks the space's row raises it, in any metaserver. So a batch may be applied to the
 rows in memory and written by one statement. This statement first raises the revision from exactly the remembered
-value; otherwise it changes nothing.
+value, and checks that the rows which the batch creates do not exist; otherwise it changes nothing.
 
 Invariants: the kept rows equal the committed rows at ``revision``, or they are thrown away. Only one task at a time
 uses them (``take``). Their size and number are limited. They are in memory only, so a restart forgets them.
@@ -52,7 +52,6 @@ class Kept:
     spent_bytes: int = 0  # since then, at most
     spent_inodes: int = 0
     unweighed: int = 0  # batches since its bytes were counted
-    weighed_rows: int = -1
 
     def is_for(self, identity: Identity, batch: Batch) -> bool:
         """Whether the batch comes from the same session with the same right. After a change of rights or quotas, the
@@ -129,12 +128,11 @@ class Kept:
 
     def is_small(self) -> bool:
         """Whether these rows may stay in memory. Their size is calculated only when they may have grown much."""
-        rows = self.ws.rows
-        if rows > ROWS_MAX or len(self.chunks) > CHUNKS_MAX:
+        if self.ws.rows > ROWS_MAX or len(self.chunks) > CHUNKS_MAX:
             return False
-        if rows == self.weighed_rows and self.unweighed < WEIGH_EVERY:
+        if self.unweighed < WEIGH_EVERY:
             return True
-        self.weighed_rows, self.unweighed = rows, 0
+        self.unweighed = 0
         return self.ws.size_bytes() <= BYTES_MAX
 
 
@@ -147,6 +145,10 @@ class KeptSpaces:
     def take(self, space: SpaceId, session: SessionId) -> Kept | None:
         """Remove and return the rows of a session. The caller puts them back if they are still valid."""
         return self._spaces.get(space, {}).pop(session, None)
+
+    def has(self, space: SpaceId) -> bool:
+        """Whether rows of any session of this space are here."""
+        return bool(self._spaces.get(space))
 
     def put(self, space: SpaceId, kept: Kept, changed: Collection[InodeId]) -> None:
         """Keep the rows for the next batch. ``changed``: the inodes that the last one has met.

@@ -7,16 +7,15 @@ Rows are deleted by their physical place (ctid). Subqueries that the planner can
 from operator import attrgetter
 from typing import Final
 
-import asyncpg
-
 from cloudverge_metaserver.commit.apply import Applied
 from cloudverge_metaserver.commit.history import Past, write_moment, write_past
 from cloudverge_metaserver.commit.workingset import BatchSet, Usage
 from cloudverge_metaserver.database.past import NEXT_NUMBER
-from cloudverge_metaserver.database.rows import Connection, pack_extents, pack_operation
+from cloudverge_metaserver.database.rows import pack_extents, pack_operation
 from cloudverge_metaserver.database.statement import Statement
 from cloudverge_protocol.ids import ChunkId, SessionId
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
+from cloudverge_protocol.keys import Keys
 
 _inode_fields: Final = attrgetter(
     "ino", "mode", "uid", "gid", "nlink", "size", "atime_ns", "mtime_ns", "ctime_ns", "btime_ns", "rdev",
@@ -85,10 +84,19 @@ _SPACE: Final = """update meta.spaces set seq = {0}, used_bytes = used_bytes + {
     moment_due = moment_due + {3}::float8 * interval '1 s'"""
 _SPACES: Final = {False: _SPACE, True: _SPACE.replace("moment_due = moment_due", _NEW_MOMENT)}
 _ALWAYS: Final = " where space = $1"
-_AT: Final = ", revision = revision + 1 where space = $1 and revision = {4}::bigint returning space"
-# The main query waits for the space's lock before any other part runs. If the space is not at that revision, the
-# division by zero undoes all parts.
+# Waiting for the lock would delay other spaces of the group, and its holder raises the revision anyway.
+_AT: Final = """, revision = revision + 1 where space = (
+        select space from meta.spaces where space = $1 and revision = {4}::bigint for no key update skip locked
+    ) returning space"""
+# The main query takes the space's lock before any other part runs. Without it, the division by zero undoes all parts.
 _IF_HELD: Final = "select 1 / count(*) from {before}"
+_AND_ABSENT: Final = """ where not exists (
+        select from unnest({0}::bigint[]) k(ino)
+        cross join lateral (select from meta.inodes where space = $1 and ino = k.ino offset 0) i
+    ) and not exists (
+        select from unnest({1}::bigint[], {2}::bytea[]) k(parent, name) cross join lateral (
+            select from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0) d
+    )"""
 
 
 def write_rows(statement: Statement, ws: BatchSet, session: SessionId, past: Past) -> None:
@@ -189,7 +197,7 @@ def write_log(statement: Statement, applied: Applied, session: SessionId) -> Non
         (seq, entry.incarnation, entry.number, pack_operation(entry.op))
         for seq, entry in enumerate(applied.entries, first)
     ]
-    statement.add(_OPLOG, session, *(list(column) for column in zip(*rows, strict=True)))
+    statement.add(_OPLOG, session, *zip(*rows, strict=True))
     if applied.high_water:
         statement.add(_HIGH_WATER, session, list(applied.high_water), list(applied.high_water.values()))
 
@@ -208,16 +216,19 @@ def write_space(statement: Statement, applied: Applied, grown_bytes: int) -> Non
         statement.add(text, applied.seq, grown_bytes, applied.used_inodes, applied.delay_s)
 
 
-async def run_at(
-    statement: Statement, connection: Connection, revision: int, applied: Applied, grown_bytes: int
-) -> bool:
-    """Run ``statement`` as a transaction of its own if the space is still at ``revision``; returns whether it was."""
+def write_space_at(
+    statement: Statement, applied: Applied, grown_bytes: int, revision: int, absent: Keys
+) -> None:
+    """``write_space`` for a statement that is a transaction of its own.
+
+    It divides by zero, and changes nothing, unless the space is still at ``revision``, no other transaction
+    has its lock, and it lacks the inodes and dentries of ``absent``.
+    """
     write_moment(statement, applied.last)
     text = _SPACES[applied.last.is_new] + _AT
     statement.add(text, applied.seq, grown_bytes, applied.used_inodes, applied.delay_s, revision)
-    statement.add(_IF_HELD)
-    try:
-        await statement.run(connection)
-    except asyncpg.DivisionByZeroError:
-        return False
-    return True
+    if absent:
+        parents, names = zip(*absent.dentries, strict=True) if absent.dentries else ((), ())
+        statement.add(_IF_HELD + _AND_ABSENT, list(absent.inodes), parents, names)
+    else:
+        statement.add(_IF_HELD)

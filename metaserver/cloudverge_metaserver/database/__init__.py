@@ -1,4 +1,5 @@
 """PostgreSQL: ``database`` (connections and transactions), ``rows`` (values), ``statement`` (many changes at once),
-``places`` (paths), ``past`` (earlier states), ``sharedquery`` (one result for many requests), ``continuity``
-(whether the database has lost changes), ``authors`` (devices and their labels).
+``grouping`` (one transaction for several spaces), ``places`` (paths), ``past`` (earlier states), ``sharedquery`` (one
+result for many requests), ``continuity`` (whether the database has lost changes),
+``authors`` (devices and their labels).
 """

@@ -19,6 +19,7 @@ from weakref import WeakValueDictionary
 import asyncpg
 import structlog
 
+from cloudverge_metaserver.database.grouping import Grouping
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import SpaceId, UserId
@@ -105,6 +106,7 @@ class Database:
             None  # raises to refuse a new one
         )
         self._turns: WeakValueDictionary[tuple[SpaceId | None, UserId], asyncio.Lock] = WeakValueDictionary()
+        self.grouping = Grouping(self.connection)
 
     async def open(self) -> None:
         """Connect for the first time; raises Unavailable."""
@@ -204,6 +206,11 @@ class Database:
         """Wait here for other changes of ``space``, so that a busy one does not occupy all connections."""
         return self._turn((space, NOBODY))
 
+    def is_changing(self, space: SpaceId) -> bool:
+        """Whether a task has the turn of ``space``."""
+        lock = self._turns.get((space, NOBODY))
+        return lock is not None and lock.locked()
+
     def sharing(self, owner: UserId) -> AbstractAsyncContextManager[None]:
         """The same for the quota of an owner, which is locked after the space. NOBODY: there is none."""
         return self._turn((None, owner)) if owner else nullcontext()
@@ -213,11 +220,13 @@ class Database:
         lock = self._turns.get(key)
         if lock is None:
             lock = self._turns[key] = asyncio.Lock()
-        try:
-            async with asyncio.timeout(TURN_WITHIN_S):
-                await lock.acquire()
-        except TimeoutError as error:
-            raise self._absent(error, is_full=True) from error
+            await lock.acquire()  # at once, so it needs no timer
+        else:
+            try:
+                async with asyncio.timeout(TURN_WITHIN_S):
+                    await lock.acquire()
+            except TimeoutError as error:
+                raise self._absent(error, is_full=True) from error
         try:
             yield
         finally:

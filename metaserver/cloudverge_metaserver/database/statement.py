@@ -5,12 +5,16 @@ few dozen different texts, and PostgreSQL prepares each of them once. Two parts 
 all of them see the state before the statement.
 """
 
-from collections.abc import Sequence
+import itertools
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
-from typing import Any
+from typing import Any, Final
 
+from cloudverge_metaserver.database.grouping import Grouping, attempt
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import SpaceId
+
+SHORT: Final = 3  # elements of an array; each length makes another text
 
 
 class Statement:
@@ -28,22 +32,48 @@ class Statement:
     def add_rows(self, template: str, rows: Sequence[Sequence[Any]]) -> None:
         """Add a part over arrays, one for each column of ``rows``. Without rows, add nothing."""
         if rows:
-            self.add(template, *(list(column) for column in zip(*rows, strict=True)))
+            self.add(template, *zip(*rows, strict=True))
 
     async def run(self, connection: Connection) -> None:
         """Execute all parts; do nothing if there are none."""
         if self._parts:
             await connection.execute(_text(tuple(self._parts)), *self._arguments)
 
+    async def commit_on(self, connection: Connection) -> bool:
+        """Execute all parts as a transaction of their own. False: a division by zero has undone them."""
+        return await attempt(connection, _text(tuple(self._parts)), self._arguments)
+
+    async def commit_in(self, grouping: Grouping) -> bool:
+        """The same in a transaction that statements of other spaces may share."""
+        # asyncpg checks the type of each element of an array in Python, and that of a single value in C.
+        arguments: list[Any] = []
+        widths = []
+        for argument in self._arguments:
+            if type(argument) in (tuple, list) and 0 < len(argument) <= SHORT:
+                arguments += argument
+                widths.append(len(argument))
+            else:
+                arguments.append(argument)
+                widths.append(0)
+        return await grouping.execute(_text(tuple(self._parts), tuple(widths)), arguments)
+
 
 @lru_cache(maxsize=512)
-def _text(parts: tuple[tuple[str, int], ...]) -> str:
-    """The SQL of these templates, each with its number of arguments. The last one is the main query."""
-    texts, first = [], 2
+def _text(parts: tuple[tuple[str, int], ...], widths: tuple[int, ...] = ()) -> str:
+    """The SQL of these templates, each with its number of arguments. The last one is the main query.
+
+    ``widths``: for each argument of the statement, the length of an array that is given element by element, or 0.
+    """
+    texts, places = [], _places(widths[1:])
     for index, (template, count) in enumerate(parts):
-        places = (f"${first + place}" for place in range(count))
-        texts.append(template.format(*places, before=f"p{index - 1}"))
-        first += count
+        texts.append(template.format(*itertools.islice(places, count), before=f"p{index - 1}"))
     *others, last = texts
     named = ", ".join(f"p{index} as ({text})" for index, text in enumerate(others))
     return f"with {named} {last}" if others else last
+
+
+def _places(widths: Sequence[int]) -> Iterator[str]:
+    names = (f"${number}" for number in itertools.count(2))
+    for width in widths:
+        yield f"array[{', '.join(itertools.islice(names, width))}]" if width else next(names)
+    yield from names

@@ -93,8 +93,8 @@ class Leasing:
     @contextmanager
     def committing(self, identity: Identity, batch: Batch) -> Iterator[None]:
         """A batch is committed within this block. If the block fails, it may be committed nevertheless."""
-        one = Counter(((identity.space, identity.user, identity.grant, batch.session),))
-        self._committing += one
+        key = identity.space, identity.user, identity.grant, batch.session
+        self._committing[key] += 1
         try:
             yield
         except BaseException as error:
@@ -102,7 +102,9 @@ class Leasing:
                 self._spaces[identity.space].doubts += 1
             raise
         finally:
-            self._committing -= one
+            self._committing[key] -= 1
+            if not self._committing[key]:
+                del self._committing[key]
 
     def committed(self, identity: Identity, batch: Batch, reply: BatchReply) -> None:
         """A batch was committed. Its session holds the folders that it has created."""
@@ -117,7 +119,8 @@ class Leasing:
                 seqs, ops = zip(*done, strict=True)
                 leases.remember(change_of(seqs, batch.session, ops))
         leases.used = reply.used_bytes, reply.used_inodes
-        leases.committed(reply.seq)
+        is_only_own = len(leases.members) == 1 and batch.session in leases.members
+        leases.committed(reply.seq, is_news=not is_only_own or reply.seq != leases.seq + len(done))
 
     def closed(self, space: SpaceId, session: SessionId) -> None:
         """A mount has ended its session."""
@@ -160,10 +163,10 @@ class Leasing:
             reply = leases.news_for(message, waited_s, names_others=not identity.is_confined)
             if reply is not None or waited_s >= message.wait_s:
                 return reply or EventsReply(leases.term, leases.seq, (), leases.others(message.session))
-            if leases.seq > message.seq:
+            if leases.news_seq > message.seq:
                 await leases.news(QUIET_S - waited_s)
             else:
-                await leases.news(message.wait_s - waited_s, or_commit=True)
+                await leases.news_of_others(message.wait_s - waited_s)
             self.check_waiting(leases, identity, message)
 
     async def acquire(self, identity: Identity, message: Acquire) -> AcquireReply:

@@ -50,6 +50,7 @@ class SpaceLeases:
     def __init__(self, term: int, seq: Seq, sessions: Iterable[SessionId], meter: LeaseMeter) -> None:
         self.term = term
         self.seq = seq
+        self.news_seq = seq  # later commits are of a mount that uses the space alone, and knows them
         self.used = (0, 0)  # bytes and inodes, after the last batch
         self.doubts, self.settled_doubts = 1, 0  # commits that ``seq`` and ``used`` may lack; see ``Leasing``
         self.rules = FolderLeases(version=term << _TERM_BITS)
@@ -66,6 +67,7 @@ class SpaceLeases:
         self._rows = 0  # in them
         self._news = asyncio.Event()
         self._commits = asyncio.Event()
+        self._foreign = asyncio.Event()
 
     def tell(self) -> None:
         """Something has changed."""
@@ -73,11 +75,15 @@ class SpaceLeases:
         self._news = asyncio.Event()
         self.committed(self.seq)
 
-    def committed(self, seq: Seq) -> None:
+    def committed(self, seq: Seq, *, is_news: bool = True) -> None:
         """The space is at ``seq``. This wakes only requests that wait for commits, too."""
         self.seq = max(self.seq, seq)
         self._commits.set()
-        self._commits = asyncio.Event()
+        self._commits.clear()
+        if is_news:
+            self.news_seq = self.seq
+            self._foreign.set()
+            self._foreign.clear()
 
     # --- recent changes ----------------------------------------------------------------------------------
 
@@ -107,11 +113,11 @@ class SpaceLeases:
 
     async def news(self, within_s: float, *, or_commit: bool = False) -> None:
         """Wait for the next change, but not longer than ``within_s``."""
-        try:
-            async with asyncio.timeout(within_s):
-                await (self._commits if or_commit else self._news).wait()
-        except TimeoutError:
-            pass
+        await _wait(self._commits if or_commit else self._news, within_s)
+
+    async def news_of_others(self, within_s: float) -> None:
+        """The same, or until ``news_seq`` grows."""
+        await _wait(self._foreign, within_s)
 
     # --- rights ------------------------------------------------------------------------------------------
 
@@ -209,7 +215,7 @@ class SpaceLeases:
         )
         others = self.others(me) if names_others else ()
         changes = self.changes_after(message.seq) if names_others else ()
-        is_due = waited_s >= QUIET_S and self.seq > message.seq
+        is_due = waited_s >= QUIET_S and self.news_seq > message.seq
         if recalls or is_due or len(others) != message.others:
             return EventsReply(self.term, self.seq, recalls, others, changes)
         return None
@@ -228,6 +234,14 @@ class SpaceLeases:
     def names_of(self, sessions: Iterable[SessionId]) -> tuple[str, ...]:
         """The devices of these sessions, as far as they are known."""
         return tuple(sorted(self.members[each].device for each in sessions if each in self.members))
+
+
+async def _wait(event: asyncio.Event, within_s: float) -> None:
+    try:
+        async with asyncio.timeout(within_s):
+            await event.wait()
+    except TimeoutError:
+        pass
 
 
 def change_of(seqs: Sequence[int], session: SessionId, ops: Iterable[Operation]) -> Change:

@@ -1,5 +1,9 @@
 """The web page and the download behind a public link.
 
-Reading order: ``gateway`` (the handlers); ``pages`` (HTML), ``cookie``, ``httpranges`` (pure); ``filereader`` (reads
+Reading order: ``gateway`` (the handlers); ``pages`` (HTML), ``cookie`` (pure); ``filereader`` (reads
 and verifies the bytes of a file); ``streaming`` (sends them, and stops when the right to them ends).
 """
+
+from cloudverge_protocol.moved import keep_released_names
+
+keep_released_names()

@@ -24,7 +24,6 @@ from starlette.responses import Response
 from cloudverge_metaserver.access.authserver import Authority, OpenedLink
 from cloudverge_metaserver.publiclinks.cookie import LIFE_S, LinkCookies
 from cloudverge_metaserver.publiclinks.filereader import Contents
-from cloudverge_metaserver.publiclinks.httpranges import Part, etag_of, part_of
 from cloudverge_metaserver.publiclinks.pages import (
     ABSENT,
     HEADERS,
@@ -39,6 +38,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_wire.httperrors import status_of
+from cloudverge_wire.httpranges import Part, etag_of, part_of
 
 _log = structlog.get_logger("cloudverge.metaserver")
 

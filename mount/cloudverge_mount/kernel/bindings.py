@@ -8,10 +8,10 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
+from cloudverge_client.operations.filesystem import FileSystem
 from cloudverge_mount.kernel.directmount import DirectMount
 from cloudverge_mount.kernel.mount import REQUEST_TIMEOUT_S, KernelMount
 from cloudverge_mount.kernel.mountoptions import MountOptions
-from cloudverge_mount.operations.filesystem import FileSystem
 from cloudverge_protocol.errors import Code, Refused
 
 DIRECT: Final = "direct"

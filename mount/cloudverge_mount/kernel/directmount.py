@@ -12,9 +12,10 @@ from typing import Final
 
 import structlog
 
+from cloudverge_client.operations.filesystem import FileSystem
 from cloudverge_mount.kernel import device
 from cloudverge_mount.kernel.device import Cannot
-from cloudverge_mount.kernel.handlers import INTERRUPTIBLE, SLOW_TIMEOUTS_S, Handlers
+from cloudverge_mount.kernel.handlers import INTERRUPTIBLE, SLOW_TIMEOUTS_S, Handlers, keeps_pages_right
 from cloudverge_mount.kernel.mount import BACKGROUND_MAX, KernelMount
 from cloudverge_mount.kernel.mounttable import unmount
 from cloudverge_mount.kernel.protocol import notifications
@@ -24,7 +25,6 @@ from cloudverge_mount.kernel.protocol.handshake import WANTED, Handshake, Unsupp
 from cloudverge_mount.kernel.protocol.requests import BadRequest, Decoder
 from cloudverge_mount.kernel.replayanswers import ReplayAnswers
 from cloudverge_mount.kernel.requestloop import RequestLoop
-from cloudverge_mount.operations.filesystem import FileSystem
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 
 INIT_WAIT_S: Final = 10.0
@@ -48,6 +48,7 @@ class DirectMount(KernelMount):
             self._wanted |= Init.POSIX_ACL
         self._files = files
         self._handlers: Handlers | None = None
+        self.opens_folders = True  # the kernel sends OPENDIR
         self._fd = -1
         self._loop: RequestLoop | None = None
 
@@ -65,8 +66,15 @@ class DirectMount(KernelMount):
         only_uid = os.getuid() if "allow_root" in self._options else None
         # With allow_root, the mount refuses other users when they open a folder. So the kernel must ask.
         opens_folders = only_uid is not None or Init.NO_OPENDIR_SUPPORT not in agreed.flags
+        self.opens_folders = opens_folders
         after_acl = None if Init.POSIX_ACL in agreed.flags else self._invalidate_attributes
-        self._handlers = Handlers(self._files, self.lasting, opens_folders=opens_folders, after_acl=after_acl)
+        self._handlers = Handlers(
+            self._files,
+            self.lasting,
+            opens_folders=opens_folders,
+            after_acl=after_acl,
+            bypasses_pages=keeps_pages_right(os.uname().release),
+        )
         self.replay = ReplayAnswers(self._handlers.handlers)
         self._loop = RequestLoop(
             self._fd,
@@ -87,6 +95,17 @@ class DirectMount(KernelMount):
             await self._loop.run()
         finally:
             self.ended = True
+
+    def use(self, files: FileSystem) -> None:
+        """Further requests go to ``files``. It must know the inodes and handles that the kernel has."""
+        assert self._handlers is not None
+        self._handlers.use(files)
+
+    @property
+    def quiet_s(self) -> float:
+        """About how long ago the last request came."""
+        assert self._loop is not None
+        return self._loop.quiet_s
 
     def _refuse_all(self) -> None:
         """See ``KernelMount``."""
@@ -140,8 +159,10 @@ def _passes_unchecked_acls() -> bool:
 def _shake_hands(fd: int, wanted: Init) -> Handshake:
     """Answer INIT and return the agreed features. Raises Cannot, Unsupported and BadRequest."""
     decoder, buffer = Decoder(), bytearray(READ_BUFFER_MIN)
+    readable = select.poll()  # select(2) takes no descriptors above 1023
+    readable.register(fd, select.POLLIN)
     while True:
-        if not select.select((fd,), (), (), INIT_WAIT_S)[0]:
+        if not readable.poll(INIT_WAIT_S * 1000):
             raise Cannot(f"the kernel sent no INIT request within {INIT_WAIT_S:.0f} s")
         request = decoder.decode(buffer, os.readv(fd, [buffer]))
         if request.opcode != Opcode.INIT or not isinstance(request.body, Offer):

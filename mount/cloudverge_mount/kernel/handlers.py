@@ -1,20 +1,27 @@
 """Translates the kernel's requests to calls of ``FileSystem``, and the results to replies.
 
 Each handler gets a request and its arguments, and returns the bytes of the reply. ``errno_after`` converts its errors.
-The node id is the inode number. ``filehandlers`` has the handlers of open files. ``pyfuse`` does the same over pyfuse3,
-and must show the same of each file.
+The node id is the inode number. ``pyfuse`` does the same over pyfuse3, and must show the same of each file.
+
+The kernel caches written pages, but a page that was written only in part has to be read from the mount later. A program
+that writes a file in small pieces leaves many such pages, and reading them one by one takes longer than reading the
+whole file again. So if a write starts within a page, the file is *ragged*, and the kernel has to drop its pages at the
+next open.
 """
 
 import errno
 import math
+import mmap
+import os
+import re
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
 import trio
 
-from cloudverge_mount.kernel.filehandlers import FileHandlers, caller_of
+from cloudverge_client.operations.filesystem import Caller, FileSystem, Lock, SetattrRequest, only_appends
 from cloudverge_mount.kernel.kernelcache import absence_s, attributes_s
 from cloudverge_mount.kernel.listingsize import ListingSize, Names
 from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S, Lasting
@@ -25,7 +32,7 @@ from cloudverge_mount.kernel.protocol.requests import Request
 from cloudverge_mount.kernel.refusals import REVOKED, errno_after
 from cloudverge_mount.kernel.requestloop import Handler
 from cloudverge_mount.kernel.slowreads import SlowReads
-from cloudverge_mount.operations.filesystem import FileSystem, SetattrRequest
+from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.ids import NAME_MAX
 from cloudverge_protocol.inodes import Inode
@@ -51,6 +58,12 @@ _ATIME: Final = int(SetattrValid.ATIME)
 _MTIME: Final = int(SetattrValid.MTIME)
 _ATIME_NOW: Final = int(SetattrValid.ATIME_NOW)
 _MTIME_NOW: Final = int(SetattrValid.MTIME_NOW)
+COPY_MAX: Final = 0x7FFF_F000  # the reply to COPY_FILE_RANGE has 32 bits; the kernel then requests the rest
+VIEWS_MAX: Final = 512  # buffers in one reply; IOV_MAX is 1024
+UNLOCKED: Final = 2  # F_UNLCK
+IN_PAGE: Final = mmap.PAGESIZE - 1
+RAGGED_MAX: Final = 50_000  # files; others are read page by page
+_WAITING: Final = int(Opcode.SETLKW)
 
 
 def changes_of(body: arguments.Setattr, now_ns: int) -> SetattrRequest:
@@ -67,12 +80,30 @@ def changes_of(body: arguments.Setattr, now_ns: int) -> SetattrRequest:
     )
 
 
-class Handlers(FileHandlers):
+def keeps_pages_right(release: str) -> bool:
+    """Whether this Linux drops cached pages after a write that bypasses them, and not just before. Pure."""
+    version = re.match(r"(\d+)\.(\d+)", release)
+    return version is not None and (int(version[1]), int(version[2])) >= (6, 19)
+
+
+def caller_of(request: Request, umask: int = 0) -> Caller:
+    """The process that sent the request."""
+    return Caller(request.uid, request.gid, request.pid, umask)
+
+
+def _lock_of(body: arguments.Lock) -> Lock:
+    is_flock = bool(body.lk_flags & abi.LK_FLOCK)
+    return Lock(body.owner, body.start, body.end, body.type, body.pid, is_flock)
+
+
+class Handlers:
     """``handlers`` has the handler of each opcode.
 
     ``opens_folders``: the kernel sends OPENDIR and RELEASEDIR.
     ``after_acl`` gets each inode whose access ACL was set. Unless the kernel checks ACLs, it does not expect that this
     changes the mode.
+    ``bypasses_pages``: see ``keeps_pages_right``. Then a new file that is open only for writing is written past the
+    kernel's pages, which saves a copy of its bytes, and a request for each write that starts within a page.
     """
 
     def __init__(
@@ -82,6 +113,7 @@ class Handlers(FileHandlers):
         *,
         opens_folders: bool = True,
         after_acl: Callable[[int], None] | None = None,
+        bypasses_pages: bool = False,
     ) -> None:
         self._files: FileSystem = files
         self._lasting = lasting or Lasting()
@@ -89,9 +121,13 @@ class Handlers(FileHandlers):
         self._reads = SlowReads()
         self._opens_folders = opens_folders
         self._after_acl = after_acl
+        self._bypasses_pages = bypasses_pages
         self._is_revoked = False
-        self._ragged = set()
-        table: dict[Opcode, Handler] = {
+        self._ragged: set[int] = set()
+        self.handlers = {int(opcode): handler for opcode, handler in self._table().items()}
+
+    def _table(self) -> dict[Opcode, Handler]:
+        return {
             Opcode.LOOKUP: self._lookup,
             Opcode.FORGET: self._forget,
             Opcode.BATCH_FORGET: self._batch_forget,
@@ -120,9 +156,27 @@ class Handlers(FileHandlers):
             Opcode.ACCESS: self._access,
             Opcode.IOCTL: self._ioctl,
             Opcode.DESTROY: self._destroy,
-            **self._file_handlers(),
+            Opcode.OPEN: self._open,
+            Opcode.CREATE: self._create,
+            Opcode.TMPFILE: self._tmpfile,
+            Opcode.READ: self._read,
+            Opcode.WRITE: self._write,
+            Opcode.FLUSH: self._flush,
+            Opcode.RELEASE: self._release,
+            Opcode.FSYNC: self._fsync,
+            Opcode.FALLOCATE: self._fallocate,
+            Opcode.LSEEK: self._lseek,
+            Opcode.COPY_FILE_RANGE: self._copy_file_range,
+            Opcode.COPY_FILE_RANGE_64: self._copy_file_range,
+            Opcode.GETLK: self._getlk,
+            Opcode.SETLK: self._setlk,
+            Opcode.SETLKW: self._setlk,
         }
-        self.handlers = {int(opcode): handler for opcode, handler in table.items()}
+
+    def use(self, files: FileSystem) -> None:
+        """Further requests go to ``files``, unless access was revoked."""
+        if not self._is_revoked:
+            self._files = files
 
     def revoke(self) -> None:
         """Access to the files was revoked: all requests fail from now on."""
@@ -303,6 +357,91 @@ class Handlers(FileHandlers):
 
     async def _fsyncdir(self, request: Request, body: arguments.Fsync) -> bytes:
         await self._files.fsyncdir(body.fh)
+        return replies.ok(request.unique)
+
+    # --- open files -----------------------------------------------------------------------------------------
+
+    async def _create(self, request: Request, body: arguments.Create) -> bytes:
+        caller = caller_of(request, body.umask)
+        fh, inode = await self._files.create(request.node, body.name, body.mode, body.flags, caller)
+        return self._created(request, inode, fh, body.flags)
+
+    async def _tmpfile(self, request: Request, body: arguments.Create) -> bytes:
+        caller = caller_of(request, body.umask)
+        fh, inode = await self._files.tmpfile(request.node, body.mode, body.flags, caller)
+        return self._created(request, inode, fh, body.flags)
+
+    def _created(self, request: Request, inode: Inode, fh: int, flags: int) -> bytes:
+        cache_s = self._lasting.of(request.node, inode)
+        valid_s = attributes_s(inode.mode, cache_s)
+        is_direct = only_appends(flags) or (self._bypasses_pages and flags & os.O_ACCMODE == os.O_WRONLY)
+        open_flags = abi.FOPEN_DIRECT_IO if is_direct else abi.FOPEN_KEEP_CACHE
+        return replies.created(request.unique, inode, cache_s, valid_s, fh, open_flags)
+
+    async def _open(self, request: Request, body: arguments.Open) -> bytes:
+        opened = await self._files.open(request.node, body.flags, caller_of(request))
+        keep_cache = opened.keep_cache
+        if request.node in self._ragged:
+            self._ragged.remove(request.node)
+            keep_cache = False
+        flags = abi.FOPEN_KEEP_CACHE if keep_cache else 0
+        if opened.direct_io:
+            flags |= abi.FOPEN_DIRECT_IO
+        if body.flags & os.O_ACCMODE == os.O_RDONLY:
+            flags |= abi.FOPEN_NOFLUSH  # no written bytes that a flush could save
+        return replies.opened(request.unique, opened.fh, flags)
+
+    async def _read(self, request: Request, body: arguments.Read) -> Sequence[Buffer]:
+        views = await self._reads.give(self._files.views, body.fh, body.offset, body.size)
+        if len(views) > VIEWS_MAX:
+            views = (b"".join(views),)
+        return replies.header(request.unique, sum(map(len, views))), *views
+
+    async def _write(self, request: Request, body: arguments.Write) -> bytes:
+        if body.offset & IN_PAGE and len(self._ragged) < RAGGED_MAX:
+            self._ragged.add(request.node)
+        return replies.written(request.unique, await self._files.write(body.fh, body.offset, body.data))
+
+    async def _flush(self, request: Request, body: arguments.Flush) -> bytes:
+        await self._files.flush(body.fh, body.lock_owner)
+        return replies.ok(request.unique)
+
+    async def _release(self, request: Request, body: arguments.Release) -> bytes:
+        is_flock = body.release_flags & abi.RELEASE_FLOCK_UNLOCK
+        await self._files.release(body.fh, body.lock_owner if is_flock else 0)
+        return replies.ok(request.unique)
+
+    async def _fsync(self, request: Request, body: arguments.Fsync) -> bytes:
+        await self._files.fsync(body.fh, body.datasync)
+        return replies.ok(request.unique)
+
+    # --- ranges ------------------------------------------------------------------------------------------
+
+    async def _fallocate(self, request: Request, body: arguments.Fallocate) -> bytes:
+        await self._files.fallocate(body.fh, body.mode, body.offset, body.length)
+        return replies.ok(request.unique)
+
+    async def _lseek(self, request: Request, body: arguments.Lseek) -> bytes:
+        return replies.seeked(request.unique, await self._files.lseek(body.fh, body.offset, body.whence))
+
+    async def _copy_file_range(self, request: Request, body: arguments.CopyFileRange) -> bytes:
+        is_long = request.opcode == Opcode.COPY_FILE_RANGE_64
+        length = body.length if is_long else min(body.length, COPY_MAX)
+        copied = await self._files.copy_file_range(
+            body.fh_in, body.offset_in, body.fh_out, body.offset_out, length
+        )
+        return replies.copied(request.unique, copied) if is_long else replies.written(request.unique, copied)
+
+    # --- locks -------------------------------------------------------------------------------------------
+
+    async def _getlk(self, request: Request, body: arguments.Lock) -> bytes:
+        found = await self._files.getlk(request.node, body.fh, _lock_of(body))
+        if found is None:
+            return replies.lock(request.unique, body.start, body.end, UNLOCKED, 0)
+        return replies.lock(request.unique, found.start, found.end, found.type, found.pid)
+
+    async def _setlk(self, request: Request, body: arguments.Lock) -> bytes:
+        await self._files.setlk(request.node, body.fh, _lock_of(body), request.opcode == _WAITING)
         return replies.ok(request.unique)
 
 

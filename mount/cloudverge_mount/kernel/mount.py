@@ -97,15 +97,19 @@ class KernelMount(ABC):
         self.replay: ReplayAnswers | None = None  # None: the binding cannot create events
         self.ended = False
 
-    def attach(self) -> None:
-        """Mount. Requests wait in the kernel until ``serve`` runs. Raises Refused."""
+    def attach(self, *, is_watched: bool = False) -> None:
+        """Mount. Requests wait in the kernel until ``serve`` runs. Raises Refused.
+
+        ``is_watched``: the caller has a ``Watchdog`` for this mount.
+        """
         with guarded(self._mountpoint):
             self._attach()
         there = mounted_at(self._mountpoint)
         if there is not None:
             self.device = there.device
             _tune(there.device)
-            self._watchdog = Watchdog(self._mountpoint, there.device, unmounts=self._unmounts_itself)
+            if not is_watched:
+                self._watchdog = Watchdog(self._mountpoint, there.device, unmounts=self._unmounts_itself)
 
     @abstractmethod
     def _attach(self) -> None:

@@ -30,14 +30,56 @@ _NO_EFFECT: Final = {
     "dirsync": "changes of folders are stored in the background; use fsync or cv sync where it matters",
 }
 _NOT_POSSIBLE: Final = {"remount": "run mount -o remount,bind,... DIR as root instead"}
-OWN_WORDS: Final = frozenset(("preserve_owner", "nonempty", "acl", "noinotify", "nosnapshots"))
+OWN_WORDS: Final = frozenset(("preserve_owner", "nonempty", "acl", "noinotify", "nosnapshots", "noshared"))
+LIMITS: Final = ("cache", "unsent", "upload", "download")
 OWN_VALUES: Final = frozenset(
     (
         *("uid", "gid", "cluster", "cache-dir", "space", "grant"),
         *("server", "metaserver", "ca", "login", "token-file", "fuse", "offline"),
+        *LIMITS,
     )
 )
-_NO_FLAG: Final = ("uid", "gid", "fuse", "offline")
+_NO_FLAG: Final = ("uid", "gid", "fuse", "offline", *LIMITS)
+
+# For the manual page and docs/COMMANDS.md. A test fails if an accepted option is missing here.
+MEANINGS: Final = {
+    "ro, rw": "With ro, the mount only reads. It follows the changes of others, and never delays them. Default: rw.",
+    "preserve_owner": "Store and show the real owners of files; this is for root. Without it, every file belongs to "
+    "the user of the mount.",
+    "uid=N, gid=N": "The owner and the group that all files show without preserve_owner. Default: yours.",
+    "allow_other": "Let other users of this machine use the mount. Users other than root need user_allow_other in "
+    "/etc/fuse.conf.",
+    "allow_root": "The same, for root only.",
+    "acl": "Check modes and access control lists also in a mount that only root can enter. Other mounts always check "
+    "them. Storing the lists needs no option.",
+    "offline=strict": "Let fsync and the start of the mount fail while the servers are away. Without it, both use "
+    "the local disk then.",
+    "cache=SIZE, unsent=SIZE, upload=RATE, download=RATE": "The limits of cv limit, for this mount only. A rate is a "
+    "size for each second, such as upload=500K.",
+    "nosnapshots": "Do not offer the hidden folder .snapshots.",
+    "noshared": "Mount only your own space, without the folder Shared for team spaces and shared folders.",
+    "noinotify": "Send no inotify events for the changes of other devices.",
+    "nonempty": "Mount on a folder that has files in it. They are hidden meanwhile.",
+    AUTO_UNMOUNT: "Unmount if the process of the mount dies.",
+    "fuse=direct|pyfuse3": "The FUSE binding. Default: direct; before Linux 5.4, pyfuse3 if it is installed.",
+    "suid, nosuid": "Whether setuid and setgid bits take effect. Only root can choose suid. Default: nosuid.",
+    "dev, nodev": "Whether device files can be opened. Only root can choose dev. Default: nodev.",
+    "exec, noexec": "Whether programs can be run from the mount. Default: exec.",
+    "sync, async": "The kernel's flag for synchronous writes. Default: async.",
+    "fsname=NAME": "The source that mount and df show. Default: cloudverge:SPACE.",
+    "subtype=NAME": "The type is shown as fuse.NAME. Default: cloudverge, which mount -o remount needs.",
+    "context=LABEL": "The SELinux context of all files.",
+    "cluster=DIR, server=URL, metaserver=HOST, ca=FILE": "The same as the flags of cvmount with these names.",
+    "space=NAME, grant=NAME, token-file=FILE, cache-dir=DIR": "The same as the flags of cvmount with these names.",
+    "login=NAME": "The same as --user. In fstab, user has another meaning.",
+    "defaults, auto, noauto, user, users, nouser, group, owner, nofail, _netdev, x-*": "For the programs that read "
+    "fstab. The mount ignores them.",
+    "atime, noatime, diratime, nodiratime, norelatime, nostrictatime": f"Ignored: {_KEEPS_ATIME}.",
+    "relatime, strictatime": "Ignored in the same way, with a warning.",
+    "dirsync": f"Ignored, with a warning: {_NO_EFFECT['dirsync']}.",
+    "remount": "Only for mount -o remount, after cv install-helper. It changes ro, suid, dev and exec. A mount that "
+    "began with ro stays read-only.",
+}
 
 
 class MountOptions(NamedTuple):
@@ -49,6 +91,7 @@ class MountOptions(NamedTuple):
     acl: bool = False
     noinotify: bool = False  # programs get no events for changes of other devices
     nosnapshots: bool = False  # folders do not have .snapshots
+    noshared: bool = False  # team spaces and shared folders are not shown
     values: dict[str, str] = {}  # noqa: RUF012  never changed
     warnings: tuple[str, ...] = ()  # for the user, about options without effect
 

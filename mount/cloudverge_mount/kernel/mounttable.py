@@ -84,10 +84,8 @@ def prepare(path: Path, *, nonempty: bool = False) -> None:
 
     Raises Refused if the path is not a folder, has another mount, or is not empty (allowed with ``nonempty``).
     """
+    unmount_if_dead(path)
     there = mounted_at(path)
-    if there is not None and there.kind.startswith("fuse") and _is_dead(path):
-        unmount(path, lazy=True)
-        there = mounted_at(path)
     if there is not None and there.kind.startswith("fuse"):
         raise Refused(
             Code.BUSY,
@@ -105,6 +103,15 @@ def prepare(path: Path, *, nonempty: bool = False) -> None:
         raise Refused(Code.NOT_DIR, f"{path} is not a folder") from None
     except OSError as error:
         raise file_error(error, f"cannot mount at {path}") from None
+
+
+def unmount_if_dead(path: Path) -> bool:
+    """Unmount a FUSE mount whose process is gone. Returns whether there was one."""
+    there = mounted_at(path)
+    if there is None or not there.kind.startswith("fuse") or not _is_dead(path):
+        return False
+    unmount(path, lazy=True)
+    return True
 
 
 def _is_dead(path: Path) -> bool:

@@ -15,49 +15,12 @@ from typing import Final, NoReturn, cast
 import structlog
 import trio
 
-from cloudverge_mount.operations.filesystem import FileSystem
+from cloudverge_client.operations.filesystem import FileSystem
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied
-
-_ERRNOS: Final = {
-    Code.NOT_FOUND: errno.ENOENT,
-    Code.EXISTS: errno.EEXIST,
-    Code.NOT_DIR: errno.ENOTDIR,
-    Code.IS_DIR: errno.EISDIR,
-    Code.NOT_EMPTY: errno.ENOTEMPTY,
-    Code.INVALID: errno.EINVAL,
-    Code.NAME_TOO_LONG: errno.ENAMETOOLONG,
-    Code.TOO_MANY_LINKS: errno.EMLINK,
-    Code.CROSS_SPACE: errno.EXDEV,
-    Code.LOOP: errno.ELOOP,
-    Code.NO_ATTR: errno.ENODATA,
-    Code.TOO_BIG: errno.E2BIG,
-    Code.FILE_TOO_BIG: errno.EFBIG,
-    Code.NOT_PERMITTED: errno.EPERM,
-    Code.NOT_SUPPORTED: errno.EOPNOTSUPP,
-    Code.BUSY: errno.EBUSY,
-    Code.STALE: errno.ESTALE,
-    Code.BAD_HANDLE: errno.EBADF,
-    Code.LOCKED: errno.EAGAIN,
-    Code.DEADLOCK: errno.EDEADLK,
-    Code.NO_LOCKS: errno.ENOLCK,
-    Code.BEYOND_END: errno.ENXIO,
-    Code.UNAUTHORIZED: errno.EACCES,
-    Code.FORBIDDEN: errno.EACCES,
-    Code.READ_ONLY: errno.EROFS,
-    Code.FENCED: errno.EIO,
-    Code.SPACE_IN_USE: errno.EIO,
-    Code.QUOTA: errno.EDQUOT,
-    Code.NO_SPACE: errno.ENOSPC,
-    Code.TIMEOUT: errno.ETIMEDOUT,
-}
+from cloudverge_protocol.errors import errno_of as errno_of
 
 IGNORED_AFTER_REVOCATION: Final = ("forget", "flush", "release", "releasedir")
 _log = structlog.get_logger()
-
-
-def errno_of(error: CloudVergeError) -> int:
-    """The errno for ``error``. EIO if its code has no errno of its own."""
-    return _ERRNOS.get(error.code, errno.EIO)
 
 
 def errno_after(error: BaseException, operation: str, verdict: int = 0) -> int:

@@ -14,6 +14,7 @@ handlers, so a worker whose request was cancelled starts again with a new scope.
 """
 
 import errno
+import mmap
 import os
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterable, Sequence
@@ -74,7 +75,36 @@ class _Rest:
                     return cast("Reply", done.value)
 
 
-class RequestLoop(trio.abc.Instrument):
+class _ReadyTasks(trio.abc.Instrument):
+    """The tasks that trio could run now. All loops share one, because each instrument slows every step of a task."""
+
+    def __init__(self) -> None:
+        self.tasks: set[Task] = set()
+        self._loops = 0
+
+    def join(self) -> None:
+        self._loops += 1
+        trio.lowlevel.add_instrument(self)
+
+    def leave(self) -> None:
+        self._loops -= 1
+        if not self._loops:
+            trio.lowlevel.remove_instrument(self)
+            self.tasks.clear()
+
+    def task_scheduled(self, task: Task) -> None:
+        """Instrument hook."""
+        self.tasks.add(task)
+
+    def before_task_step(self, task: Task) -> None:
+        """Instrument hook."""
+        self.tasks.discard(task)
+
+
+_READY: Final = trio.lowlevel.RunVar[_ReadyTasks]("ready tasks")
+
+
+class RequestLoop:
     """Serves the device ``fd``, which must not block.
 
     ``handlers`` has the handler of each opcode. The reply to other opcodes is ENOSYS. ``errno_after`` converts an error
@@ -99,7 +129,8 @@ class RequestLoop(trio.abc.Instrument):
     ) -> None:
         self._fd = fd
         self._decode = decoder.decode
-        self._buffer = memoryview(bytearray(buffer_bytes))
+        # Mapped, so that a mount without large requests occupies only its first page.
+        self._buffer = memoryview(mmap.mmap(-1, buffer_bytes, flags=mmap.MAP_PRIVATE))
         self._vector = [self._buffer]
         self._handlers = handlers
         self._errno_after = errno_after
@@ -116,7 +147,10 @@ class RequestLoop(trio.abc.Instrument):
 
     async def run(self) -> None:
         """Serve until the mount ends or ``end`` is called."""
-        trio.lowlevel.add_instrument(self)
+        ready = _READY.get(_ReadyTasks())
+        _READY.set(ready)
+        ready.join()
+        self._due = ready.tasks
         try:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
@@ -125,7 +159,12 @@ class RequestLoop(trio.abc.Instrument):
         finally:
             self.ended = True
             self._nursery = None
-            trio.lowlevel.remove_instrument(self)
+            ready.leave()
+
+    @property
+    def quiet_s(self) -> float:
+        """About how long ago the last request came."""
+        return monotonic() - self._yield_at
 
     def end(self) -> None:
         """Stop serving and cancel the running requests."""
@@ -137,16 +176,6 @@ class RequestLoop(trio.abc.Instrument):
         assert self._nursery is not None
         self._workers += 1
         self._nursery.start_soon(self._work)
-
-    # --- instrument: other tasks that are ready ---------------------------------------------------------------------
-
-    def task_scheduled(self, task: Task) -> None:
-        """Instrument hook."""
-        self._due.add(task)
-
-    def before_task_step(self, task: Task) -> None:
-        """Instrument hook."""
-        self._due.discard(task)
 
     # --- the life of a worker ----------------------------------------------------------------------------
 

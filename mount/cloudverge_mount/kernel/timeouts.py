@@ -52,10 +52,12 @@ class Timeouts:
         self._waits: dict[int, Wait] = {}  # by the number of the request
         self._signalled: set[Wait] = set()  # their programs got a signal that was not fatal so far
         self._got_signal = trio.Event()
+        self._has_waits = trio.Event()
 
     def begin(self, request: Request, scope: trio.CancelScope) -> Wait:
         """The request starts to wait, in this scope."""
         wait = self._waits[request.unique] = Wait(request, scope)
+        self._has_waits.set()
         return wait
 
     def end(self, wait: Wait) -> None:
@@ -82,6 +84,9 @@ class Timeouts:
     async def watch(self) -> None:
         """Cancel requests that take too long, or whose program is dying. Runs until cancelled."""
         while True:
+            if not self._waits:  # a process with many quiet mounts must not wake up for each of them
+                self._has_waits = trio.Event()
+                await self._has_waits.wait()
             with trio.move_on_after(min(WATCH_S, self._timeout_s / 10)):
                 await self._got_signal.wait()
             if self._signalled:

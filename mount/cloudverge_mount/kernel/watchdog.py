@@ -8,15 +8,19 @@ The watchdog holds one end of a pipe whose other end closes when the mount has e
 - With ``-o auto_unmount``, it unmounts what the dead mount left. fusermount3(1) can do that for libfuse, but it asks
   the mountpoint whether the mount is dead, and that answer may come too early. The watchdog reads the mount table.
 
+The pipe can name further mounts of the process, so that its shares need only one watchdog.
+
 It must never touch another mount that has taken the place of its own.
 """
 
 import contextlib
+import json
 import os
 import select
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +29,7 @@ from cloudverge_protocol.errors import CloudVergeError
 
 LOOK_EVERY_S: Final = 2.0
 END_WAIT_S: Final = 20.0
+PIPE_BYTES: Final = 65536
 
 
 class Watchdog:
@@ -41,6 +46,12 @@ class Watchdog:
             start_new_session=True,
         )
 
+    def follow(self, mountpoint: Path, device: str) -> None:
+        """Watch this mount, too; with an empty ``device``, no longer. Its folder is removed if it is unmounted."""
+        assert self._process.stdin is not None
+        with contextlib.suppress(OSError):  # the watchdog was killed
+            os.write(self._process.stdin.fileno(), json.dumps([str(mountpoint), device]).encode() + b"\n")
+
     def release(self) -> None:
         """The mount is gone, or is to be unmounted now."""
         assert self._process.stdin is not None
@@ -51,12 +62,25 @@ class Watchdog:
 
 def watch(mountpoint: Path, device: str, pid: int, pipe: int, *, unmounts: bool) -> None:
     """Wait until the other end of ``pipe`` is closed, and help process ``pid`` to end if it was killed."""
-    while not select.select([pipe], [], [], LOOK_EVERY_S)[0]:
-        if _is_stuck(pid) and is_mounted(mountpoint, device):
-            _abort(mountpoint, device)
-    if unmounts and is_mounted(mountpoint, device):
-        with contextlib.suppress(CloudVergeError):
-            unmount(mountpoint, lazy=True)
+    mounts, unread = {mountpoint: device}, b""
+    while True:
+        if not select.select([pipe], [], [], LOOK_EVERY_S)[0]:
+            for each in _still_mounted(mounts) if _is_stuck(pid) else ():
+                _abort(each, mounts[each])
+        elif received := os.read(pipe, PIPE_BYTES):
+            *lines, unread = (unread + received).split(b"\n")
+            mounts.update((Path(path), number) for path, number in map(json.loads, lines))
+        else:
+            break
+    for each in _still_mounted(mounts) if unmounts else ():
+        with contextlib.suppress(CloudVergeError, OSError):
+            unmount(each, lazy=True)
+            if each != mountpoint:
+                each.rmdir()
+
+
+def _still_mounted(mounts: dict[Path, str]) -> Iterator[Path]:
+    return (path for path, device in mounts.items() if device and is_mounted(path, device))
 
 
 def _is_stuck(pid: int) -> bool:

@@ -2,10 +2,9 @@
 
 Reading order:
 
-- start and end: config, identify, cachefolder, takefolder, openspace, mountprocess, daemon, logs, memory;
-- the folders: statefolders, migration, unsent, copiedfolder;
-- status: runningmounts, controlsocket, controlclient, statusreport (collects all problems), stalls, pendingwork;
-- requests about earlier states: pastrequests;
-- events for programs that watch files: inotifyreplay, eventscenes, eventcalls, workingfolders;
-- after the user has lost access to the space: revoked, salvage.
+- start and end: config, identify, takefolder, servedspace, mountprocess, daemon, logs;
+- team spaces and shared folders: the sub-package shares;
+- the folders: statefolders, migration;
+- status: runningmounts, controlsocket, controlclient, statusreport (collects all problems), notifications;
+- events for programs that watch files: inotifyreplay, eventscenes, eventcalls, workingfolders.
 """

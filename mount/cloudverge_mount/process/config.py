@@ -1,8 +1,9 @@
 """The checked options of one mount, for the process that serves it."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from pathlib import Path
 
+from cloudverge_client.account.target import Target
 from cloudverge_mount.kernel.mountoptions import MountOptions
 
 
@@ -27,6 +28,19 @@ class MountConfig:
     foreground: bool = False
     uid: int = 0  # the owner that all files show, without preserve_owner
     gid: int = 0
+    grant_name: str = ""  # of --grant, until its number is known
+
+    @property
+    def shows_shares(self) -> bool:
+        """Whether the user's team spaces and shared folders are mounted, too."""
+        is_chosen = self.space or self.grant or self.grant_name or self.machine_token or self.cache_folder
+        is_for_others = not {"allow_other", "allow_root"}.isdisjoint(self.options.kernel)
+        return not (is_chosen or is_for_others or self.options.noshared)
+
+    @property
+    def target(self) -> Target:
+        """The fields that say what to connect to, and as whom."""
+        return Target(**{each.name: getattr(self, each.name) for each in fields(Target)})
 
     def arguments(self) -> tuple[str, ...]:
         """The arguments of ``cvmount`` that make the same mount later, even if another account is current then."""

@@ -1,13 +1,14 @@
 """The control socket of a running mount, for ``cv status``, ``cv sync``, ``cvumount`` and others.
 
 Requests and answers are lines of JSON. A request is ``{"do": "status"}``, ``{"do": "sync"}`` or ``{"do": "end"}``.
-``pastrequests`` has further requests. Their answer is one line, after empty objects while the mount is working.
+``pastrequests`` and ``ondevice`` have further requests. Their answer is one line, after empty objects while the mount
+is working.
 
-- "status" has one line as its answer.
+- "status" has one line as its answer. "progress" is the same without what only the servers know.
 - "sync" has lines of progress (the figures of the status). The last line has ``done`` true, or ``error`` with the
   reason.
 - "end" asks a mount to end that is no longer in the mount table, but that another mount namespace or an open file
-  still holds. A mount that is in the mount table refuses.
+  still holds. A mount that is in the mount table refuses. A share ends unless it has open files.
 
 The mount answers only its own user and root. The socket is in a private folder, and the mount also checks the uid of
 the peer. ``controlclient`` has the function that asks.
@@ -40,7 +41,7 @@ _log = structlog.get_logger()
 class ControlServer:
     """Answers at ``path``. ``status`` may ask the servers, ``progress`` does not; ``sync`` is the barrier.
 
-    ``others``: the handlers of further requests.
+    ``others``: the handlers of further requests. ``otherwise`` gets all remaining ones.
     """
 
     def __init__(
@@ -51,6 +52,7 @@ class ControlServer:
         sync: Callable[[], Awaitable[None]],
         end: Callable[[], None],
         others: Mapping[str, Handler] | None = None,
+        otherwise: Handler | None = None,
     ) -> None:
         self._path = path
         self._status = status
@@ -58,6 +60,7 @@ class ControlServer:
         self._sync = sync
         self._end = end
         self._others = others or {}
+        self._otherwise = otherwise
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled; the socket is removed at the end."""
@@ -88,11 +91,13 @@ class ControlServer:
         request = await _read_request(stream)
         if request.get("do") == "status":
             await _say(stream, await self._status())
+        elif request.get("do") == "progress":
+            await _say(stream, self._progress())
         elif request.get("do") == "sync":
             await self._answer_sync(stream)
         elif request.get("do") == "end":
             await self._answer_end(stream)
-        elif (handler := self._others.get(str(request.get("do")))) is not None:
+        elif (handler := self._others.get(str(request.get("do")), self._otherwise)) is not None:
             await self._answer_slowly(stream, handler, request)
         else:
             await _say(

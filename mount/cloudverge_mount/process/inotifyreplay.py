@@ -21,11 +21,11 @@ from typing import Any, Final
 import structlog
 import trio
 
+from cloudverge_client.sharing.foreignchanges import ForeignChanges
+from cloudverge_client.sharing.foreignevents import Event
+from cloudverge_client.space.vfs import Vfs
 from cloudverge_mount.kernel.mount import KernelMount
 from cloudverge_mount.kernel.replayanswers import SIMULATED, ReplayAnswers
-from cloudverge_mount.operations.foreignchanges import ForeignChanges
-from cloudverge_mount.operations.foreignevents import Event
-from cloudverge_mount.operations.vfs import Vfs
 from cloudverge_mount.process import eventcalls
 from cloudverge_mount.process.config import MountConfig
 from cloudverge_mount.process.eventscenes import Names, Scene, scene
@@ -70,7 +70,7 @@ class InotifyReplay:
                     await self._keep_repeating(self._answers)
 
     async def _keep_repeating(self, answers: ReplayAnswers) -> None:
-        self._vfs.changes.watchers = self._changes
+        self._vfs.subscribe(self._changes)
         while True:
             await self._changes.arrived()
             try:

@@ -23,6 +23,7 @@ class MountRecord(msgspec.Struct, frozen=True):
     """One mount. ``started`` distinguishes the process from a later one with the same pid.
 
     The account is ``profile_user`` (empty: the owner of the cluster) at ``server_url`` or in ``cluster_folder``.
+    ``shares``: the further mounts of its process, each with a socket. An idle one may have no ``cache_dir`` yet.
     """
 
     mountpoint: str
@@ -40,6 +41,9 @@ class MountRecord(msgspec.Struct, frozen=True):
     machine: bool = False  # mounted with a machine token, without an account
     arguments: tuple[str, ...] = ()  # of cvmount, to make the same mount later
     cache_root: str = ""  # the user's cache, as this mount sees it
+    shares: tuple["MountRecord", ...] = ()
+    share_of: str = ""  # of a share: the mountpoint of the user's own space
+    is_idle: bool = False  # a share without a session; most requests open one
 
 
 def start_time(pid: int) -> int:
@@ -94,14 +98,18 @@ def runtime_folder() -> Path:
 @contextmanager
 def registered(record: MountRecord) -> Iterator[None]:
     """List this mount until it ends."""
-    path = Path(record.socket).with_suffix(".json")
-    scratch = path.with_suffix(".new")
-    scratch.write_bytes(jsontext.encode(record))
-    scratch.replace(path)
+    write_record(record)
     try:
         yield
     finally:
-        path.unlink(missing_ok=True)
+        Path(record.socket).with_suffix(".json").unlink(missing_ok=True)
+
+
+def write_record(record: MountRecord) -> None:
+    """Replace the file of a listed mount. Raises OSError."""
+    scratch = Path(record.socket).with_suffix(".new")
+    scratch.write_bytes(jsontext.encode(record))
+    scratch.replace(scratch.with_suffix(".json"))
 
 
 def is_listed(record: MountRecord) -> bool:
@@ -111,7 +119,7 @@ def is_listed(record: MountRecord) -> bool:
 
 
 def all_mounts() -> list[MountRecord]:
-    """The running mounts of this user, sorted by mountpoint."""
+    """The running mounts of this user, sorted by mountpoint, without their shares."""
     found = {}
     for folder in _candidates():
         try:
@@ -131,17 +139,24 @@ def _read(file: Path) -> MountRecord | None:
         return None
     if is_alive(record):
         return record
-    for stale in (file, file.with_suffix(".sock")):
+    for stale in (file, file.with_suffix(".sock"), *(Path(share.socket) for share in record.shares)):
         stale.unlink(missing_ok=True)
     return None
 
 
+def with_shares(mounts: Iterable[MountRecord]) -> list[MountRecord]:
+    """Each of these mounts, followed by its shares."""
+    return [each for record in mounts for each in (record, *record.shares)]
+
+
 def mount_above(path: Path, mounts: Iterable[MountRecord]) -> MountRecord | None:
-    """The mount that contains this path. A mount can lie in another one."""
-    above = (record for record in mounts if path.is_relative_to(record.mountpoint))
+    """The mount or share that contains this path. A mount can lie in another one."""
+    above = (record for record in with_shares(mounts) if path.is_relative_to(record.mountpoint))
     return max(above, key=lambda record: len(record.mountpoint), default=None)
 
 
 def mount_at(mountpoint: Path) -> MountRecord | None:
-    """The running mount at this path."""
-    return next((record for record in all_mounts() if record.mountpoint == str(mountpoint)), None)
+    """The running mount or share at this path."""
+    return next(
+        (record for record in with_shares(all_mounts()) if record.mountpoint == str(mountpoint)), None
+    )

@@ -18,10 +18,11 @@ from typing import Final, NamedTuple
 import msgspec
 import platformdirs
 
+from cloudverge_client.localdisk import write_durably
+from cloudverge_client.space.cachefolder import Home, folder_names
+from cloudverge_client.space.unsent import has_unsent
 from cloudverge_mount.kernel.mounttable import mounted_at
-from cloudverge_mount.process.cachefolder import Home, folder_names, write_durably
-from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, is_alive
-from cloudverge_mount.process.unsent import has_unsent
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, is_alive, with_shares
 from cloudverge_protocol import jsontext
 
 MOVED: Final = b"moved to "
@@ -40,6 +41,13 @@ def cache_root() -> Path:
 def is_used(folder: Path) -> bool:
     """Whether a mount has kept its state in this folder."""
     return os.path.exists(folder / "cache-id") or os.path.exists(folder / "journal")
+
+
+def used_folders(given: Path | None) -> list[Path]:
+    """The folders that a mount can have used before. ``given``: by --cache-dir."""
+    if given is not None:
+        return [moved_to(given) or given]
+    return [path for root in (state_root(), cache_root()) for path in root.glob("*") if is_used(path)]
 
 
 def free_path(name: str, infix: str = "") -> Path:
@@ -146,12 +154,13 @@ def unmounted() -> list[Unmounted]:
         *filter(None, map(moved_to, caches)),
     ]
     folders = {path.resolve() for path in paths if is_used(path) and path.suffix not in (".PART", ".MOVED")}
-    running = all_mounts()
+    running = with_shares(all_mounts())
     found = []
-    for folder in sorted(folders - {Path(each.cache_dir).resolve() for each in running}):
+    for folder in sorted(folders - {Path(each.cache_dir).resolve() for each in running if each.cache_dir}):
         last = _last_mount(folder)
-        is_dead = last is not None and _is_dead(last, running)
-        each = Unmounted(str(folder), last.mountpoint if last else "", has_unsent(folder), is_dead)
+        is_dead = last is not None and not last.share_of and _is_dead(last, running)
+        mountpoint = (last.share_of or last.mountpoint) if last else ""
+        each = Unmounted(str(folder), mountpoint, has_unsent(folder), is_dead)
         if each.has_unsent or each.is_dead:
             found.append(each)
     return found

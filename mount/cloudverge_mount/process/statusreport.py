@@ -11,14 +11,16 @@ from typing import Any, Final, Protocol
 import httpx
 import trio
 
-from cloudverge_mount.filedata.content import Content
+from cloudverge_client.filedata.content import Content
+from cloudverge_client.servers.contact import Contact
+from cloudverge_client.servers.httpways import way_to_servers
+from cloudverge_client.servers.session import Session
+from cloudverge_client.words.pendingwork import pending_in_words
 from cloudverge_mount.process.config import MountConfig
-from cloudverge_mount.process.pendingwork import pending_in_words
-from cloudverge_mount.servers.contact import Contact
-from cloudverge_mount.servers.session import Session
 from cloudverge_protocol.errors import CloudVergeError
 
 TIMEOUT_S: Final = 2.0
+IN_ALL_S: Final = 4.0  # also for a connection through the relay
 FRESH_S: Final = 2.0
 
 
@@ -104,9 +106,15 @@ class ServerList:
             return self._known
         try:
             async with httpx.AsyncClient(
-                timeout=TIMEOUT_S, verify=self._tls or url.startswith("https:"), trust_env=False
+                timeout=TIMEOUT_S,
+                verify=self._tls or url.startswith("https:"),
+                transport=way_to_servers(self._tls),
+                trust_env=False,
             ) as http:
-                answer = await http.get(f"{url}/v1/servers", headers={"Authorization": f"Bearer {ticket}"})
+                with trio.fail_after(IN_ALL_S):
+                    answer = await http.get(
+                        f"{url}/v1/servers", headers={"Authorization": f"Bearer {ticket}"}
+                    )
             told = answer.raise_for_status().json()
             self._known = list(told["servers"])
             self.health = {
@@ -114,7 +122,7 @@ class ServerList:
                 "has_unreadable_files": told.get("has_unreadable_files", False),
                 **{key: told[key] for key in ("backup", "is_on_one_disk") if key in told},
             }
-        except (httpx.HTTPError, CloudVergeError, ValueError, KeyError, TypeError):
+        except (httpx.HTTPError, trio.TooSlowError, CloudVergeError, ValueError, KeyError, TypeError):
             self._known, self.health = [], {"unknown": "the metaserver did not answer"}
         if not self.health["unknown"]:
             self._asked_at = trio.current_time()

@@ -5,11 +5,11 @@ from typing import Final
 
 import trio
 
-from cloudverge_mount.process.cachefolder import CacheFolder, Home
+from cloudverge_client.space.cachefolder import CacheFolder, Home
+from cloudverge_client.space.copiedfolder import settle
 from cloudverge_mount.process.controlclient import ask
-from cloudverge_mount.process.copiedfolder import settle
 from cloudverge_mount.process.migration import migrate_all, separate_blocks
-from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, with_shares
 from cloudverge_mount.process.statefolders import choose, is_used, moved_to
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
 
@@ -24,7 +24,11 @@ async def take_folder_of(home: Home, given: Path | None, *, owned: bool) -> Cach
         await trio.to_thread.run_sync(migrate_all)
     else:
         await trio.to_thread.run_sync(migrate_all)
-        path = choose(home, all_mounts(), owned=owned) if given is None else moved_to(given) or given
+        path = (
+            choose(home, with_shares(all_mounts()), owned=owned)
+            if given is None
+            else moved_to(given) or given
+        )
         folder = await take_folder(path)
         if path != given:
             folder.blocks = separate_blocks(path)
@@ -42,17 +46,21 @@ async def take_folder(path: Path) -> CacheFolder:
     folder = CacheFolder(path)
     give_up_at = trio.current_time() + FOLDER_WAIT_S
     while not folder.lock():
-        holder = next((each for each in all_mounts() if each.cache_dir == str(path)), None)
+        users = (each for each in with_shares(all_mounts()) if not each.is_idle)
+        holder = next((each for each in users if each.cache_dir == str(path)), None)
         ending = holder is None or await trio.to_thread.run_sync(_is_ending, holder)
         if not ending or trio.current_time() > give_up_at:
             where = f" at {holder.mountpoint}" if holder else ""
-            raise Denied(Code.SPACE_IN_USE, f"the cache folder {path} is in use by another mount{where}")
+            advice = "give this one another with --cache-dir"
+            raise Denied(
+                Code.SPACE_IN_USE, f"the cache folder {path} is in use by another mount{where}: {advice}"
+            )
         await trio.sleep(RETRY_S)
     return folder
 
 
 def _is_ending(holder: MountRecord) -> bool:
-    """Whether a mount is about to end. It is told to if only another mount namespace holds it."""
+    """Whether a mount is about to end. It is told to if it is a share, or only another mount namespace holds it."""
     try:
         return any(answer.get("done") for answer in ask(Path(holder.socket), "end"))
     except Refused:

@@ -15,8 +15,9 @@ from typing import Final
 import structlog
 import trio
 
-from cloudverge_mount.operations.foreignchanges import ForeignChanges
-from cloudverge_mount.operations.vfs import Vfs
+from cloudverge_client.journal.subscribers import Subscriber
+from cloudverge_client.sharing.foreignchanges import ForeignChanges
+from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.inodes import Dentry
 from cloudverge_protocol.touched import Touched
@@ -43,8 +44,8 @@ def names_in_use(mountpoint: bytes) -> set[bytes]:
     return found
 
 
-class WorkingFolders:
-    """Implements ``Watchers``."""
+class WorkingFolders(Subscriber):
+    """Hears of the changes of others while it runs."""
 
     def __init__(self, mountpoint: Path, vfs: Vfs) -> None:
         self._mountpoint, self._vfs = os.fsencode(mountpoint), vfs
@@ -72,7 +73,7 @@ class WorkingFolders:
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        self._vfs.changes.followers.append(self)
+        self._vfs.subscribe(self)
         while True:
             await self._is_ready.wait()
             due, self._due, self._is_ready = self._due, set(), trio.Event()

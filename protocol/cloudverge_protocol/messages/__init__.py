@@ -105,6 +105,7 @@ from cloudverge_protocol.messages.sessions import (
     SessionRef,
     SessionRenewed,
     SessionReply,
+    Spare,
 )
 
 __all__ = [
@@ -118,7 +119,8 @@ __all__ = [
     "RangeTicket", "Read", "ReadReply", "Recall", "Receipt", "Release", "ReplicaClean", "ReplicaDelete",
     "ReplicaFetch", "ReplicaSeal", "ReplicaStat", "ReplicaState", "ReplicaStates", "ReplicaVerified",
     "ReplicaVerify", "Retention", "RetentionReply", "SessionOpen", "SessionRef", "SessionRenewed",
-    "SessionReply", "Snapshot", "SnapshotsReply", "Span", "Tickets", "TicketsReply", "Trash", "TrashReply",
+    "SessionReply", "Snapshot", "SnapshotsReply", "Span", "Spare",
+    "Tickets", "TicketsReply", "Trash", "TrashReply",
     "Tree", "TreeReply", "Version", "Versions", "VersionsReply",
 ]  # fmt: skip
 

@@ -11,7 +11,7 @@ class SessionOpen(Message, frozen=True):
     the mount answers recalls (see ``leases``), so it can use the space together with others. A mount that does not do
     so needs the space for itself. While that is impossible, the answer is SPACE_IN_USE: the message names the other
     device, and ``retry_after_s`` is the time until its session expires. ``read_only`` asks for a session that only
-    reads, which is always possible.
+    reads, which is always possible. ``wants_spare`` asks for a ``Spare``, which only a session that writes gets.
     """
 
     space: SpaceId
@@ -20,6 +20,18 @@ class SessionOpen(Message, frozen=True):
     mountpoint: str = ""
     read_only: bool = False
     shares: bool = False
+    wants_spare: bool = False
+
+
+class Spare(Message, frozen=True):
+    """The next incarnation of a session, with its ids, for a start without the servers. It has no lease.
+
+    Its entries are sent under the lease of a later one, which then closes it like any other.
+    """
+
+    incarnation: Incarnation
+    first_id: int
+    ids: int
 
 
 class SessionReply(Message, frozen=True):
@@ -49,6 +61,7 @@ class SessionReply(Message, frozen=True):
     )
     promised_inodes: int = 0
     alone: bool = True  # no other mount can change the space; False: the mount needs leases
+    spare: Spare | None = None  # not in ``high_water``
 
 
 class SessionRef(Message, frozen=True):

@@ -10,9 +10,13 @@ from tests.fixtures.fakepeople import URL, Cv, FakePeople
 def people(monkeypatch):
     played = FakePeople()
     real = httpx.AsyncClient
+
+    def answer(request):
+        return httpx.Response(401) if request.url.path.startswith("/.well-known/") else played(request)
+
     monkeypatch.setattr(
-        "cloudverge_mount.account.jsonhttp.httpx.AsyncClient",
-        lambda **settings: real(**settings | {"transport": httpx.MockTransport(played)}),
+        "cloudverge_client.account.jsonhttp.httpx.AsyncClient",
+        lambda **settings: real(**settings | {"transport": httpx.MockTransport(answer)}),
     )
     return played
 
@@ -22,9 +26,9 @@ def config(tmp_path, monkeypatch):
     """The configuration folder of whoever runs ``cv``; no cluster runs on this machine, nothing is mounted."""
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     monkeypatch.delenv("CLOUDVERGE_DATA_DIR", raising=False)
-    monkeypatch.setattr("cloudverge_mount.account.client.default_cluster_folder", lambda: tmp_path / "none")
-    monkeypatch.setattr("cloudverge_mount.commands.paths.all_mounts", list)
-    monkeypatch.setattr("cloudverge_mount.commands.signin.all_mounts", list)
+    monkeypatch.setattr("cloudverge_client.account.client.default_cluster_folder", lambda: tmp_path / "none")
+    monkeypatch.setattr("cloudverge_cli.commands.paths.all_mounts", list)
+    monkeypatch.setattr("cloudverge_cli.commands.signin.all_mounts", list)
     return tmp_path / "config" / "cloudverge"
 
 

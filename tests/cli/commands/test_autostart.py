@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from cloudverge_mount.commands import autostart
-from cloudverge_mount.commands.autostart import Units, unit_of_folder, units_of_mount
-from cloudverge_mount.commands.commandline import MountRequest
-from cloudverge_mount.commands.cvmount import make_config
+from cloudverge_cli.commands import autostart
+from cloudverge_cli.commands.autostart import Units, kept_environment, unit_of_folder, units_of_mount
+from cloudverge_cli.commands.commandline import MountRequest
+from cloudverge_cli.commands.cvmount import make_config
 from cloudverge_mount.kernel.emptymountpoint import guarded, set_immutable
 from cloudverge_mount.process.runningmounts import MountRecord
 
@@ -168,3 +168,9 @@ def test_every_legal_path_gets_a_unit_of_its_own(tmp_path):
         assert all(line.isprintable() and not line.endswith("\\") for line in lines)
     assert sorted(units.path_of(name).name for name in units.names()) == sorted(names)
     assert f"cloudverge-mount-{'x' * 230}.service" in units.names(), "a name that fits stays"
+
+
+def test_the_unit_of_a_mount_keeps_the_way_to_a_one_address_but_no_password():
+    way = {"SSL_CERT_FILE": "/ca.pem", "HTTPS_PROXY": "http://proxy:3128"}
+    assert kept_environment(way, "mount") == ["SSL_CERT_FILE=/ca.pem", "HTTPS_PROXY=http://proxy:3128"]
+    assert kept_environment({"https_proxy": "http://ann:s3cret@proxy:3128"}, "mount") == []

@@ -15,14 +15,14 @@ import typer
 from msgspec.structs import replace
 
 from cloudverge_cli.catalog import installed_verbs
-from cloudverge_mount.account import prompts
-from cloudverge_mount.account.clusteraddress import remote
-from cloudverge_mount.account.credentials import Credentials
-from cloudverge_mount.account.keyring import SERVICE, Keyring
-from cloudverge_mount.account.profiles import Profiles
-from cloudverge_mount.account.trust import fingerprint_of, same_fingerprint
-from cloudverge_mount.commands.commandline import MountRequest
-from cloudverge_mount.commands.cvmount import make_config, mount, sign_in_elsewhere
+from cloudverge_cli.commands import prompts
+from cloudverge_cli.commands.commandline import MountRequest
+from cloudverge_cli.commands.cvmount import make_config, mount, sign_in_elsewhere
+from cloudverge_cli.commands.trust import fingerprint_of, same_fingerprint
+from cloudverge_client.account.clusteraddress import remote
+from cloudverge_client.account.credentials import Credentials
+from cloudverge_client.account.keyring import SERVICE, Keyring
+from cloudverge_client.account.profiles import Profiles
 from cloudverge_protocol.errors import Refused, Unavailable
 from tests.fixtures.fakepeople import CLUSTER, URL
 
@@ -140,10 +140,9 @@ def test_a_locked_keyring_does_not_end_the_sign_in(ring, profiles):
 def test_a_keyring_that_does_not_answer_is_asked_once_and_the_file_is_used(ring, tmp_path):
     ring.slow_s = 2.0
     profiles = Profiles(tmp_path, Keyring(wait_s=0.05))
-    started = time.monotonic()
     for token in ("refresh-1", "refresh-2", "refresh-3"):
         profiles.file(CLUSTER, "ann").save(Credentials(CLUSTER, "ann", refresh_token=token))
-    assert time.monotonic() - started < 1
+    assert ring.asked <= 1
     assert profiles.file(CLUSTER, "ann").load().refresh_token == "refresh-3"
     assert ring.asked == 1
 
@@ -291,11 +290,12 @@ def test_a_machine_token_file_must_be_private(cv, tmp_path):
     assert "cvt_secret" not in repr(config)
 
 
-def test_a_grant_is_named_by_its_number(cv):
+def test_a_grant_is_named_by_its_number_or_its_name(cv):
     assert config_of(grant=3).grant == 3
     assert config_of(options=("grant=3",)).grant == 3
+    assert config_of(options=("grant=photos",)).grant_name == "photos"
     with pytest.raises(Refused):
-        config_of(options=("grant=photos",))
+        config_of(options=("grant=",))
 
 
 # --- no option takes a secret -----------------------------------------------------------------------------------
@@ -316,7 +316,7 @@ def functions_of(loaded):
 def test_no_command_takes_a_secret_as_an_argument():
     seen = set()
     for verb in installed_verbs().values():
-        if not verb.module.startswith("cloudverge_mount.commands"):
+        if not verb.module.startswith("cloudverge_cli.commands"):
             continue
         for function in functions_of(verb.load()):
             for parameter in inspect.signature(function).parameters.values():

@@ -2,8 +2,9 @@
 
 import pytest
 
-from cloudverge_mount.commands import cvmount, status
+from cloudverge_cli.commands import cvmount, status
 from cloudverge_mount.process.config import MountConfig
+from cloudverge_mount.process.runningmounts import MountRecord
 
 HOUR_S, DAY_S, GIB = 3600, 86_400, 1 << 30
 WELL = "all is well: everything is uploaded"
@@ -126,7 +127,8 @@ def test_several_or_unknown_disks_get_no_warning(said, is_on_one_disk):
 
 def test_only_the_first_mount_that_knows_of_the_one_disk_warns(monkeypatch, tmp_path):
     answers = iter([{}, {"is_on_one_disk": True}, {"is_on_one_disk": True}])
-    monkeypatch.setattr(cvmount, "mount_at", lambda path: "a record")
+    monkeypatch.setattr(cvmount, "mount_at", lambda path: MountRecord(str(path), 1, 1, "", "", ""))
+    monkeypatch.setattr(cvmount, "ask", lambda path, do: iter([{}]))
     monkeypatch.setattr(cvmount, "status_of", lambda record: next(answers))
     config = MountConfig(mountpoint=tmp_path, cluster_folder=tmp_path)
     assert ["on one disk" in cvmount.summary(config) for _ in range(3)] == [False, True, False]

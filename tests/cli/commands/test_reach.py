@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from cloudverge_mount.account.answers import Grant, LogEntry, Member
-from cloudverge_mount.account.choice import Choice, Wish, choose, same_form
-from cloudverge_mount.account.credentials import Credentials
-from cloudverge_mount.commands.loglines import concerns
-from cloudverge_mount.commands.reach import who_reaches, why
-from cloudverge_mount.commands.tables import table
-from cloudverge_mount.commands.terminal import clean
-from cloudverge_mount.commands.units import parse_count, parse_size, parse_when, seconds_of, show_when
+from cloudverge_cli.commands.tables import table
+from cloudverge_cli.commands.terminal import clean
+from cloudverge_client.account.answers import Grant, LogEntry, Member
+from cloudverge_client.account.choice import Choice, Wish, choose, same_form
+from cloudverge_client.account.credentials import Credentials
+from cloudverge_client.words.loglines import concerns
+from cloudverge_client.words.reach import who_reaches, why
+from cloudverge_client.words.units import parse_count, parse_size, parse_when, seconds_of, show_when
 from cloudverge_protocol.errors import Refused
 
 NOW = 1_800_000_000.0

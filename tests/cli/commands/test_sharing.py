@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from cloudverge_mount.account.choice import Wish
-from cloudverge_mount.commands.paths import Located, locate, wish_for
+from cloudverge_cli.commands.paths import Located, locate, wish_for
+from cloudverge_client.account.choice import Wish
 from cloudverge_mount.process.runningmounts import MountRecord
 from cloudverge_protocol.errors import Refused
 from tests.fixtures.fakepeople import SINCE, URL
@@ -163,10 +163,10 @@ def test_a_mounted_path_uses_the_account_of_the_mount():
 def test_the_receiver_of_a_grant_cannot_share_it(cv, enter, people, monkeypatch):
     enter("bob")
     monkeypatch.setattr(
-        "cloudverge_mount.commands.paths.all_mounts",
+        "cloudverge_cli.commands.paths.all_mounts",
         lambda: [mount("/mnt/photos", server_url=URL, user="bob", grant=3)],
     )
-    monkeypatch.setattr("cloudverge_mount.commands.paths.ask", lambda *_: [])
+    monkeypatch.setattr("cloudverge_cli.commands.paths.ask", lambda *_: [])
     for words in (
         ["grant", "/mnt/photos/x", "--to", "cyd"],
         ["link", "/mnt/photos/x"],
@@ -180,9 +180,9 @@ def test_a_mount_is_synced_before_a_command_asks_about_its_paths(cv, enter, peop
     enter("ann")
     done = []
     record = mount(server_url=URL, user="ann")
-    monkeypatch.setattr("cloudverge_mount.commands.paths.all_mounts", lambda: [record])
+    monkeypatch.setattr("cloudverge_cli.commands.paths.all_mounts", lambda: [record])
     monkeypatch.setattr(
-        "cloudverge_mount.commands.paths.ask", lambda path, do: done.append((str(path), do)) or []
+        "cloudverge_cli.commands.paths.ask", lambda path, do: done.append((str(path), do)) or []
     )
     assert cv("grant", "/home/ann/cloud/photos", "--to", "bob") == 0
     assert done == [("/run/1.sock", "sync")]

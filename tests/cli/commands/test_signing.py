@@ -6,7 +6,7 @@ import stat
 
 import pytest
 
-from cloudverge_mount.account import prompts
+from cloudverge_cli.commands import prompts
 from cloudverge_mount.process.runningmounts import MountRecord
 from tests.fixtures.fakepeople import CLUSTER, URL
 
@@ -131,7 +131,7 @@ def test_signing_out_under_a_mount_needs_a_confirmation(cv, enter, people, monke
     mounted = MountRecord(
         "/home/ann/cloud", 1, 1, "ann", "", "", server_url=URL, profile_user="ann", user="ann"
     )
-    monkeypatch.setattr("cloudverge_mount.commands.signin.all_mounts", lambda: [mounted])
+    monkeypatch.setattr("cloudverge_cli.commands.signin.all_mounts", lambda: [mounted])
     assert cv("logout") == 1
     assert cv.err.startswith("cv: /home/ann/cloud will end with this sign-in")
     assert "--yes" in cv.err
@@ -195,7 +195,7 @@ def own_cluster(tmp_path, monkeypatch):
     folder.mkdir()
     report = {"cluster": CLUSTER, "auth_url": URL, "metaserver_frames": "127.0.0.1:7421", "ca": None}
     (folder / "cluster.json").write_text(json.dumps(report))
-    monkeypatch.setattr("cloudverge_mount.account.client.default_cluster_folder", lambda: folder)
+    monkeypatch.setattr("cloudverge_client.account.client.default_cluster_folder", lambda: folder)
     return folder
 
 

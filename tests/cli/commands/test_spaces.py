@@ -2,7 +2,7 @@
 
 import pytest
 
-from cloudverge_mount.account import prompts
+from cloudverge_cli.commands import prompts
 
 
 def test_a_team_space_is_created_listed_and_deleted(cv, enter, people):

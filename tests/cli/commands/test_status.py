@@ -1,6 +1,6 @@
 """The text of ``cv status``."""
 
-from cloudverge_mount.commands import status
+from cloudverge_cli.commands import status
 
 OLD = {
     "mountpoint": "/home/ann/cloud", "pid": 7, "space": "ann", "lease": "EXCLUSIVE", "cache_bytes": 0, "degraded": [],

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cloudverge_mount.commands.verdict import verdict
+from cloudverge_cli.commands.verdict import verdict
 
 MIB = 1024 * 1024
 UP = {"name": "chunkserver:1", "state": "up"}

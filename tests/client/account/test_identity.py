@@ -8,9 +8,9 @@ import httpx
 import pytest
 import trio
 
-from cloudverge_mount.account.authserver import AuthClient
-from cloudverge_mount.account.credentials import CredentialFile, Credentials
-from cloudverge_mount.account.identity import Identity, MachineIdentity
+from cloudverge_client.account.authserver import AuthClient
+from cloudverge_client.account.credentials import CredentialFile, Credentials
+from cloudverge_client.account.identity import Identity, MachineIdentity
 from cloudverge_protocol.errors import Denied, ProtocolFault, Unavailable
 
 pytestmark = pytest.mark.trio

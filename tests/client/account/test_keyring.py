@@ -4,7 +4,7 @@ import sys
 import threading
 import types
 
-from cloudverge_mount.account.keyring import Keyring
+from cloudverge_client.account.keyring import Keyring
 
 
 def test_a_keyring_is_asked_again_after_the_user_has_unlocked_it(monkeypatch):

@@ -6,10 +6,10 @@ import json
 import httpx
 import pytest
 
-from cloudverge_mount.account.authserver import AuthClient
-from cloudverge_mount.account.credentials import CredentialFile, Credentials
-from cloudverge_mount.account.identity import Identity
-from cloudverge_mount.process.cachefolder import Home, folder_names
+from cloudverge_client.account.authserver import AuthClient
+from cloudverge_client.account.credentials import CredentialFile, Credentials
+from cloudverge_client.account.identity import Identity
+from cloudverge_client.space.cachefolder import Home, folder_names
 from cloudverge_protocol.errors import Denied
 
 CLUSTER = "0123456789abcdef"

@@ -6,18 +6,18 @@ from pathlib import Path
 import pytest
 import trio
 
-from cloudverge_mount.filedata.content import Content
-from cloudverge_mount.filedata.limits import Budgets
-from cloudverge_mount.servers.contact import Contact
-from cloudverge_mount.servers.metaserver import MetaClient
-from cloudverge_mount.servers.reconnect import Link
+from cloudverge_client.filedata.content import Content
+from cloudverge_client.filedata.limits import Budgets
+from cloudverge_client.servers.contact import Contact
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.reconnect import Link
 from cloudverge_protocol import messages as m
 from cloudverge_protocol import receipts
 from cloudverge_protocol.extents import clip, cut, meeting, splice
 from cloudverge_protocol.ids import PROTOCOL_VERSION
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.messages import FrameType
-from tests.mount.filedata.fakecluster import KEY, Cluster
+from tests.client.filedata.fakecluster import KEY, Cluster
 
 INO = 2000
 CHUNK = 70
@@ -140,6 +140,7 @@ def open_mount(tmp_path):
         cluster=None,
         names=None,
         confined=False,
+        limits=None,
     ):
         async with trio.open_nursery() as nursery:
             if cluster is None:
@@ -158,6 +159,8 @@ def open_mount(tmp_path):
                 MetaClient(link), rights, "c", cache_dir or tmp_path / "cache", names, budgets or small
             )
             names.content = content
+            if limits is not None:
+                content.set_limits(limits)
             for record in journal:
                 content.restore(record)
             lost = content.finish_restore()

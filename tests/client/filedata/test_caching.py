@@ -2,8 +2,8 @@
 
 import itertools
 
-from cloudverge_mount.filedata.download.memorycache import BlockCache, Run
-from cloudverge_mount.filedata.download.readahead import (
+from cloudverge_client.filedata.download.memorycache import BlockCache, Run
+from cloudverge_client.filedata.download.readahead import (
     FIRST_TRAIL,
     LARGEST_TRAIL,
     LARGEST_WINDOW,

@@ -6,9 +6,9 @@ import hypothesis.strategies as st
 from hypothesis import settings
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, precondition, rule
 
-from cloudverge_mount.filedata.interface import Spilled, forgotten
-from cloudverge_mount.filedata.upload.dirtyfile import DirtyFile
-from cloudverge_mount.filedata.upload.pieces import Landing
+from cloudverge_client.filedata.interface import Spilled, forgotten
+from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
+from cloudverge_client.filedata.upload.pieces import Landing
 from cloudverge_protocol.ids import FILE_BYTES_MAX, ChunkId, InodeId
 
 SPAN = 96

@@ -7,15 +7,15 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from cloudverge_mount.filedata.download import diskcache, reader, segments, writequeue
-from cloudverge_mount.filedata.download import diskformat as blockrecords
-from cloudverge_mount.filedata.download.diskcache import DiskCache
-from cloudverge_mount.filedata.download.memorycache import Run
-from cloudverge_mount.filedata.download.segments import SEGMENT_BYTES
-from cloudverge_mount.filedata.limits import Budgets
+from cloudverge_client.filedata.download import diskcache, reader, segments, writequeue
+from cloudverge_client.filedata.download import diskformat as blockrecords
+from cloudverge_client.filedata.download.diskcache import DiskCache
+from cloudverge_client.filedata.download.memorycache import Run
+from cloudverge_client.filedata.download.segments import SEGMENT_BYTES
+from cloudverge_client.filedata.limits import Budgets
 from cloudverge_protocol.errors import ChunkFault
 from cloudverge_protocol.ids import BLOCK_BYTES
-from tests.mount.waiting import until
+from tests.client.waiting import until
 
 pytestmark = pytest.mark.trio
 
@@ -200,12 +200,15 @@ async def test_a_start_on_a_full_disk_makes_room_for_changes(tmp_path, monkeypat
 
 async def test_appended_blocks_are_cached_including_the_last_one(tmp_path, nursery):
     first = DiskCache(tmp_path, 4 * SEGMENT_BYTES)
-    nursery.start_soon(first.run)
     data = os.urandom(3 * BLOCK_BYTES + 1000)
-    for at in range(0, len(data), 50_000):
-        first.appended(7, at, [data[at : at + 20_000], data[at + 20_000 : at + 50_000]])
-        await trio.sleep(0.001)
-    assert first.has(7, len(data) - 1)
+    async with trio.open_nursery() as running:
+        running.start_soon(first.run)
+        assert await first.range(7, 0, 1) is None  # it has read its folder now
+        for at in range(0, len(data), 50_000):
+            first.appended(7, at, [data[at : at + 20_000], data[at + 20_000 : at + 50_000]])
+            await trio.sleep(0.001)
+        assert first.has(7, len(data) - 1)
+        running.cancel_scope.cancel()
     first.close()
     second = DiskCache(tmp_path, 4 * SEGMENT_BYTES)
     nursery.start_soon(second.run)

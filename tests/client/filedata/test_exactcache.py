@@ -1,6 +1,6 @@
 """The cache of a mount of one folder: runs of bytes at any offset, within a limited size."""
 
-from cloudverge_mount.filedata.download.subtreecache import RUN_WEIGHT, ExactCache
+from cloudverge_client.filedata.download.subtreecache import RUN_WEIGHT, ExactCache
 
 
 def view(text):

@@ -3,7 +3,7 @@
 import os
 import random
 
-from cloudverge_mount.filedata.download.growingblocks import CHUNKS_MAX, GrowingBlocks
+from cloudverge_client.filedata.download.growingblocks import CHUNKS_MAX, GrowingBlocks
 from cloudverge_protocol.ids import BLOCK_BYTES
 
 
@@ -45,12 +45,12 @@ def test_each_changed_last_block_is_returned_once_for_saving():
     assert [bytes(s.buffers[0]) for s in growing.unsaved()] == [b"two!"]
 
 
-def test_the_number_of_chunks_is_limited_and_blocks_without_a_start_are_ignored():
+def test_the_number_of_chunks_is_limited_and_blocks_without_a_start_are_parts():
     growing = GrowingBlocks()
     for chunk in range(CHUNKS_MAX + 1):
         add(growing, chunk, 0, b"start")
     assert growing.get(0, 0) is None
     assert growing.get(1, 0) is not None
-    assert add(growing, 0, 5, bytes(BLOCK_BYTES)) is None
-    assert growing.get(0, BLOCK_BYTES) is None
+    assert add(growing, 0, 5, bytes(BLOCK_BYTES)) == (5, bytes(BLOCK_BYTES - 5))
+    assert growing.get(0, BLOCK_BYTES) is not None
     assert len(growing.unsaved()) == CHUNKS_MAX

@@ -6,10 +6,10 @@ import hypothesis.strategies as st
 import pytest
 from hypothesis import given
 
-from cloudverge_mount.filedata.buffers import body_crcs, joined
-from cloudverge_mount.filedata.upload.dirtyfile import DirtyFile
-from cloudverge_mount.filedata.upload.openchunk import Chain, landings
-from cloudverge_mount.filedata.upload.packer import NEVER, LaneName, Packer
+from cloudverge_client.filedata.buffers import body_crcs, joined
+from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
+from cloudverge_client.filedata.upload.openchunk import Chain, landings
+from cloudverge_client.filedata.upload.packer import NEVER, LaneName, Packer
 from cloudverge_protocol.checksum import piece_crcs
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code
 from cloudverge_protocol.messages import AppendReply, ChunkGrant, Place, Receipt

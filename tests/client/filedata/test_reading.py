@@ -6,13 +6,13 @@ import random
 import pytest
 import trio
 
-from cloudverge_mount.filedata.download.memorycache import key_of
-from cloudverge_mount.filedata.download.readahead import FIRST_TRAIL
-from cloudverge_mount.filedata.limits import Budgets
+from cloudverge_client.filedata.download.memorycache import key_of
+from cloudverge_client.filedata.download.readahead import FIRST_TRAIL
+from cloudverge_client.filedata.limits import Budgets
 from cloudverge_protocol.errors import ChunkFault, Code, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES
 from cloudverge_protocol.messages import FrameType
-from tests.mount.waiting import until
+from tests.client.waiting import until
 
 pytestmark = pytest.mark.trio
 
@@ -178,7 +178,7 @@ async def test_a_slow_read_is_also_sent_to_another_replica(open_mount):
 
 
 async def test_a_read_fails_in_time_when_all_replicas_are_away(open_mount, monkeypatch):
-    monkeypatch.setattr("cloudverge_mount.filedata.download.replicas.PATIENCE_S", 1.0)
+    monkeypatch.setattr("cloudverge_client.filedata.download.replicas.PATIENCE_S", 1.0)
     async with open_mount() as mount:
         await stored(mount, b"x" * 1000)
         for server in mount.cluster.chunkservers.values():
@@ -229,7 +229,7 @@ async def test_bytes_written_by_this_mount_are_read_without_a_server(open_mount)
 
 
 async def test_bytes_written_too_fast_for_the_disk_cache_are_fetched_later(open_mount, monkeypatch):
-    monkeypatch.setattr("cloudverge_mount.filedata.download.writequeue.QUEUE_BYTES", 3 << 20)
+    monkeypatch.setattr("cloudverge_client.filedata.download.writequeue.QUEUE_BYTES", 3 << 20)
     async with open_mount(CACHES) as mount:
         data = await stored_large(mount, 16)
         disk = mount.content._disk
@@ -294,9 +294,10 @@ async def test_a_stream_is_prefetched_and_no_byte_is_fetched_twice(open_mount):
         data = await stored_large(mount, 24)
         for at in range(0, len(data), 128 << 10):
             assert await mount.names.read(INO, at, 128 << 10) == data[at : at + (128 << 10)]
-        asked = sum(message.length for message in reads(mount))
-        assert asked <= len(data) + (1 << 20)
-        assert len(reads(mount)) <= 40
+        # On a busy machine, the same request also goes to a second replica.
+        asked = {(message.chunk, message.offset, message.length) for message in reads(mount)}
+        assert sum(length for _, _, length in asked) <= len(data) + (1 << 20)
+        assert len(reads(mount)) <= 2 * len(asked) <= 2 * 40
 
 
 async def test_a_random_read_fetches_little(open_mount):

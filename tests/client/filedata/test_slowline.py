@@ -7,9 +7,9 @@ from functools import partialmethod
 import pytest
 import trio
 
-from cloudverge_mount.filedata.download.linespeed import LineSpeed
-from cloudverge_mount.filedata.download.writequeue import Gap
-from cloudverge_mount.filedata.limits import Budgets
+from cloudverge_client.filedata.download.linespeed import LineSpeed
+from cloudverge_client.filedata.download.writequeue import Gap
+from cloudverge_client.filedata.limits import Budgets
 from cloudverge_protocol import codec
 from cloudverge_protocol.ids import BLOCK_BYTES
 
@@ -59,7 +59,7 @@ def slow_down(monkeypatch):
 
     def slowed(cluster):
         for name, seconds in TIMES_S.items():
-            monkeypatch.setattr(f"cloudverge_mount.filedata.download.{name}", seconds)
+            monkeypatch.setattr(f"cloudverge_client.filedata.download.{name}", seconds)
         line = Line()
         monkeypatch.setattr(type(cluster.chunkservers[1]), "_answer", partialmethod(_answer, line))
         return line
@@ -67,7 +67,7 @@ def slow_down(monkeypatch):
     return slowed
 
 
-@pytest.mark.soak  # their times are real, and too short for a busy machine
+@pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.parametrize("confined", [False, True], ids=["a space", "a granted folder"])
 async def test_a_large_file_can_be_read_over_a_slow_line(open_mount, slow_down, confined):
@@ -84,12 +84,12 @@ async def test_a_large_file_can_be_read_over_a_slow_line(open_mount, slow_down, 
         assert line.sent_bytes < 2 * len(data)
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.parametrize("size", [MIB, 4 * MIB])
 async def test_a_file_can_be_uploaded_over_a_slow_line(open_mount, monkeypatch, size):
-    monkeypatch.setattr("cloudverge_mount.filedata.upload.openchunk.APPEND_TIMEOUT_S", 1.2)
-    monkeypatch.setattr("cloudverge_mount.filedata.upload.uploader.PATIENCE_S", 50.0)
+    monkeypatch.setattr("cloudverge_client.filedata.upload.openchunk.APPEND_TIMEOUT_S", 1.2)
+    monkeypatch.setattr("cloudverge_client.filedata.upload.uploader.PATIENCE_S", 50.0)
     busy, receive = trio.Lock(), trio.SocketStream.receive_some
 
     async def receive_slowly(stream, _most=None):
@@ -106,7 +106,7 @@ async def test_a_file_can_be_uploaded_over_a_slow_line(open_mount, monkeypatch, 
             await mount.content.upload(INO)
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_bytes_that_the_disk_cache_lacks_are_fetched_over_a_slow_line(open_mount, slow_down):
     async with open_mount(Budgets(disk_cache_bytes=256 * MIB)) as mount:

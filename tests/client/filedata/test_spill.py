@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from cloudverge_mount.filedata.interface import Spilled
-from cloudverge_mount.filedata.limits import Budgets
-from cloudverge_mount.filedata.upload.spill import Spill
+from cloudverge_client.filedata.interface import Spilled
+from cloudverge_client.filedata.limits import Budgets
+from cloudverge_client.filedata.upload.spill import Spill
 from cloudverge_protocol.errors import ChunkFault, Code, NoRoom
 
 pytestmark = pytest.mark.trio
@@ -142,7 +142,7 @@ async def test_a_full_cache_disk_does_not_fail_the_close(open_mount, monkeypatch
         monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=0))
         await mount.names.write(INO, 0, b"abc")
         mount.content.save_locally(INO)
-        assert mount.content.notes == ["the cache disk is full"]
+        assert [note.endswith("disk is full") for note in mount.content.notes] == [True]
         await mount.content.upload(INO)
         assert mount.names.durable_bytes(INO) == b"abc"
 

@@ -5,9 +5,9 @@ import os
 import pytest
 import trio
 
-from cloudverge_mount.filedata.download import subtreereader
+from cloudverge_client.filedata.download import subtreereader
 from cloudverge_protocol.errors import ChunkFault, Code, Denied, Unavailable, make_error
-from tests.mount.filedata.conftest import CHUNK, INO, asked, name_file, slow_down, store, ticket_requests
+from tests.client.filedata.conftest import CHUNK, INO, asked, name_file, slow_down, store, ticket_requests
 
 pytestmark = pytest.mark.trio
 

@@ -7,10 +7,10 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cloudverge_mount.filedata.download.subtreereader import PIECE_BYTES, _pieces
-from cloudverge_mount.filedata.limits import Budgets
+from cloudverge_client.filedata.download.subtreereader import PIECE_BYTES, _pieces
+from cloudverge_client.filedata.limits import Budgets
 from cloudverge_protocol.inodes import Extent
-from tests.mount.filedata.conftest import CHUNK, INO, asked, name_file, slow_down, store, ticket_requests
+from tests.client.filedata.conftest import CHUNK, INO, asked, name_file, slow_down, store, ticket_requests
 
 pytestmark = pytest.mark.trio
 

@@ -5,8 +5,8 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cloudverge_mount.filedata.download import rangetickets as rangebook
-from cloudverge_mount.filedata.download.rangetickets import (
+from cloudverge_client.filedata.download import rangetickets as rangebook
+from cloudverge_client.filedata.download.rangetickets import (
     NUMBERS,
     SMALL_BYTES,
     SPAN_BYTES,
@@ -14,7 +14,7 @@ from cloudverge_mount.filedata.download.rangetickets import (
     Right,
     spans_for,
 )
-from cloudverge_mount.servers.chunktickets import USABLE, TicketBook
+from cloudverge_client.servers.chunktickets import USABLE, TicketBook
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.messages import ChunkGrant, Place, RangeTicket, TicketsReply
 

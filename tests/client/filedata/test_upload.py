@@ -6,10 +6,10 @@ import time
 import pytest
 import trio
 
-from cloudverge_mount.filedata.limits import Budgets
+from cloudverge_client.filedata.limits import Budgets
 from cloudverge_protocol.errors import Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import FILE_BYTES_MAX
-from tests.mount.waiting import until
+from tests.client.waiting import until
 
 pytestmark = pytest.mark.trio
 
@@ -156,7 +156,7 @@ async def test_an_upload_without_free_space_fails_and_a_later_one_succeeds(open_
 
 
 async def test_an_upload_without_servers_fails_in_time_and_loses_nothing(open_mount, monkeypatch):
-    monkeypatch.setattr("cloudverge_mount.filedata.upload.uploader.PATIENCE_S", 2.0)
+    monkeypatch.setattr("cloudverge_client.filedata.upload.uploader.PATIENCE_S", 2.0)
     async with open_mount() as mount:
         await mount.names.write(INO, 0, b"before")
         await mount.content.upload(INO)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from cloudverge_mount.journal import outbox as outboxes
-from cloudverge_mount.operations.filesystem import SetattrRequest
+from cloudverge_client.journal import outbox as outboxes
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import Code
 from cloudverge_protocol.operations import Create, Entry
 from tests.fixtures.fakespace import assert_same

@@ -1,6 +1,6 @@
 """The order of operations: which of them wait for others, or for bytes to become durable."""
 
-from cloudverge_mount.journal.order import Held, Holding
+from cloudverge_client.journal.order import Held, Holding
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.operations import ChunkDone, Rename, Setattr, Write
 

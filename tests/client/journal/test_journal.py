@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cloudverge_mount.journal import segments as journals
-from cloudverge_mount.journal.records import ENTRY, FORMAT, HEADER, HeaderRecord, frame, unframe
-from cloudverge_mount.journal.segments import Journal
+from cloudverge_client.journal import segments as journals
+from cloudverge_client.journal.records import ENTRY, FORMAT, HEADER, HeaderRecord, frame, unframe
+from cloudverge_client.journal.segments import Journal
 from cloudverge_protocol.errors import NoRoom
 
 

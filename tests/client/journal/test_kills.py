@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from cloudverge_mount.operations.filesystem import SetattrRequest
+from cloudverge_client.operations.filesystem import SetattrRequest
 from tests.fixtures.fakespace import assert_same, contents_of
 from tests.fixtures.openfiles import content_of
 

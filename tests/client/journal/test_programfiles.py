@@ -4,7 +4,7 @@ import os
 import shutil
 import subprocess
 
-from cloudverge_mount.journal.merging.programfiles import copy_name
+from cloudverge_client.journal.merging.programfiles import copy_name
 
 
 def test_git_has_no_complaint_about_a_conflict_copy_of_each_of_its_files(tmp_path) -> None:

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from cloudverge_mount.operations.filesystem import SetattrRequest
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.operations import Create, Entry, Rename, Setattr, Unlink, Write
 from tests.fixtures.fakespace import assert_same, contents_of

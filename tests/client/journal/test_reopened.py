@@ -3,9 +3,9 @@
 import pytest
 import trio
 
-from cloudverge_mount.operations.vfs import OUTDATED
+from cloudverge_client.space.vfs import OUTDATED
 from cloudverge_protocol.operations import Create, Entry
-from tests.mount.waiting import until
+from tests.client.waiting import until
 
 pytestmark = pytest.mark.trio
 

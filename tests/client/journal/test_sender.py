@@ -2,7 +2,8 @@
 
 import pytest
 
-from cloudverge_mount.journal import sender as shipper
+from cloudverge_client.journal import sender as shipper
+from cloudverge_client.journal.refused import REASONS_MAX
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom
 from cloudverge_protocol.ids import ChunkId
 from tests.fixtures.fakespace import assert_same
@@ -81,6 +82,23 @@ async def test_an_unsent_change_of_a_closed_incarnation_is_set_aside(mounts, roo
     assert await mounts.names(folder.ino) == [b".", b"..", b"later"]
 
 
+async def test_the_status_tells_of_changes_that_were_set_aside_until_all_their_files_are_deleted(
+    mounts,
+) -> None:
+    recovery = mounts.folder / "recovery"
+    recovery.mkdir(parents=True)
+    oldest, *newer = (recovery / f"{number:03}.jsonl" for number in range(REASONS_MAX + 1))
+    for path in (oldest, *newer):
+        path.touch()
+    vfs = await mounts.start()
+    for path in newer:
+        path.unlink()
+    [reason] = vfs.status()["degraded"]
+    assert str(recovery) in reason
+    oldest.unlink()
+    assert vfs.status()["degraded"] == []
+
+
 async def test_operations_added_by_background_work_at_the_end_are_sent_too(mounts, root) -> None:
     vfs = await mounts.start()
     await vfs.mkdir(1, b"d", 0o755, root)
@@ -121,7 +139,7 @@ async def test_an_incarnation_is_closed_only_after_the_journal_has_recorded_its_
 async def test_the_journal_is_trimmed_when_its_entries_are_committed_and_saved_locally(
     mounts, monkeypatch
 ) -> None:
-    monkeypatch.setattr("cloudverge_mount.journal.segments.SEGMENT_BYTES", 2000)
+    monkeypatch.setattr("cloudverge_client.journal.segments.SEGMENT_BYTES", 2000)
     vfs = await mounts.start()
     for number in range(60):
         await mounts.file(1, b"f%d" % number, b"bytes")

@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 import trio
 
-from cloudverge_mount.operations.filesystem import SetattrRequest
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from tests.fixtures.fakespace import assert_same, contents_of
 

@@ -8,7 +8,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cloudverge_mount.metadata.prefetch import LEFT_MAX, Ahead, left_out
+from cloudverge_client.metadata.prefetch import LEFT_MAX, Ahead, left_out
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.inodes import Dentry
 from cloudverge_protocol.messages import Folder, TreeReply

@@ -6,8 +6,8 @@ import pytest
 import trio
 import trio.testing
 
-from cloudverge_mount.metadata import loader as loaders
-from cloudverge_mount.operations.filesystem import SetattrRequest
+from cloudverge_client.metadata import loader as loaders
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import CloudVergeError, Code
 from tests.fixtures.fakespace import assert_same
 

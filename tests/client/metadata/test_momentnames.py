@@ -4,8 +4,8 @@ import time
 
 import pytest
 
-from cloudverge_mount.commands.units import parse_past, show_state, show_when
-from cloudverge_mount.metadata.momentnames import distinct, moment_called, names_of
+from cloudverge_client.metadata.momentnames import distinct, moment_called, names_of
+from cloudverge_client.words.units import parse_past, show_state, show_when
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.inodes import root_inode
 from cloudverge_protocol.messages import Moment

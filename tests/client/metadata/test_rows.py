@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as some
 
-from cloudverge_mount.metadata.cache import Rows
-from cloudverge_mount.metadata.database import Replica
+from cloudverge_client.metadata.cache import Rows
+from cloudverge_client.metadata.database import Replica
 from cloudverge_protocol.codec import encode
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Extent, Inode

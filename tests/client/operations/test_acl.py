@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from cloudverge_mount.operations.acl import (
+from cloudverge_client.operations.acl import (
     ACCESS,
     GROUP,
     GROUP_OBJ,

@@ -6,7 +6,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from cloudverge_mount.operations.filesystem import SetattrRequest
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import ChunkFault, Code, ProtocolFault, Unavailable
 from cloudverge_protocol.messages import FeedReply
 from cloudverge_protocol.operations import Create, Entry, Rename, Rmdir, Setattr, Truncate, Unlink
@@ -43,7 +43,7 @@ async def come_back(mounts, is_killed: bool) -> None:
         mounts.rights.reopen()
     await mounts.settle()
     await mounts.settle()
-    assert not mounts.vfs.core.is_doubtful
+    assert not mounts.vfs.core.cover.is_doubtful
     assert not mounts.server.refused
     assert not mounts.vfs.status()["set_aside"]
     await assert_same(mounts.vfs, mounts.server, mounts.disk)

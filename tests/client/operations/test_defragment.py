@@ -5,12 +5,12 @@ import random
 import pytest
 import trio
 
-from cloudverge_mount.operations import contentport, defragment
-from cloudverge_mount.operations.filesystem import SetattrRequest
+from cloudverge_client.operations import contentport, defragment
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import Code, Unavailable
+from tests.client.waiting import until
 from tests.fixtures.fakespace import assert_same, contents_of
 from tests.fixtures.openfiles import ROOT, content_of, opened
-from tests.mount.waiting import until
 
 pytestmark = pytest.mark.trio
 

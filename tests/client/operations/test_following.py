@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from cloudverge_protocol.messages import Change
-from tests.mount.operations.test_conflicts import by_another, create
+from tests.client.operations.test_conflicts import by_another, create
 
 pytestmark = pytest.mark.trio
 

@@ -5,8 +5,8 @@ import stat
 import pytest
 from msgspec.structs import replace
 
-from cloudverge_mount.operations.foreignchanges import PAGE, ForeignChanges
-from cloudverge_mount.operations.foreignevents import Event, Kind, Place, difference, events_between
+from cloudverge_client.sharing.foreignchanges import PAGE, ForeignChanges
+from cloudverge_client.sharing.foreignevents import Event, Kind, Place, difference, events_between
 from cloudverge_protocol.inodes import Inode
 from tests.fixtures.openfiles import ROOT
 

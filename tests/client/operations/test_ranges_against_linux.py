@@ -11,12 +11,12 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_mount.kernel.refusals import errno_of
-from cloudverge_mount.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import CloudVergeError
+from tests.client.conftest import Mounts
 from tests.fixtures.fakespace import assert_same
 from tests.fixtures.openfiles import ROOT, content_of
-from tests.mount.conftest import Mounts
 
 KEEP, PUNCH, ZERO = 1, 2, 16
 

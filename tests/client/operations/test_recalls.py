@@ -2,11 +2,13 @@
 
 import itertools
 import math
+from types import SimpleNamespace
 
 import pytest
 import trio
 
-from cloudverge_mount.servers.leases import Leases
+from cloudverge_client.servers.leases import Leases
+from cloudverge_client.space.startup import Sharing
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.messages import (
     WHOLE_SPACE,
@@ -57,18 +59,33 @@ class BusyMetaserver:
         return Empty()
 
 
+async def shared(mounts, meta, *, confined=False):
+    """Start the mount again with leases. What it has made so far is committed."""
+    await mounts.settle()
+    await mounts.vfs.core.writer.write()
+    mounts.kill()
+
+    def share(rights):
+        session = Standing(rights)
+        session.confined = confined
+        return Sharing(session, meta, meta)
+
+    vfs = await mounts.start(share=share)
+    return vfs, vfs.leases
+
+
 async def test_a_mount_that_lost_the_servers_while_it_committed_does_not_keep_others_waiting(
     mounts, clock
 ) -> None:
     """The other mount may have changes without leases, too. Its commits then wait for this answer."""
     vfs, meta = await mounts.start(), BusyMetaserver()
     folder = (await vfs.mkdir(1, b"folder", 0o755, ROOT)).ino
-    leases = Leases(Standing(mounts.rights), meta)
-    vfs.share(leases, meta)
+    vfs, leases = await shared(mounts, meta)
     leases.known.granted_to_change(folder, 1)
+    await mounts.file(folder, b"uncommitted")
     mounts.meta.delay_s = 1000.0
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(leases.answer, Recall(2, GIVE_UP, (folder,)))
+        nursery.start_soon(vfs.recalls.answer, Recall(2, GIVE_UP, (folder,)))
         await trio.sleep(4)
         mounts.rights.contact.lapsed(Unavailable(Code.UNREACHABLE, "no route to host"))
         mounts.rights.contact.answered()
@@ -86,8 +103,7 @@ async def test_a_mount_that_returns_needs_no_leases_for_files_that_it_has_delete
         await trio.sleep_forever()
 
     meta.acquire = acquire
-    leases = Leases(Standing(mounts.rights), meta)
-    vfs.share(leases, meta)
+    vfs, leases = await shared(mounts, meta)
     leases.begin_term(1)
     await mounts.rights.ensure_ids(10)
     contact = mounts.rights.contact
@@ -98,7 +114,7 @@ async def test_a_mount_that_returns_needs_no_leases_for_files_that_it_has_delete
         await vfs.unlink(folder, name)
     contact.answered()
     with trio.move_on_after(1):
-        await vfs.core.secure()
+        await vfs.secure()
     assert asked == {1, folder}
 
 
@@ -106,9 +122,7 @@ async def test_a_program_reads_a_folder_that_another_device_changes_all_the_time
     """The other mount wants the folder back before this one has read what changed. It must not win each time."""
     vfs, meta = await mounts.start(), BusyMetaserver()
     folder = (await vfs.mkdir(1, b"folder", 0o755, ROOT)).ino
-    await mounts.settle()
-    leases = Leases(Standing(mounts.rights), meta)
-    vfs.share(leases, meta)
+    vfs, leases = await shared(mounts, meta)
     leases.begin_term(1)
     versions = itertools.count(10, 2)
 
@@ -116,7 +130,7 @@ async def test_a_program_reads_a_folder_that_another_device_changes_all_the_time
 
         async def take_back(version: int) -> None:
             await trio.sleep(0.01)
-            await leases.answer(Recall(version + 1, STOP_READING, (folder,)))
+            await vfs.recalls.answer(Recall(version + 1, STOP_READING, (folder,)))
 
         async def acquire(request: Acquire) -> AcquireReply:
             ino, dentry, version = mounts.server.take_ids(1), mounts.server.take_ids(1), next(versions)
@@ -151,8 +165,8 @@ async def test_recalls_are_answered_in_their_order(mounts, clock) -> None:
         answered.append(recall.number)
 
     meta.events = events
-    leases = Leases(Standing(mounts.rights), meta)
-    leases.answer = answer
+    holder = SimpleNamespace(answer=answer, restore_locks=trio.lowlevel.checkpoint, opened=tuple)
+    leases = Leases(Standing(mounts.rights), meta, lambda: holder)
     with trio.move_on_after(2):
         await leases.run()
     assert answered == [2, 3, 4, 5]
@@ -161,14 +175,10 @@ async def test_recalls_are_answered_in_their_order(mounts, clock) -> None:
 async def test_a_guest_returns_a_file_that_it_had_to_keep_before(mounts, clock) -> None:
     vfs, meta = await mounts.start(), BusyMetaserver()
     file = (await mounts.file(1, b"file", b"text")).ino
-    await mounts.settle()
-    session = Standing(mounts.rights)
-    session.confined = True
-    leases = Leases(session, meta)
-    vfs.share(leases, meta)
+    vfs, leases = await shared(mounts, meta, confined=True)
     leases.known.granted_to_change(WHOLE_SPACE, 1)
     leases.give_back(Recall(2, GIVE_UP, (WHOLE_SPACE,)), (), {file})
-    await leases.answer(Recall(4, GIVE_UP, (file,)))
+    await vfs.recalls.answer(Recall(4, GIVE_UP, (file,)))
     assert file in meta.released[-1].units
     assert not meta.released[-1].kept
 
@@ -179,9 +189,7 @@ async def test_a_folder_is_returned_although_its_changes_wait_for_a_file_in_anot
     vfs, meta = await mounts.start(), BusyMetaserver()
     mine, wanted = [(await vfs.mkdir(1, name, 0o755, ROOT)).ino for name in (b"mine", b"wanted")]
     await mounts.file(mine, b"moved", b"")
-    await mounts.settle()
-    leases = Leases(Standing(mounts.rights), meta)
-    vfs.share(leases, meta)
+    vfs, leases = await shared(mounts, meta)
     for unit in (1, mine, wanted):
         leases.known.granted_to_change(unit, 1)
     await mounts.file(mine, b"new", b"text")
@@ -189,7 +197,7 @@ async def test_a_folder_is_returned_although_its_changes_wait_for_a_file_in_anot
     await vfs.rename(mine, b"moved", wanted, b"moved", 0)  # waits for the other rename
     async with trio.open_nursery() as nursery:
         nursery.start_soon(vfs.core.shipper.run)
-        await leases.answer(Recall(2, GIVE_UP, (wanted,)))
+        await vfs.recalls.answer(Recall(2, GIVE_UP, (wanted,)))
         nursery.cancel_scope.cancel()
     assert wanted in meta.released[-1].units
     assert wanted not in meta.released[-1].kept

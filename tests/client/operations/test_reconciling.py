@@ -7,12 +7,12 @@ from contextlib import suppress
 
 import pytest
 
-from cloudverge_mount.operations import reconciling
-from cloudverge_mount.operations.filesystem import Lock, SetattrRequest
+from cloudverge_client.operations.filesystem import Lock, SetattrRequest
+from cloudverge_client.sharing import reconciling
 from cloudverge_protocol.errors import ChunkFault, Code, Refused, Unavailable
 from cloudverge_protocol.ids import RESTORE_JUMP
 from cloudverge_protocol.operations import Setxattr, Truncate, preserved_by
-from tests.mount.operations.test_conflicts import COPY, NOW, by_another, come_back, contents, killed, write
+from tests.client.operations.test_conflicts import COPY, NOW, by_another, come_back, contents, killed, write
 from tests.simulation.test_results import Desktop, Laptop, save
 
 pytestmark = pytest.mark.trio

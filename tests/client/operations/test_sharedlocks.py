@@ -8,11 +8,11 @@ import pytest
 import trio
 import trio.testing
 
+from cloudverge_client.servers.contact import Contact
+from cloudverge_client.servers.heldleases import HeldLeases
+from cloudverge_client.sharing.sharedlocks import SharedLocks
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.leasing.spacelocks import SpaceLocks
-from cloudverge_mount.operations.sharedlocks import SharedLocks
-from cloudverge_mount.servers.contact import Contact
-from cloudverge_mount.servers.heldleases import HeldLeases
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.lockrules import END_MAX, Claim, Key
@@ -105,7 +105,7 @@ def locks(metaserver, contact, nursery) -> SharedLocks:
     session = SimpleNamespace(ref=lambda: ref, doubt=lambda: None)
     known, acquire = HeldLeases(), AsyncMock()
     leases = SimpleNamespace(term=1, session=session, whole_since=None, known=known, acquire=acquire)
-    made = SharedLocks(core, leases, metaserver)
+    made = SharedLocks(core, leases, metaserver, lambda key, owner: None)
     nursery.start_soon(made.run)
     return made
 

@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
+from cloudverge_client.operations.acl import ACCESS, DEFAULT, NAMED, after_chmod, format_acl, parse_acl
+from cloudverge_client.operations.filesystem import Caller, SetattrRequest
+from cloudverge_client.space.startup import OwnerPolicy
 from cloudverge_mount.kernel.refusals import errno_of
-from cloudverge_mount.operations.acl import ACCESS, DEFAULT, NAMED, after_chmod, format_acl, parse_acl
-from cloudverge_mount.operations.filesystem import Caller, SetattrRequest
-from cloudverge_mount.operations.startup import OwnerPolicy
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.operations import Create, Removexattr, Setattr, Setxattr
+from tests.client.operations.test_acl import acl, some_list
 from tests.fixtures.fakespace import assert_same
 from tests.fixtures.openfiles import refused
-from tests.mount.operations.test_acl import acl, some_list
 
 pytestmark = pytest.mark.trio
 

@@ -5,8 +5,8 @@ import os
 import pytest
 import trio
 
-from cloudverge_mount.operations import copyrange as copying
-from cloudverge_mount.operations.filesystem import SetattrRequest
+from cloudverge_client.operations import copyrange as copying
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import Code
 from cloudverge_protocol.ids import FILE_BYTES_MAX
 from cloudverge_protocol.inodes import Extent

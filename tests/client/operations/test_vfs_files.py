@@ -5,7 +5,7 @@ import os
 import pytest
 import trio
 
-from cloudverge_mount.operations.filesystem import SetattrRequest
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import Code, NoRoom
 from tests.fixtures.fakespace import assert_same, contents_of
 from tests.fixtures.openfiles import ROOT, opened, refused

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from cloudverge_mount.operations.filesystem import SetattrRequest
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom
 from cloudverge_protocol.ids import FILE_BYTES_MAX, REGION_BYTES
 from cloudverge_protocol.operations import PunchHole

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cloudverge_mount.metadata.folderpages import PAGES_MAX
-from cloudverge_mount.operations.listing import END_MASK, ID_MASK, cookie_of, position_of
+from cloudverge_client.metadata.folderpages import PAGES_MAX
+from cloudverge_client.operations.listing import END_MASK, ID_MASK, cookie_of, position_of
 from cloudverge_protocol.errors import Code
 from tests.fixtures.openfiles import refused
 

@@ -6,8 +6,8 @@ import stat
 import pytest
 import trio
 
-from cloudverge_mount.operations.filesystem import Caller, SetattrRequest
-from cloudverge_mount.operations.startup import OwnerPolicy
+from cloudverge_client.operations.filesystem import Caller, SetattrRequest
+from cloudverge_client.space.startup import OwnerPolicy
 from cloudverge_protocol.errors import CloudVergeError, Code
 from tests.fixtures.fakespace import assert_same
 from tests.fixtures.openfiles import refused

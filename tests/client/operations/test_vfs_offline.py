@@ -7,7 +7,7 @@ import sqlite3
 import pytest
 import trio
 
-from cloudverge_mount.operations.filesystem import SetattrRequest
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import Code, NoRoom, Unavailable
 from cloudverge_protocol.messages import BatchReply
 from tests.fixtures.fakespace import assert_same, contents_of
@@ -99,8 +99,7 @@ async def test_an_fsync_that_waits_for_the_servers_ends_when_they_go(mounts, clo
 
 
 async def test_fsync_of_a_strict_mount_fails_without_servers(mounts) -> None:
-    vfs = await mounts.start()
-    vfs.core.is_strict = True
+    vfs = await mounts.start(is_strict=True)
     ino, fh = await opened(mounts)
     await vfs.write(fh, 0, b"bytes")
     leave(mounts)
@@ -170,11 +169,11 @@ async def test_without_servers_changes_beyond_the_local_limits_fail_at_once_and_
     ino, fh = await opened(mounts, b"bytes")
     leave(mounts)
     if limit == "holding":
-        monkeypatch.setattr("cloudverge_mount.journal.accept.HELD_MAX", 3)
-        monkeypatch.setattr("cloudverge_mount.operations.context.HELD_MAX", 3)
+        monkeypatch.setattr("cloudverge_client.journal.accept.HELD_MAX", 3)
+        monkeypatch.setattr("cloudverge_client.operations.context.HELD_MAX", 3)
     elif limit == "journal":
-        monkeypatch.setattr("cloudverge_mount.journal.segments.SEGMENT_BYTES", 100)
-        monkeypatch.setattr("cloudverge_mount.journal.segments.SEGMENTS_MAX", 10)
+        monkeypatch.setattr("cloudverge_client.journal.segments.SEGMENT_BYTES", 100)
+        monkeypatch.setattr("cloudverge_client.journal.segments.SEGMENTS_MAX", 10)
     with trio.fail_after(2):
         with refused(Code.NO_SPACE):
             for number in range(100):

@@ -4,7 +4,7 @@ import stat
 
 import pytest
 
-from tests.mount.operations.test_vfs_offline import leave
+from tests.client.operations.test_vfs_offline import leave
 
 pytestmark = pytest.mark.trio
 

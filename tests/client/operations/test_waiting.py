@@ -7,11 +7,11 @@ import pytest
 import trio
 import trio.testing
 
-from cloudverge_mount.operations.filesystem import Lock
-from cloudverge_mount.operations.locktable import POLITE_S, MountLocks
+from cloudverge_client.operations.filesystem import Lock
+from cloudverge_client.operations.locktable import POLITE_S, MountLocks
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.lockrules import END_MAX, Claim, Key
-from tests.mount.conftest import ROOT, Mounts
+from tests.client.conftest import ROOT, Mounts
 
 pytestmark = pytest.mark.trio
 

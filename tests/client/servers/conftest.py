@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from cloudverge_mount.servers.session import Session
+from cloudverge_client.servers.session import Session
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.messages import IdsReply, SessionOpen, SessionRenewed, SessionReply

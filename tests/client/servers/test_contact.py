@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from cloudverge_mount.servers.contact import AWAY_AFTER_S, Contact, Silence
+from cloudverge_client.servers.contact import AWAY_AFTER_S, Contact, Silence
 from cloudverge_protocol.errors import Code, Unavailable
 
 pytestmark = pytest.mark.trio

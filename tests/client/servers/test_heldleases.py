@@ -1,6 +1,6 @@
 """What a mount holds after messages of the metaserver that arrived in another order."""
 
-from cloudverge_mount.servers.heldleases import HeldLeases
+from cloudverge_client.servers.heldleases import HeldLeases
 
 FILE = 1001
 

@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from cloudverge_mount.servers.contact import Contact
-from cloudverge_mount.servers.reconnect import Link
+from cloudverge_client.servers.contact import Contact
+from cloudverge_client.servers.reconnect import Link
 from cloudverge_protocol import codec
 from cloudverge_protocol import messages as m
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable, make_error
@@ -215,7 +215,7 @@ async def test_while_the_servers_are_away_only_probes_are_sent_and_the_first_ans
 
 async def test_a_link_reports_what_it_could_not_reach(server, purse, nursery, monkeypatch):
     contact = Contact()
-    monkeypatch.setattr("cloudverge_mount.servers.contact.AWAY_AFTER_S", 0.3)
+    monkeypatch.setattr("cloudverge_client.servers.contact.AWAY_AFTER_S", 0.3)
     link = Link(lambda: ("127.0.0.1", 1), purse.hello, nursery, contact=contact)
     for pause_s in (0, 0.1, 0.3):
         await trio.sleep(pause_s)

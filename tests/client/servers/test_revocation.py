@@ -3,11 +3,11 @@
 import pytest
 import trio
 
-from cloudverge_mount.servers.session import Session
+from cloudverge_client.servers.session import Session
 from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.messages import SessionOpen
-from tests.mount.servers.conftest import in_use
+from tests.client.servers.conftest import in_use
 
 pytestmark = pytest.mark.trio
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from cloudverge_protocol.errors import Code, Denied, Unavailable
-from tests.mount.servers.conftest import LEASE_S, in_use
+from tests.client.servers.conftest import LEASE_S, in_use
 
 pytestmark = pytest.mark.trio
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cloudverge_mount.servers.chunkservers import Standing
+from cloudverge_client.servers.chunkservers import Standing
 
 
 @pytest.fixture

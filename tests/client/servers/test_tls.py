@@ -13,13 +13,13 @@ import trio
 import trustme
 import uvloop
 
-from cloudverge_mount.account.authserver import AuthClient
-from cloudverge_mount.account.clusteraddress import Endpoints, load_cluster, remote, trusting
-from cloudverge_mount.servers.connection import Connection
-from cloudverge_mount.servers.reconnect import Link
-from cloudverge_mount.servers.tls import RECEIVE_BYTES, TlsTransport
-from cloudverge_mount.servers.tlserrors import Untrusted
-from cloudverge_mount.servers.transport import connect
+from cloudverge_client.account.authserver import AuthClient
+from cloudverge_client.account.clusteraddress import Endpoints, load_cluster, remote, trusting
+from cloudverge_client.servers.connection import Connection
+from cloudverge_client.servers.reconnect import Link
+from cloudverge_client.servers.tls import RECEIVE_BYTES, TlsTransport
+from cloudverge_client.servers.tlserrors import Untrusted
+from cloudverge_client.servers.transport import connect
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
 from cloudverge_protocol.ids import PROTOCOL_VERSION
 from cloudverge_protocol.messages import (

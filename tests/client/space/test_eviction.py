@@ -10,13 +10,13 @@ import pytest
 import trio
 from pyfuse3 import FUSEError
 
+from cloudverge_client.metadata.knownpaths import KnownPaths
+from cloudverge_client.operations.filesystem import FileSystem
+from cloudverge_client.space.revoked import GIVEN, Eviction
+from cloudverge_client.space.salvage import keep, salvage, try_salvage
 from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S
 from cloudverge_mount.kernel.pyfuse.handlers import PyfuseHandlers
 from cloudverge_mount.kernel.refusals import IGNORED_AFTER_REVOCATION, REVOKED
-from cloudverge_mount.metadata.knownpaths import KnownPaths
-from cloudverge_mount.operations.filesystem import FileSystem
-from cloudverge_mount.process.revoked import GIVEN, Eviction
-from cloudverge_mount.process.salvage import keep, salvage
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry
@@ -158,7 +158,8 @@ async def test_an_error_while_saving_does_not_stop_the_rest(mounts, tmp_path):
     (tmp_path / "recovery").write_text("a file where the folder should be")
     vfs, content = await mounts.start(), Unstored()
     content.pieces = {5000: [(0, b"mine")]}
-    salvage(vfs, content, tmp_path / "recovery", LOST)
+    _, is_saved = try_salvage(vfs, content, tmp_path / "recovery", LOST)
+    assert not is_saved
 
 
 # --- eviction ---------------------------------------------------------------------------------------------

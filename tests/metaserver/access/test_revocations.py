@@ -97,10 +97,11 @@ async def test_while_auth_is_away_known_revocations_stay(auth, known):
     auth.spaces = {7: 3}
     await until(lambda: known.epoch_of(7) == 3, "it is known")
     auth.away = True
+    await asyncio.sleep(0.6)  # for an answer that is on its way
     at = known.learned_at_s
     await asyncio.sleep(1.2)
     assert known.epoch_of(7) == 3
-    assert known.learned_at_s - at < 0.7
+    assert known.learned_at_s == at
     auth.away = False
     await until(lambda: known.learned_at_s - at > 1, "it polls again")
 

@@ -15,7 +15,7 @@ from cloudverge_metaserver.upkeep import orphans
 from cloudverge_metaserver.upkeep.orphans import Reaper
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Unavailable
 from cloudverge_protocol.messages import Feed, Ids, IncarnationClose, Load, SessionOpen, SessionRef, Tickets
-from cloudverge_protocol.operations import ChunkDone, Reap, Unlink
+from cloudverge_protocol.operations import ChunkDone, Entry, Reap, Unlink
 
 pytestmark = pytest.mark.anyio
 NOW_NS = 1_700_000_000_000_000_000
@@ -300,3 +300,27 @@ def test_the_refusal_names_the_device_and_where_an_update_helps():
     assert "4 s" in error.message
     assert error.retry_after_s == 3.2
     assert "update CloudVerge here" in in_use(NEW, 3.2, shares=False).message
+
+
+# --- spare incarnations -----------------------------------------------------------------------------------
+
+
+async def test_entries_of_a_spare_are_accepted_once_under_the_lease_of_a_later_opening(world, mount):
+    wanted = SessionOpen(mount.who.space, mount.cache_id, "laptop", shares=True, wants_spare=True)
+    opened = await world.sessions.open(mount.who, wanted)
+    spare = opened.spare
+    assert spare.incarnation > opened.incarnation
+    assert spare.incarnation not in dict(opened.high_water)
+    await world.sessions.close(mount.who, SessionRef(opened.session, opened.incarnation, opened.lease_epoch))
+    later = await world.open(mount.who, mount.cache_id)
+    assert (dict(later.opened.high_water)[spare.incarnation], later.opened.spare) == (0, None)
+    later.ids = iter((spare.first_id, spare.first_id + spare.ids - 1))
+    entries = [Entry(spare.incarnation, 1, later.create(1, b"offline"))]
+    assert [(await later.send(entries)).seqs for _ in range(2)] == [(1,), (0,)]
+
+
+async def test_a_mount_that_opens_again_and_again_gets_smaller_spares(world, mount, monkeypatch):
+    monkeypatch.setattr(sessions, "IDS_OF_ONE_A_MINUTE", sessions.SPARE_IDS)
+    wanted = SessionOpen(mount.who.space, mount.cache_id, "laptop", wants_spare=True)
+    sizes = {(await world.sessions.open(mount.who, wanted)).spare.ids for _ in range(3)}
+    assert sizes == {sessions.SPARE_IDS, IDS_AT_OPEN}

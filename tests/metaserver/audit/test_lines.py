@@ -1,6 +1,5 @@
 """The lines of the audit log: which changes are told, and in which words."""
 
-import time
 from datetime import UTC, datetime
 
 import pytest
@@ -20,6 +19,7 @@ from cloudverge_protocol.operations import (
     Truncate,
     Unlink,
 )
+from tests.fixtures.steps import with_lines_run
 from tests.metaserver.audit.conftest import FOLDER, moved
 from tests.metaserver.conftest import NOW_NS
 
@@ -143,9 +143,9 @@ async def test_many_saves_of_one_file_cost_little_until_its_links_follow():
     for n in range(1, saves):
         save = Rename(1, b"new", 1, b"file", n + 1, n, 0, False, 0, 0, NOW_NS)
         gathering.add(n, 1, datetime.now(UTC), save)
-    began_s = time.process_time()
-    assert gathering.successors(named={saves}) == dict.fromkeys(range(1, saves), saves)
-    assert time.process_time() - began_s < 1
+    found, lines = with_lines_run(lambda: gathering.successors(named={saves}))
+    assert found == dict.fromkeys(range(1, saves), saves)
+    assert lines < 20 * saves
 
 
 async def test_a_path_that_is_not_utf8_comes_with_its_bytes(told, mount):

@@ -142,7 +142,15 @@ async def test_ranges_that_do_not_fit_a_reply_are_left_out_at_the_end(mount, ask
     monkeypatch.setattr(module, "RANGES_MAX", 4)
     assert [one.offset for one in await asked((ino, 0, 100))] == [0, 10, 20, 30]
     monkeypatch.setattr(module, "REGIONS_MAX", 1)
-    assert [one.offset for one in await asked((ino, REGION_BYTES, 5), (ino, 0, 25))] == []
+    other, _ = await file_of(mount, (0, 5, 500), name=b"other")
+    assert [one.offset for one in await asked((ino, 20, 5), (other, 0, 5))] == [20]
+
+
+@pytest.mark.anyio
+async def test_numbers_that_are_no_files_do_not_count_against_the_regions_of_a_request(mount, asked):
+    ino, _ = await file_of(mount, (0, 10, 0))
+    unused = [(ino + 1000 + n, 0, 10) for n in range(SPANS_MAX - 1)]
+    assert [one.length for one in await asked(*unused, (ino, 0, 10))] == [10]
 
 
 @pytest.mark.anyio

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from cloudverge_metaserver.leasing.requests import Leasing
+from cloudverge_metaserver.leasing.spaceleases import QUIET_S
 from cloudverge_metaserver.upkeep.orphans import Reaper
 from cloudverge_protocol.messages import WHOLE_SPACE, Events, Recall
 from cloudverge_protocol.operations import Unlink
@@ -27,6 +28,19 @@ async def test_after_a_restart_a_busy_space_does_not_delay_the_others(world, mak
         async with asyncio.timeout(2):
             assert (await ask(other)).term
     assert (await waits).term
+
+
+async def test_a_mount_that_is_alone_is_told_only_of_commits_that_are_not_its_own(world, device):
+    ann = await device()
+    await ann.acquire(change=(WHOLE_SPACE,))
+    waits = asyncio.ensure_future(ann.events(8.0))
+    await ann.commit(ann.mount.create(1, b"a"))
+    await asyncio.sleep(2 * QUIET_S)
+    assert not waits.done()
+    await ann.mount.do(ann.mount.create(1, b"b"))  # its reply does not pass here
+    await ann.commit(ann.mount.create(1, b"c"))
+    async with asyncio.timeout(4):
+        assert (await waits).seq == 3
 
 
 async def test_a_deleted_file_ends_although_a_lost_device_had_it_open(world, device):

@@ -2,7 +2,8 @@
 
 import asyncio
 import itertools
-import time
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -211,7 +212,7 @@ async def test_one_mount_at_a_time_uses_a_database_in_wal_mode(lockers):
     assert (await bob.lock(byte, byte, exclusive=False)).is_granted
 
 
-async def test_very_many_locks_leave_time_for_others(lockers):
+async def test_very_many_locks_leave_time_for_others(lockers, monkeypatch):
     ann, _ = lockers
     device, none = ann.device, ()
     many = tuple(
@@ -221,15 +222,13 @@ async def test_very_many_locks_leave_time_for_others(lockers):
         )
         for part in range(15)
     )  # fmt: skip
-    longest_s, now_s = 0.0, time.monotonic()
-    report = asyncio.ensure_future(
-        ann.locking.report(device.who, Locks(*device.mount.mine, device.term, 1, many))
+    monkeypatch.setattr("cloudverge_metaserver.leasing.filelocks.LONG_S", 0)
+    monkeypatch.setattr(
+        "cloudverge_metaserver.leasing.filelocks.asyncio", clock := SimpleNamespace(sleep=AsyncMock())
     )
-    while not report.done():
-        await asyncio.sleep(0)
-        longest_s, now_s = max(longest_s, time.monotonic() - now_s), time.monotonic()
-    assert (await report).lost == none
-    assert longest_s < 2  # all together take longer
+    report = await ann.locking.report(device.who, Locks(*device.mount.mine, device.term, 1, many))
+    assert report.lost == none
+    assert clock.sleep.await_count == len(many)
 
 
 async def test_a_mount_that_starts_again_after_a_crash_has_no_locks(lockers, world):

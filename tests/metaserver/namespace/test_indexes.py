@@ -1,10 +1,14 @@
 """Queries take the right index, whatever the statistics of PostgreSQL say."""
 
+import json
+
 import pytest
 
 from cloudverge_metaserver.access import subtree
 from cloudverge_metaserver.commit import load
-from cloudverge_metaserver.namespace import listings, singlerows
+from cloudverge_metaserver.database import past
+from cloudverge_metaserver.namespace import listings, singlerows, versions
+from cloudverge_metaserver.upkeep import thinning
 
 pytestmark = pytest.mark.anyio
 COUNT = 5000
@@ -44,3 +48,51 @@ async def test_names_are_found_by_the_right_index_after_very_many_were_deleted(
     plan = "\n".join(row[0] for row in await forgetful.sql(f"explain {query}", 1, *arguments))
     assert f"using {index} on dentries" in plan, plan
     assert "Filter" not in plan.split(index)[1].split("Index Scan")[0], plan
+
+
+_FILL_PAST = """
+    with names as (
+        insert into meta.past_dentries (space, parent, name, ino, kind, dentry, version, until, deleted)
+        select 1, $3::bigint, ('f' || n)::bytea, n, 32768, n, 1, 2, $4::boolean from generate_series($1::int, $2::int) n
+    )
+    insert into meta.past_inodes (space, ino, mode, uid, gid, nlink, size, atime_ns, mtime_ns, ctime_ns, btime_ns, rdev,
+        parent, entries, target, version, hole_bytes, until, deleted)
+    select 1, n, case n when $3 then 16877 else 33188 end, 0, 0, 1, 0, 0, 0, 0, 0, 0, $3, 0, '', 1, 0, 2, $4
+    from generate_series($1, $2) n
+"""
+
+
+def rows_read(node):
+    own = (node["Actual Rows"] + node.get("Rows Removed by Filter", 0)) * node["Actual Loops"]
+    return own + sum(map(rows_read, node.get("Plans", ())))
+
+
+@pytest.fixture
+async def first_deletion(world):
+    """A deleted folder with many files, in a trash that was empty when PostgreSQL looked at it last."""
+    await world.sql(_FILL_PAST, 10_000, 40_000, 10_000, False)
+    await world.sql("vacuum analyze meta.past_dentries, meta.past_inodes")
+    await world.sql(_FILL_PAST, 7, 1007, 7, True)
+    yield world
+    await world.sql("truncate meta.past_dentries, meta.past_inodes")
+    await world.sql("vacuum analyze meta.past_dentries, meta.past_inodes")
+
+
+@pytest.mark.parametrize(
+    ("query", "arguments"),
+    [
+        (versions._LINKS, (7,)),
+        (versions._IN_FOLDER, (7,)),
+        (past._over(listings._PAGE, "deleted"), (7, 0, 1000)),
+        ("select * from meta.inodes_deleted where space = $1 and ino = $2", (7,)),
+    ],
+    ids=["links", "trash", "listing", "folder"],
+)
+async def test_the_trash_is_not_read_once_for_each_of_its_files(first_deletion, query, arguments):
+    ((text,),) = await first_deletion.sql(f"explain (analyze, format json) {query}", 1, *arguments)
+    assert rows_read(json.loads(text)[0]["Plan"]) < 30_000, text
+
+
+async def test_thinning_finds_the_old_rows_of_the_trash_by_their_age(first_deletion):
+    plan = "\n".join(row[0] for row in await first_deletion.sql(f"explain {thinning._OLDEST}", 1))
+    assert "past_dentries_trash" in plan, plan

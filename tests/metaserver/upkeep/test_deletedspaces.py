@@ -118,6 +118,7 @@ async def test_a_purge_can_be_repeated_and_the_closed_row_goes_after_a_day(world
 
 async def test_a_space_that_was_never_opened_is_removed(world, purger):
     await purger.purge(77)
+    assert await world.value("select count(*) from meta.spaces where space = 77") == 0
 
 
 async def test_auth_is_told_when_it_is_done_and_asked_again_if_it_could_not_be(world, mount):

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from cloudverge_mount.account.clusteraddress import load_cluster, remote, split_address, supervisor_runs
-from cloudverge_mount.account.credentials import file_name
-from cloudverge_mount.commands.commandline import MountRequest
-from cloudverge_mount.commands.cvmount import make_config
-from cloudverge_mount.commands.mounthelper import parse_arguments, request_of, split_device
+from cloudverge_cli.commands.commandline import MountRequest
+from cloudverge_cli.commands.cvmount import make_config
+from cloudverge_cli.commands.mounthelper import parse_arguments, request_of, split_device
+from cloudverge_client.account.clusteraddress import load_cluster, remote, split_address, supervisor_runs
+from cloudverge_client.account.credentials import file_name
 from cloudverge_mount.kernel.mount import fuse_options
 from cloudverge_mount.kernel.mountoptions import parse_options
 from cloudverge_mount.kernel.mounttable import parse_mountinfo, prepare, resolve
@@ -129,7 +129,7 @@ def test_a_device_of_fstab_names_a_cluster_and_a_space(device, named):
     assert split_device(device) == named
 
 
-@pytest.mark.parametrize("name", ["uid", "gid", "grant"])
+@pytest.mark.parametrize("name", ["uid", "gid"])
 def test_options_that_are_numbers_are_checked(name):
     with pytest.raises(Refused, match=f"-o {name}=x: a number is expected"):
         make_config(MountRequest(Path("/mnt/x"), options=(f"{name}=x",)))

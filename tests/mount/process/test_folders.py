@@ -9,12 +9,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from cloudverge_mount.process import copiedfolder, migration
-from cloudverge_mount.process.cachefolder import CacheFolder, Home
-from cloudverge_mount.process.stalls import Stalls
+from cloudverge_client.space import copiedfolder
+from cloudverge_client.space.cachefolder import CacheFolder, Home
+from cloudverge_client.space.stalls import Stalls
+from cloudverge_client.space.unsent import has_unsent
+from cloudverge_mount.process import migration
 from cloudverge_mount.process.statefolders import cache_root, choose, state_root, unmounted, unsafe_place
 from cloudverge_mount.process.takefolder import take_folder_of
-from cloudverge_mount.process.unsent import has_unsent
 from cloudverge_protocol.errors import Refused
 
 pytestmark = pytest.mark.trio

@@ -11,12 +11,13 @@ import pytest
 import structlog
 import trio
 
-from cloudverge_mount.commands.terminal import show
+from cloudverge_cli.commands.terminal import show
+from cloudverge_client.servers.inodenumbers import IdRange
+from cloudverge_client.space.cachefolder import CacheFolder, Home, default_cache_folder
+from cloudverge_client.words.pendingwork import pending_in_words
 from cloudverge_mount.process import logs
-from cloudverge_mount.process.cachefolder import CacheFolder, Home, default_cache_folder
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.controlsocket import ControlServer
-from cloudverge_mount.process.pendingwork import pending_in_words
 from cloudverge_mount.process.runningmounts import (
     MountRecord,
     all_mounts,
@@ -25,7 +26,6 @@ from cloudverge_mount.process.runningmounts import (
     runtime_folder,
     start_time,
 )
-from cloudverge_mount.servers.inodenumbers import IdRange
 from cloudverge_protocol.errors import Code, NoRoom, Refused, Unavailable
 
 STATUS = {"pending_files": 2, "pending_bytes": 3 << 20, "pending_entries": 5}
@@ -293,6 +293,6 @@ def test_a_sync_fails_if_the_mount_ends_before_it_is_done(tmp_path):
 
 @pytest.mark.parametrize("command", ["status", "cvumount"])
 def test_a_command_that_asks_a_mount_imports_neither_trio_nor_structlog(command):
-    script = f"import sys, cloudverge_mount.commands.{command}; print(*sys.modules)"
+    script = f"import sys, cloudverge_cli.commands.{command}; print(*sys.modules)"
     imported = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert {"trio", "structlog"}.isdisjoint(imported.stdout.split())

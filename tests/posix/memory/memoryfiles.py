@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from cloudverge_mount.operations.filesystem import Caller, Opened, SetattrRequest, Statfs
+from cloudverge_client.operations.filesystem import Caller, Opened, SetattrRequest, Statfs
 from cloudverge_protocol import operations as ops
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import FIRST_FREE_ID, ROOT_INODE, InodeId

@@ -87,11 +87,11 @@ PAUSES: list[float] = []
 
 
 async def beat() -> None:
-    """Measure how long another task of the loop has to wait."""
+    """Measure how long another task of the loop has to wait, in CPU time: other processes do not count."""
     while True:
-        before = trio.current_time()
+        before = time.process_time()
         await trio.sleep(0.01)
-        PAUSES.append(trio.current_time() - before - 0.01)
+        PAUSES.append(time.process_time() - before)
 
 
 if __name__ == "__main__":

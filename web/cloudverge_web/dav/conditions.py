@@ -7,10 +7,10 @@ checks them in the same step as the change, while no other device can change the
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
+from cloudverge_client.api.files import Files, Path, text_of
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.download import is_listed
-from cloudverge_web.files import Files, Path, text_of
 
 Test = tuple[bool, str, str]  # as WsgiDAV parses it: the wanted result, "entity" or "locktoken", the value
 

@@ -9,6 +9,7 @@ from wsgidav import util
 from wsgidav.dav_error import HTTP_BAD_REQUEST, HTTP_PRECONDITION_FAILED, DAVError
 from wsgidav.dav_provider import DAVProvider
 
+from cloudverge_client.api.files import Path, text_of
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.dav.conditions import Conditions, Guard, Test
 from cloudverge_web.dav.resources import (
@@ -22,7 +23,6 @@ from cloudverge_web.dav.resources import (
     plain_names,
 )
 from cloudverge_web.dav.tree import Tree
-from cloudverge_web.files import Path, text_of
 from cloudverge_web.views import path_in
 
 CONDITIONS: Final = ("HTTP_IF", "HTTP_IF_MATCH", "HTTP_IF_NONE_MATCH", "HTTP_IF_UNMODIFIED_SINCE")

@@ -25,6 +25,17 @@ from wsgidav.dav_provider import _DAVResource
 from wsgidav.util import etree
 from wsgidav.xml_tools import string_to_xml
 
+from cloudverge_client.api.files import (
+    Check,
+    Files,
+    Path,
+    check_ordinary,
+    checked_name,
+    names_in,
+    unconditional,
+)
+from cloudverge_client.api.upload import NewFile, name_taken
+from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.jsontext import readable
@@ -32,9 +43,6 @@ from cloudverge_protocol.moments import at_moment
 from cloudverge_web.dav.announced import time_ns_of
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.download import modified_s, status_for, type_of
-from cloudverge_web.files import Check, Files, Path, check_ordinary, checked_name, names_in, unconditional
-from cloudverge_web.upload import NewFile, name_taken
-from cloudverge_web.utf8names import for_apps
 from cloudverge_web.views import shown, shown_in_xml
 
 T = TypeVar("T")
@@ -145,7 +153,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
     def get_used_bytes(self) -> int | None:
         """The used space of the root."""
-        return None if self.inner else int(self.files.space.session.used_bytes)
+        return None if self.inner else int(self.files.session.used_bytes)
 
     def get_available_bytes(self) -> int | None:
         """The free space of the root."""
@@ -195,11 +203,11 @@ class Resource(_DAVResource):  # type: ignore[misc]
         if (
             name == "data-fingerprint"
         ):  # if it changes, clients upload what the server lacks, and delete nothing
-            return self.files.space.session.history
+            return self.files.session.history
         if name == "size":
             return str(self.inode.size if self.inode.is_file else 0)
         if name == "permissions":
-            if self.files.space.session.read_only:
+            if self.files.session.read_only:
                 return "G"
             if not self.inner:  # the top of a space cannot be moved or deleted
                 return "RGCK"
@@ -262,9 +270,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
         async def make() -> None:
             inner = await self._below(name)
-            check_ordinary(
-                inner[-1], await self.files.fs.core.change(self.files.held, self.inode.ino, inner[-1])
-            )
+            check_ordinary(inner[-1], await self.files.hold(self.inode.ino, inner[-1]))
             made = await self.files.make_folder(self.inode, inner[-1])
             await self.files.store(made)
             self.environ[ADDED].append(("OC-FileId", file_id(self.files, made)))
@@ -378,7 +384,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
     async def _put_at(self, source: Path, inner: Path, folder: Inode, check: Check) -> None:
         """Move ``source``. The history keeps what it replaces."""
         files = self.files
-        there = await files.fs.core.change(files.held, folder.ino, inner[-1])
+        there = await files.hold(folder.ino, inner[-1])
         # A rename does not replace folders, and does nothing to two names of one file.
         if there is not None and (there.is_dir or self.is_collection or there.ino == self.inode.ino):
             await files.delete(inner, check)

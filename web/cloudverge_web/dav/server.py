@@ -24,14 +24,14 @@ from wsgidav.lock_man.lock_storage import LockStorageDict
 from wsgidav.request_resolver import RequestResolver
 from wsgidav.wsgidav_app import WsgiDAVApp
 
+from cloudverge_client.api.files import Path, text_of
+from cloudverge_client.api.upload import NewFile
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_web.dav.announced import Checksums, check_length, time_ns_of
 from cloudverge_web.dav.provider import Provider, path_at
 from cloudverge_web.dav.resources import ADDED, DESTINATION, MTIME_NS, NEW_FILE, TREE, Environ, hidden
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.download import Download, refusal
-from cloudverge_web.files import Path, text_of
-from cloudverge_web.upload import NewFile
 from cloudverge_web.views import path_in
 from cloudverge_web.visits import body_of, pieces_of, visit_of
 from cloudverge_wire.limits import Turns

@@ -10,14 +10,14 @@ from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final
 
+from cloudverge_client.api.files import Files, Path, names_in, unless_gone
+from cloudverge_client.words.utf8names import for_apps, from_apps, may_be_shortened
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import moment_of, present
 from cloudverge_web.devices import Place
-from cloudverge_web.files import Files, Path, names_in, unless_gone
 from cloudverge_web.sharenames import RootNames, settled
-from cloudverge_web.utf8names import for_apps, from_apps, may_be_shortened
 from cloudverge_web.views import shown
 from cloudverge_web.visits import Visit
 
@@ -103,13 +103,8 @@ class Tree:
             version = await files.versions.of(inode.ino)
             tag = files.tag(inode)
             return inode, f"{tag}-{await self.version_of_root(version):x}" if is_root else tag
-
-        def attempt() -> tuple[Inode, str]:
-            row = files.fs.core.row(inode.ino)
-            return row, files.tag(row)
-
         try:
-            return await files.fs.core.retry(attempt)
+            return await files.tagged(inode.ino)
         except Refused as error:
             if error.code != Code.NOT_FOUND:
                 raise

@@ -5,8 +5,8 @@ from typing import Any, Final
 from fastapi import APIRouter, Request
 from starlette.responses import JSONResponse, Response
 
+from cloudverge_client.api.files import names_in
 from cloudverge_web.dav.tree import Tree
-from cloudverge_web.files import names_in
 from cloudverge_web.thumbnails import Thumbnails, picture
 from cloudverge_web.visits import visit_of
 
@@ -95,7 +95,7 @@ def _add_user(router: APIRouter, thumbnails: Thumbnails) -> None:
         visit = visit_of(request)
         files, _ = await Tree(visit).locate(())
         free = await files.fs.statfs()
-        used_bytes = int(files.space.session.used_bytes)
+        used_bytes = int(files.session.used_bytes)
         free_bytes = free.blocks_free * free.block_bytes
         total_bytes = used_bytes + free_bytes
         quota = {"free": free_bytes, "used": used_bytes, "total": total_bytes, "quota": total_bytes,

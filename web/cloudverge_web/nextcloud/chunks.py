@@ -16,15 +16,15 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
+from cloudverge_client.api.files import Files, Path
+from cloudverge_client.api.upload import NewFile
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.dav.announced import Checksums, check_length
 from cloudverge_web.dav.server import Dav, answer, begun
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.devices import Device
-from cloudverge_web.files import Files, Path
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
 from cloudverge_web.spaces import Spaces
-from cloudverge_web.upload import NewFile
 from cloudverge_web.views import path_in
 from cloudverge_web.visits import pieces_of, visit_of
 

@@ -12,15 +12,15 @@ from typing import Any
 from fastapi import APIRouter, Request
 from starlette.responses import Response
 
+from cloudverge_client.api.files import Files, text_of
+from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import DELETED, moment_of
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.download import Download, type_of
-from cloudverge_web.files import Files, text_of
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
-from cloudverge_web.pages.past import ask_past, item_in, item_key
-from cloudverge_web.utf8names import for_apps
+from cloudverge_web.pages.past import item_in, item_key
 from cloudverge_web.visits import visit_of
 
 TRASH = "/remote.php/dav/trashbin/{user}/trash"
@@ -46,7 +46,7 @@ def _add_trash(router: APIRouter) -> None:
     async def listed(request: Request) -> Response:
         """All that can be restored."""
         files, here = await _own(request), request.url.path.rstrip("/")
-        found = (await ask_past(files, "trash", path="/"))["deleted"]
+        found = (await files.past.trash())[0]
         return multistatus(
             [(f"{here}/", {"d:resourcetype": FOLDER}), *(_item(here, files, each) for each in found)]
         )
@@ -57,8 +57,8 @@ def _add_trash(router: APIRouter) -> None:
         """Remove everything for good. Named snapshots keep their files."""
         files = await _own(request)
         # An answer has only the newest deleted item of each name.
-        while found := (await ask_past(files, "trash", path="/"))["deleted"]:
-            await ask_past(files, "purge", path="/", items=[each["item"] for each in found])
+        while found := (await files.past.trash())[0]:
+            await files.past.purge([each["item"] for each in found])
         return Response(status_code=204)
 
     @router.api_route(f"{TRASH}/{{item}}", methods=["PROPFIND", "MOVE", "DELETE"])
@@ -71,16 +71,16 @@ def _add_trash(router: APIRouter) -> None:
         if request.method == "PROPFIND":
             return await _listed_item(request, files, found)
         if request.method == "MOVE":
-            await ask_past(files, "restore", **found)
+            await files.past.restore(**found)
             return Response(status_code=201)
-        await ask_past(files, "purge", path=found["path"], items=[found["item"]])
+        await files.past.purge([found["item"]])
         return Response(status_code=204)
 
 
 async def _listed_item(request: Request, files: Files, found: dict[str, Any]) -> Response:
     """An item of the trash, and what is in it. All have the time at which the topmost folder was deleted."""
     path, here = found["path"], request.url.path.rstrip("/")
-    trash = (await ask_past(files, "trash", path="/"))["deleted"]
+    trash = (await files.past.trash())[0]
     top = next((each for each in trash if f"{path}/".startswith(f"{each['path']}/")), None)
     if top is None:
         raise Refused(Code.NOT_FOUND, "this file is not in the trash")
@@ -106,7 +106,7 @@ def _item(here: str, files: Files, deleted: dict[str, Any]) -> tuple[str, dict[s
         "d:getcontenttype": "" if is_folder else type_of(raw),
         "d:getlastmodified": formatdate(deleted["at"], usegmt=True),
         "oc:size": deleted["size"],
-        "oc:id": f"{number}cv{files.space.session.space}",
+        "oc:id": f"{number}cv{files.session.space}",
         "oc:fileid": number,
         "nc:trashbin-filename": name,
         "nc:trashbin-original-location": raw.decode(errors="replace").strip("/"),
@@ -134,7 +134,7 @@ def _add_versions(router: APIRouter) -> None:
         """The earlier versions of a file."""
         files, names = await Tree(visit_of(request)).with_number(number)
         path, here = text_of(names), request.url.path.rstrip("/")
-        found = by_second((await ask_past(files, "history", path=path))["versions"])
+        found = by_second(await files.past.versions(path))
         told = [
             (f"{here}/{second}", {
                 "d:resourcetype": "",
@@ -152,13 +152,13 @@ def _add_versions(router: APIRouter) -> None:
         """Download a version, or restore it."""
         files, names = await Tree(visit_of(request)).with_number(number)
         if not moment_of(item):  # else an inode of the past, by which older versions named it
-            found = by_second((await ask_past(files, "history", path=text_of(names)))["versions"])
+            found = by_second(await files.past.versions(text_of(names)))
             if item not in found:
                 raise Refused(
                     Code.NOT_FOUND, "this file has no version of that time: list its versions again"
                 )
             item = found[item]["item"]
         if request.method != "GET":
-            await ask_past(files, "restore", path=text_of(names), item=item)
+            await files.past.restore(path=text_of(names), item=item)
             return Response(status_code=201)
         return Download(files, await files.fs.getattr(item), names[-1], request.headers)

@@ -5,11 +5,11 @@ from typing import Any, Final
 from fastapi import APIRouter, Request
 from starlette.responses import Response
 
-from cloudverge_mount.account.answers import NewInvite, UserAccount
-from cloudverge_mount.account.serverapi import People
-from cloudverge_mount.commands.protection import backup_state, disk_warning
-from cloudverge_mount.commands.units import parse_size, quota_in_words
-from cloudverge_mount.process.pendingwork import size_in_words
+from cloudverge_client.account.answers import NewInvite, UserAccount
+from cloudverge_client.account.serverapi import People
+from cloudverge_client.words.pendingwork import size_in_words
+from cloudverge_client.words.protection import backup_state, disk_warning
+from cloudverge_client.words.units import parse_size, quota_in_words
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
 from cloudverge_web.pages.forms import Form, form_of
 from cloudverge_web.pages.rendering import Pages

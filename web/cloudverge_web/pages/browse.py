@@ -8,12 +8,12 @@ from fastapi import APIRouter, Query, Request
 from markdown_it import MarkdownIt
 from starlette.responses import RedirectResponse, Response
 
-from cloudverge_mount.process.pendingwork import size_in_words
+from cloudverge_client.api.files import Files, Path, names_in, text_of, unless_gone
+from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.devices import Place
 from cloudverge_web.download import Download, is_shown, type_of
-from cloudverge_web.files import Files, Path, names_in, text_of, unless_gone
 from cloudverge_web.pages.past import versions_of
 from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.pages.sharing import sharing_of
@@ -56,7 +56,7 @@ class Browser:
             "crumbs": crumbs(place, await visit.name_of(place), path),
             "message": message,
             "note": request.query_params.get("note", ""),
-            "may_write": not files.space.session.read_only,
+            "may_write": not files.session.read_only,
             "here": url_of("files", place, path),
             "link": link,
             "watch": "" if link else watch_url(place, files),  # a new page would not show the link again
@@ -88,7 +88,7 @@ class Browser:
             upload=url_of("upload", place, path),
             thumbs=url_of("thumb", place, path),
             usage=_usage(files),
-            trash="" if path or files.space.session.confined else f"/trash/{place}",
+            trash="" if path or files.session.confined else f"/trash/{place}",
         )  # fmt: skip
 
     async def _file(
@@ -140,14 +140,14 @@ async def _beside(files: Files, place: Place, path: Path) -> list[tuple[str, str
 
 def _usage(files: Files) -> str:
     """How much of the quota is used."""
-    session = files.space.session
+    session = files.session
     used = f"{size_in_words(session.used_bytes)} used"
     return f"{used} of {size_in_words(session.quota_bytes)}" if session.quota_bytes else used
 
 
 def watch_url(place: Place, files: Files) -> str:
     """The address at which a page learns whether it is outdated."""
-    return f"/watch/{place}?seq={files.space.session.seq_now}"
+    return f"/watch/{place}?seq={files.session.seq_now}"
 
 
 def _columns(here: str, sort: str, *, is_reversed: bool) -> list[dict[str, str]]:
@@ -236,7 +236,7 @@ def make_browse_routes(browser: Browser, thumbnails: Thumbnails) -> APIRouter:
     async def watch(request: Request, place: str, seq: int) -> Response:
         """Whether the space has changed since ``seq``: status 200, else 204. The page asks regularly."""
         files = await visit_of(request).files(place_of(place))
-        return Response(status_code=204 if files.space.session.seq_now == seq else 200)
+        return Response(status_code=204 if files.session.seq_now == seq else 200)
 
     return router
 

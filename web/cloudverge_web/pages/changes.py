@@ -7,11 +7,10 @@ from typing import Final
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
+from cloudverge_client.api.files import Files, Path, names_in, text_of, unless_gone
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
-from cloudverge_web.files import Files, Path, names_in, text_of, unless_gone
 from cloudverge_web.pages.browse import Browser
 from cloudverge_web.pages.forms import Form, form_of
-from cloudverge_web.pages.past import ask_past
 from cloudverge_web.pages.sharing import share, share_for_uploads
 from cloudverge_web.uploadlinks import UploadLinks
 from cloudverge_web.views import shown, url_of, where
@@ -66,7 +65,7 @@ async def copy(files: Files, path: Path, form: Form) -> tuple[Path, str]:
 
 async def restore(files: Files, path: Path, form: Form) -> tuple[Path, str]:
     """Bring back an earlier version of a file."""
-    await ask_past(files, "restore", path=text_of(path), item=int(form.text("item") or 0))
+    await files.past.restore(path=text_of(path), item=int(form.text("item") or 0))
     return path, "restored"
 
 

@@ -4,7 +4,7 @@ import segno
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
-from cloudverge_mount.account.answers import Moment
+from cloudverge_client.account.answers import Moment
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.devices import Devices
 from cloudverge_web.pages.forms import form_of

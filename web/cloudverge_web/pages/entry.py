@@ -9,7 +9,7 @@ import trio
 from fastapi import APIRouter, Request
 from starlette.responses import JSONResponse, RedirectResponse, Response
 
-from cloudverge_mount.account.authserver import Tokens
+from cloudverge_client.account.authserver import Tokens
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_web.devices import BROWSER, Devices
 from cloudverge_web.pages.forms import form_of

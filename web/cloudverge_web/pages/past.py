@@ -6,10 +6,9 @@ from typing import Any, Final
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
-from cloudverge_mount.process.pastrequests import PastRequests
-from cloudverge_mount.process.pendingwork import size_in_words
+from cloudverge_client.api.files import Files, Path, text_of
+from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
-from cloudverge_web.files import Files, Path, text_of
 from cloudverge_web.pages.forms import form_of
 from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.views import Crumb, place_of, time_of
@@ -18,18 +17,13 @@ from cloudverge_web.visits import visit_of
 LISTED_MAX: Final = 500
 
 
-async def ask_past(files: Files, do: str, **request: Any) -> dict[str, Any]:  # noqa: ANN401
-    """Ask what ``cv history``, ``cv trash`` or ``cv restore`` asks a mount."""
-    return await PastRequests(files.fs, files.space.meta).handlers[do](request)
-
-
 def item_key(deleted: dict[str, Any]) -> str:
     """An item of the trash, for addresses and forms: its path in hex digits, and its number."""
     return f"{os.fsencode(deleted['path']).hex()}.{deleted['item']}"
 
 
 def item_in(key: str) -> dict[str, Any]:
-    """The item with this key, for ``ask_past``. Raises Refused."""
+    """The item with this key, for ``Past.restore``. Raises Refused."""
     path, _, number = key.partition(".")
     try:
         return {"path": os.fsdecode(bytes.fromhex(path)), "item": int(number)}
@@ -39,10 +33,10 @@ def item_in(key: str) -> dict[str, Any]:
 
 async def versions_of(files: Files, path: Path) -> list[dict[str, Any]]:
     """The versions of a file, the newest first. The list is empty if there are no earlier ones."""
-    if files.space.session.confined:
+    if files.session.confined:
         return []
     try:
-        found = (await ask_past(files, "history", path=text_of(path)))["versions"]
+        found = await files.past.versions(text_of(path))
     except CloudVergeError:  # members who may only read do not see the past
         return []
     shown = [
@@ -67,7 +61,7 @@ def make_trash_routes(pages: Pages) -> APIRouter:
         """The deleted files and folders that are still kept."""
         visit, here = visit_of(request), place_of(place)
         files = await visit.files(here)
-        found = await ask_past(files, "trash", path="/")
+        deleted, is_complete = await files.past.trash()
         rows = [
             {
                 "path": each["path"].encode(errors="surrogateescape").decode(errors="replace"),
@@ -77,12 +71,12 @@ def make_trash_routes(pages: Pages) -> APIRouter:
                 "time": time_of(each["at"]),
                 "by": each["user"],
             }
-            for each in found["deleted"][:LISTED_MAX]
+            for each in deleted[:LISTED_MAX]
         ]
         return await pages.page(
             visit, "trash.html", place=here, rows=rows, crumbs=[Crumb("Files", f"/files/{here}"), Crumb("Trash", "")],
-            is_complete=found["is_complete"] and len(found["deleted"]) <= LISTED_MAX,
-            may_write=not files.space.session.read_only, watch="",
+            is_complete=is_complete and len(deleted) <= LISTED_MAX,
+            may_write=not files.session.read_only, watch="",
             note=request.query_params.get("note", ""),
         )  # fmt: skip
 
@@ -90,7 +84,7 @@ def make_trash_routes(pages: Pages) -> APIRouter:
     async def restore(request: Request, place: str) -> Response:
         """Bring a file or folder back."""
         files = await visit_of(request).files(place_of(place))
-        await ask_past(files, "restore", **item_in((await form_of(request)).text("item")))
+        await files.past.restore(**item_in((await form_of(request)).text("item")))
         return RedirectResponse(f"/trash/{place}?note=restored", 303)
 
     return router

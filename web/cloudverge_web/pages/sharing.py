@@ -8,14 +8,14 @@ from typing import Any, Final
 from fastapi import APIRouter, Request
 from starlette.responses import Response
 
-from cloudverge_mount.account.answers import Grant
-from cloudverge_mount.account.serverapi import Body, People
-from cloudverge_mount.commands.loglines import merged
-from cloudverge_mount.commands.reach import who_reaches, why_not
+from cloudverge_client.account.answers import Grant
+from cloudverge_client.account.serverapi import Body, People
+from cloudverge_client.api.files import Files, Path
+from cloudverge_client.words.loglines import merged
+from cloudverge_client.words.reach import who_reaches, why_not
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.devices import Place
-from cloudverge_web.files import Files, Path
 from cloudverge_web.pages.forms import Form
 from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.uploadlinks import UploadLink, UploadLinks

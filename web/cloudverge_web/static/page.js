@@ -1,7 +1,7 @@
 // The pages work without this script. It adds uploads, local times, and the changes of other devices.
 (() => {
   "use strict";
-  const WATCH_MS = 3000, AT_ONCE = 3, DONE_SHOWN = 5, SMALL_BYTES = 2 ** 20;
+  const WATCH_MS = 3000, AT_ONCE = 3, DONE_SHOWN = 5, SMALL_BYTES = 2 ** 20, PIECE_BYTES = 2 ** 26;
   const find = (selector) => document.querySelector(selector);
   const page = () => find("#page");
 
@@ -180,6 +180,7 @@
     const upload = new tus.Upload(file, {
       endpoint: target,
       metadata: {path, mtime_ms: String(file.lastModified), if_exists: choice},
+      chunkSize: PIECE_BYTES,  // proxies limit the size of a request, often to 100 MB
       uploadDataDuringCreation: file.size < SMALL_BYTES,  // a longer one could not be resumed
       retryDelays: [0, 1000, 3000, 5000, 10000, 20000, 30000, ...Array(60).fill(60000)],  // as long as the server waits
       onShouldRetry: (error) => {

@@ -2,7 +2,7 @@
 
 Reading order:
 
-- readahead, reader, replicas, linespeed;
-- the caches: memorycache, diskcache, writequeue, diskformat, segments, growingblocks;
+- readahead, reader, replicas, linespeed, aheadgate;
+- the caches: memorycache, diskcache, writequeue, diskformat, segments, growingblocks, blockparts, evicting;
 - a mount of one granted folder: rangetickets, subtreereader, subtreecache.
 """

@@ -24,8 +24,9 @@ from pathlib import Path
 import structlog
 import trio
 
-from cloudverge_mount.filedata.buffers import after, before, body_crcs
-from cloudverge_mount.filedata.download.diskformat import (
+from cloudverge_client.filedata.buffers import after, before, body_crcs
+from cloudverge_client.filedata.download.blockparts import BlockParts
+from cloudverge_client.filedata.download.diskformat import (
     HEADER_BYTES,
     RECORD_BYTES,
     Block,
@@ -34,10 +35,14 @@ from cloudverge_mount.filedata.download.diskformat import (
     records_in,
     unused_pages,
 )
-from cloudverge_mount.filedata.download.growingblocks import GrowingBlocks, Stretch
-from cloudverge_mount.filedata.download.memorycache import Run, key_of
-from cloudverge_mount.filedata.download.segments import Segments
-from cloudverge_mount.filedata.download.writequeue import QUEUE_BYTES, WriteQueue
+from cloudverge_client.filedata.download.evicting import SCRATCH, Unwanted, rewrite
+from cloudverge_client.filedata.download.growingblocks import GrowingBlocks, Stretch
+from cloudverge_client.filedata.download.memorycache import Run, key_of
+from cloudverge_client.filedata.download.segments import Segments
+from cloudverge_client.filedata.download.writequeue import QUEUE_BYTES, WriteQueue
+from cloudverge_client.filedata.ranges import Ranges
+from cloudverge_client.localdisk import disk_fault
+from cloudverge_protocol.bufferpool import buffer_of
 from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.ids import BLOCK_BYTES
 from cloudverge_protocol.messages import ReadReply
@@ -51,7 +56,7 @@ SAVE_EVERY_S = 1.0  # the shortest time between two writes of a growing block
 
 
 class DiskCache:
-    """Records in ``folder``, up to ``limit_bytes``. Only ``_write_all`` runs in another thread."""
+    """Records in ``folder``, up to ``limit_bytes``. Only ``_write_all`` and ``rewrite`` write in a thread."""
 
     def __init__(
         self,
@@ -64,6 +69,7 @@ class DiskCache:
         self._folder = folder
         self.queue = WriteQueue(limit_bytes // 4, clock)
         self._index: dict[int, Block] = {}
+        self._parts = BlockParts()
         self._pages: dict[int, array[int]] = {}  # CRCs of the pages of blocks that were read in parts
         self._segments = Segments(folder, limit_bytes, self._evicted, is_tagged=is_tagged)
         self._growing = GrowingBlocks()
@@ -72,7 +78,24 @@ class DiskCache:
         self._wake = trio.Event()
         self._can_tell = True  # whether the file system supports RWF_NOWAIT
         self._has_nowait = hasattr(os, "RWF_NOWAIT")  # not in a Python that was built for an old C library
-        self._off = self._segments.is_too_small
+        self._writing = trio.Lock()
+        self._new_limit: int | None = limit_bytes  # until ``run`` has applied it
+        self._has_ended = False
+
+    @property
+    def _off(self) -> bool:
+        return self._has_ended or self._segments.is_too_small
+
+    def resize(self, limit_bytes: int) -> None:
+        """Change the limit. ``run`` removes the files above it."""
+        self._new_limit, self.queue.whole_bytes = limit_bytes, limit_bytes // 4
+        self._wake.set()
+
+    def give_way(self, count: int) -> int:
+        """Try to free this much of the disk at once. Returns the freed bytes."""
+        with contextlib.suppress(OSError):
+            return self._segments.give_way(count) if self._is_scanned.is_set() else 0
+        return 0
 
     @property
     def held_bytes(self) -> int:
@@ -87,6 +110,24 @@ class DiskCache:
         if block is not None and offset % BLOCK_BYTES < block.length:
             return True
         return self._growing.get(chunk, offset) is not None
+
+    def has_part(self, chunk: int, offset: int) -> bool:
+        """Whether the byte at ``offset`` is cached without the start of its block. ``range`` reads such bytes."""
+        grown = self._growing.get(chunk, offset)
+        if grown is not None:
+            return grown.start % BLOCK_BYTES > 0
+        return self._parts.at(key_of(chunk, offset), offset % BLOCK_BYTES) is not None
+
+    def count(self, chunk: int, start: int, end: int) -> int:
+        """How many bytes of [start, end) are cached."""
+        grown = self._growing.of(chunk)
+        held = Ranges(() if grown is None else [(grown.start, grown.end)])
+        for first in range(start - start % BLOCK_BYTES, end, BLOCK_BYTES):
+            key = key_of(chunk, first)
+            for block in (self._index.get(key), *self._parts.of(key)):
+                if block is not None:
+                    held.add(first + block.low, first + block.high)
+        return end - start - sum(high - low for low, high in held.gaps(start, end))
 
     async def get(self, chunk: int, offset: int, end: int) -> Run | None:
         """A verified run with the byte at ``offset``, and the cached bytes after it up to ``end``."""
@@ -108,7 +149,7 @@ class DiskCache:
         parts: list[memoryview] = []
         unused: list[tuple[int, int]] = []
         at = start
-        while at < end and (run := await self.get(chunk, at, end)) is not None:
+        while at < end and (run := await self.get(chunk, at, end) or await self._get_part(chunk, at)):
             parts.append(run.data[at - run.start : end - run.start])
             unused += run.unused
             at = min(end, run.end)
@@ -116,6 +157,18 @@ class DiskCache:
             return None
         data = parts[0] if len(parts) == 1 else memoryview(b"".join(parts))
         return Run(chunk, start, data, ReadReply(start, (), tuple(unused)))
+
+    async def _get_part(self, chunk: int, offset: int) -> Run | None:
+        key, low = key_of(chunk, offset), offset % BLOCK_BYTES
+        part = self._parts.at(key, low)
+        if part is None:
+            return None
+        view = await self._read(part.segment, part.position, part.length)
+        if _matches(view, [part]):
+            return Run(chunk, offset - low + part.low, view)
+        log.warning("bytes of the disk cache fail their checksum", chunk=chunk, offset=offset)
+        self._parts.drop(key, lambda each: each == part)
+        return None
 
     async def part(self, chunk: int, offset: int, end: int) -> memoryview | None:
         """The verified bytes from ``offset`` to ``end``, or to the end of the block. None also if some may be gone."""
@@ -127,7 +180,7 @@ class DiskCache:
         sums = self._pages.get(key)
         if sums is None:
             run = await self.get(chunk, offset, offset + 1)
-            if run is None:
+            if run is None or run.start != offset - low:  # a growing block can lack its start
                 return None
             if self._index.get(key) is block:
                 self._pages[key] = _page_crcs(run.data[: block.length])
@@ -147,6 +200,23 @@ class DiskCache:
             at = max(first, start)
             if data := max(self._copies(chunk, first), key=len, default=b"")[at - first : end - first]:
                 yield at, data
+            for low, data in self._part_copies(chunk, first):
+                if inside := data[max(0, start - low) : max(0, end - low)]:
+                    yield max(low, start), inside
+
+    def _part_copies(self, chunk: int, first: int) -> Iterator[tuple[int, bytes]]:
+        """The parts of the block at ``first``, with their offsets."""
+        grown = self._growing.of(chunk)
+        if grown is not None and first < grown.start < first + BLOCK_BYTES:
+            yield grown.start, bytes(grown.data)
+        for each in self.queue:
+            if each.chunk == chunk and first < each.start < first + BLOCK_BYTES:
+                yield each.start, b"".join(each.buffers)
+        for part in self._parts.of(key_of(chunk, first)):
+            with contextlib.suppress(OSError):
+                data = os.pread(self._segments.reading(part.segment), part.length, part.position)
+                if _matches(memoryview(data), [part]):
+                    yield first + part.low, data
 
     def _copies(self, chunk: int, first: int) -> Iterator[bytes]:
         """The block at ``first``, in each length that it had when it was offered."""
@@ -163,7 +233,7 @@ class DiskCache:
 
     async def _read(self, segment: int, position: int, length: int) -> memoryview:
         """Read a part of a segment file. Returns fewer bytes after an error."""
-        data: bytes | bytearray | None
+        data: Buffer | None
         try:
             fd = self._segments.reading(segment)
             data = self._read_at_hand(fd, position, length)
@@ -174,7 +244,7 @@ class DiskCache:
             data = b""
         return memoryview(data)
 
-    def _read_at_hand(self, fd: int, position: int, length: int) -> bytes | bytearray | None:
+    def _read_at_hand(self, fd: int, position: int, length: int) -> Buffer | None:
         """The bytes if the kernel has them in memory; None if reading them would wait for the disk.
 
         Some file systems, such as tmpfs, do not support this question. There, the bytes are always read.
@@ -182,7 +252,7 @@ class DiskCache:
         if not self._has_nowait:
             return None
         if self._can_tell:
-            data = bytearray(length)
+            data = buffer_of(length)
             try:
                 count = os.preadv(fd, [data], position, os.RWF_NOWAIT)
                 return data if count == length else None
@@ -220,6 +290,11 @@ class DiskCache:
             self._wake.set()
 
     def _enqueue(self, stretch: Stretch, depth: int | None = None) -> None:
+        chunk, start, length, buffers, _ = stretch
+        head = -start % BLOCK_BYTES
+        if 0 < head < length:
+            self._enqueue(Stretch(chunk, start, head, list(before(buffers, head))), depth)
+            stretch = Stretch(chunk, start + head, length - head, list(after(buffers, head)))
         if not self._off and stretch.length and self.queue.offer(stretch, depth):
             self._wake.set()
 
@@ -231,7 +306,8 @@ class DiskCache:
             for record in await trio.to_thread.run_sync(self._scan):
                 self._add(record)
             self._is_scanned.set()
-            while not self._off:
+            self._wake.set()
+            while not self._has_ended:
                 with trio.move_on_at(self._save_at):
                     await self._wake.wait()
                 self._wake = trio.Event()
@@ -240,16 +316,25 @@ class DiskCache:
                 if trio.current_time() >= self._save_at:
                     self._save_growing()
                 try:
-                    await self._write_queued()
+                    async with self._writing:
+                        self._apply_limit()
+                        await self._write_queued()
                 except FileNotFoundError:
                     self._segments.repair()
                     self._wake.set()
         except OSError as error:
             log.warning("the disk cache is off", folder=str(self._folder), error=str(error))
-            self._off = True
+            self._has_ended = True
             self.queue.clear()
         finally:
             self._is_scanned.set()
+
+    def _apply_limit(self) -> None:
+        limit_bytes, self._new_limit = self._new_limit, None
+        if limit_bytes is not None:
+            self._segments.resize(limit_bytes)
+        if self._off:
+            self.queue.clear()
 
     def _save_growing(self) -> None:
         self._save_at = math.inf
@@ -257,12 +342,15 @@ class DiskCache:
             self._enqueue(stretch)
 
     async def _write_queued(self) -> None:
-        while self.queue:
+        """Write what waits now. A stream would never let this end if later bytes counted."""
+        left = len(self.queue)
+        while left > 0 and self.queue:
             is_large, batch = self.queue.first()
             segment = self._segments.writable(is_large=is_large)
             position = self._segments[segment].size
             records = await trio.to_thread.run_sync(self._write_all, segment, position, batch)
             self.queue.done(len(batch))
+            left -= len(batch)
             for record in records:
                 self._add(record)
 
@@ -291,14 +379,17 @@ class DiskCache:
         segment = self._segments[record.segment]
         segment.size = max(segment.size, record.position + record.length)
         for key, block in record.blocks():
+            segment.keys.append(key)  # also of a copy that is not used, because ``evict`` must find it
             known = self._index.get(key)
-            if known is None or known.length <= block.length:
+            if block.low:
+                self._parts.add(key, block)
+            elif known is None or known.length <= block.length:
                 self._index[key] = block
                 self._pages.pop(key, None)
-                segment.keys.append(key)
 
     def _evicted(self, segment: int, keys: list[int]) -> None:
         for key in keys:
+            self._parts.drop(key, lambda part: part.segment == segment)
             block = self._index.get(key)
             if block is not None and block.segment == segment:
                 del self._index[key]
@@ -315,10 +406,58 @@ class DiskCache:
     def _scan(self) -> list[Record]:
         """The records of all existing files, oldest file first. Runs in a thread at the start."""
         records: list[Record] = []
+        (self._folder / SCRATCH).unlink(missing_ok=True)
         for number, path in self._segments.paths():
             with contextlib.suppress(FileNotFoundError):
                 records += records_in(path, number)
         return records
+
+    # --- evicting ---------------------------------------------------------------------------------------
+
+    async def evict(self, unwanted: Unwanted) -> int:
+        """Remove these bytes from the disk. Returns the freed space. Raises NoRoom or Unavailable if some stay."""
+        await self._is_scanned.wait()
+        keys = {
+            key
+            for chunk, ranges in unwanted.items()
+            for start, end in ranges
+            for key in range(key_of(chunk, start), key_of(chunk, end - 1) + 1)
+        }
+        async with self._writing:
+            self._save_growing()  # for the neighbours in these blocks
+            for chunk, ranges in unwanted.items():
+                if (grown := self._growing.of(chunk)) is not None and ranges.meets(grown.start, grown.end):
+                    self._growing.forget(chunk)
+            with contextlib.suppress(OSError):  # ``run`` meets the same error
+                await self._write_queued()
+            self.queue.forget_gaps(lambda gap: unwanted.get(gap.chunk, Ranges()).meets(gap.start, gap.end))
+        freed, failure = 0, None
+        for number, _ in self._segments.paths():
+            try:
+                async with self._writing:
+                    if number in self._segments and not keys.isdisjoint(self._segments[number].keys):
+                        freed += await self._rewrite(number, unwanted)
+            except FileNotFoundError:
+                pass  # a cleaner was faster
+            except OSError as error:
+                failure = error  # on a full disk, the other files may still make room
+        if failure is not None:
+            raise disk_fault(failure, f"some cached bytes stay in {self._folder}") from failure
+        return freed
+
+    async def _rewrite(self, number: int, unwanted: Unwanted) -> int:
+        segment, scratch = self._segments[number], self._folder / SCRATCH
+        size = segment.size
+        try:
+            records = await trio.to_thread.run_sync(rewrite, segment.path, number, unwanted)
+            if records is None or number not in self._segments:
+                return 0
+            self._segments.replace(number, scratch)
+        finally:
+            scratch.unlink(missing_ok=True)
+        for record in records:
+            self._add(record)
+        return max(0, size - segment.size)
 
     def close(self) -> None:
         """Write the waiting bytes, and close the files, which stay for the next mount."""
@@ -330,7 +469,7 @@ class DiskCache:
                 for record in self._write_all(segment, self._segments[segment].size, batch):
                     self._add(record)
                 self.queue.done(len(batch))
-        self._off = True
+        self._has_ended = True
         self.queue.clear()
         self._segments.close()
 

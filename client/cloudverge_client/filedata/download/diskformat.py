@@ -6,6 +6,8 @@ because the machine stopped while the rest was written.
 
 If a chunkserver has freed some pages of these blocks, another header precedes it. In place of the CRCs, that one has a
 bit for each of these pages, because their zeroes are not the bytes that a file had there.
+
+A *part* begins inside a block, and ends in the same block. It has its own magic, at which older versions stop reading.
 """
 
 import struct
@@ -13,13 +15,14 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from cloudverge_mount.filedata.download.memorycache import key_of
+from cloudverge_client.filedata.download.memorycache import key_of
 from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.ids import BLOCK_BYTES, PAGE_BYTES
 
 RECORD_BYTES: Final = 1024 * 1024
 MAGIC: Final = 0x43564244
 UNUSED_MAGIC: Final = MAGIC + 1
+PART_MAGIC: Final = MAGIC + 2
 BLOCK_PAGES: Final = BLOCK_BYTES // PAGE_BYTES
 RECORD_BLOCKS: Final = RECORD_BYTES // BLOCK_BYTES
 _HEADER: Final = struct.Struct(f"<IQII{RECORD_BLOCKS}I")
@@ -35,6 +38,12 @@ class Block(NamedTuple):
     length: int
     crc: int
     unused: int = 0  # a bit for each page that no file used any more
+    low: int = 0  # the offset of a part in its block
+
+    @property
+    def high(self) -> int:
+        """The offset in the block at which the bytes end."""
+        return self.low + self.length
 
     def unused_from(self, start: int) -> Iterator[tuple[int, int]]:
         """The ranges of these pages, if the block is at ``start`` of its chunk."""
@@ -56,12 +65,12 @@ class Record(NamedTuple):
 
     def blocks(self) -> Iterator[tuple[int, Block]]:
         """Its blocks by key."""
-        first = key_of(self.chunk, self.start)
+        first, low = key_of(self.chunk, self.start), self.start % BLOCK_BYTES
         for index, crc in enumerate(self.crcs):
             at = index * BLOCK_BYTES
             length = min(BLOCK_BYTES, self.length - at)
             unused = self.unused[index] if self.unused else 0
-            yield first + index, Block(self.segment, self.position + at, length, crc, unused)
+            yield first + index, Block(self.segment, self.position + at, length, crc, unused, low)
 
 
 def unused_pages(ranges: Iterable[tuple[int, int]], start: int, length: int) -> tuple[int, ...]:
@@ -77,7 +86,7 @@ def unused_pages(ranges: Iterable[tuple[int, int]], start: int, length: int) -> 
 def header_of(record: Record) -> bytes:
     """The header, or the two, to stand before the record's bytes."""
     unused = _header(UNUSED_MAGIC, record, record.unused) if record.unused else b""
-    return unused + _header(MAGIC, record, record.crcs)
+    return unused + _header(PART_MAGIC if record.start % BLOCK_BYTES else MAGIC, record, record.crcs)
 
 
 def _header(magic: int, record: Record, numbers: tuple[int, ...]) -> bytes:
@@ -103,7 +112,7 @@ def records_in(path: Path, segment: int) -> Iterator[Record]:
                 unused = tuple(numbers[:blocks])
                 continue
             position += length
-            if magic != MAGIC or length > RECORD_BYTES or position > size:
+            if magic not in (MAGIC, PART_MAGIC) or length > RECORD_BYTES or position > size:
                 return
             yield Record(segment, position - length, chunk, start, length, tuple(numbers[:blocks]), unused)
             unused = ()

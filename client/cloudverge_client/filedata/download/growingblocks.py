@@ -9,8 +9,8 @@ from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-from cloudverge_mount.filedata.buffers import after, before
-from cloudverge_mount.filedata.download.memorycache import Run
+from cloudverge_client.filedata.buffers import after, before
+from cloudverge_client.filedata.download.memorycache import Run
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.ids import BLOCK_BYTES
 
@@ -18,7 +18,7 @@ CHUNKS_MAX: Final = 16  # a mount appends to two or three at a time
 
 
 class Stretch(NamedTuple):
-    """Verified bytes of ``chunk`` from ``start`` on, which is the start of a block.
+    """Verified bytes of ``chunk`` from ``start`` on, which is the start of a block unless they are a part.
 
     ``unused``: ranges of the chunk that have zeroes here, because no file used them any more.
     """
@@ -40,14 +40,12 @@ class GrowingBlocks:
     def add(self, chunk: int, at: int, buffers: Iterable[Buffer]) -> Stretch | None:
         """Add ``buffers`` at offset ``at`` of ``chunk``. Returns the blocks that are full now."""
         known = self._runs.pop(chunk, None)
-        start = at - at % BLOCK_BYTES
-        if at > start:
-            if known is None or known.end != at:
-                return None  # the start of this block was dropped
-            buffers = [known.data, *buffers]
+        start = at  # inside a block, if its start was dropped
+        if known is not None and known.end == at:
+            start, buffers = known.start, [known.data, *buffers]
         buffers = list(buffers)
         length = sum(map(len, buffers))
-        full = length - length % BLOCK_BYTES
+        full = max(0, length - (start + length) % BLOCK_BYTES)
         self._keep(chunk, start + full, b"".join(after(buffers, full)))
         return Stretch(chunk, start, full, list(before(buffers, full))) if full else None
 
@@ -63,6 +61,15 @@ class GrowingBlocks:
         """The last block of ``chunk`` if it holds the byte at ``offset``."""
         run = self._runs.get(chunk)
         return run if run is not None and run.start <= offset < run.end else None
+
+    def of(self, chunk: int) -> Run | None:
+        """The last block of ``chunk``."""
+        return self._runs.get(chunk)
+
+    def forget(self, chunk: int) -> None:
+        """Drop the last block of ``chunk``."""
+        self._runs.pop(chunk, None)
+        self._unsaved.discard(chunk)
 
     def unsaved(self) -> list[Stretch]:
         """The blocks with new bytes since the last call."""

@@ -8,6 +8,7 @@ Invariant: all bytes have passed their checksum on this machine, and all runs to
 """
 
 from collections import OrderedDict
+from collections.abc import Callable
 
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES
 from cloudverge_protocol.messages import ReadReply
@@ -83,6 +84,11 @@ class BlockCache:
         self.limit_bytes = limit_bytes
         while self.held_bytes > limit_bytes and self._runs:
             self._evict(self._runs.popitem(last=False)[1])
+
+    def drop(self, is_unwanted: Callable[[int, int, int], bool]) -> None:
+        """Forget the runs for whose chunk, start and end this is true."""
+        for run in [run for run in self._runs.values() if is_unwanted(run.chunk, run.start, run.end)]:
+            self._evict(self._runs.pop(id(run)))
 
     def clear(self) -> None:
         """Forget everything."""

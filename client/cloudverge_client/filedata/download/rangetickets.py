@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 
 import trio
 
-from cloudverge_mount.servers.chunktickets import USABLE
-from cloudverge_mount.servers.metaserver import MetaClient
-from cloudverge_mount.servers.sessioninfo import Rights
+from cloudverge_client.servers.chunktickets import USABLE
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.ids import ROOT_INODE, ChunkId, InodeId
 from cloudverge_protocol.messages import Place, RangeTicket, Span, Tickets
 

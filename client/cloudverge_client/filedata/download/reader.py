@@ -12,18 +12,19 @@ later in this chunk. So good bytes stay readable next to damaged ones.
 import structlog
 import trio
 
-from cloudverge_mount.filedata.background import keep_going
-from cloudverge_mount.filedata.download.diskcache import DiskCache
-from cloudverge_mount.filedata.download.memorycache import BlockCache, Run, key_of
-from cloudverge_mount.filedata.download.readahead import (
+from cloudverge_client.filedata.background import keep_going
+from cloudverge_client.filedata.download.aheadgate import AheadGate, Turn
+from cloudverge_client.filedata.download.diskcache import DiskCache
+from cloudverge_client.filedata.download.memorycache import BlockCache, Run, key_of
+from cloudverge_client.filedata.download.readahead import (
     RANDOM_BYTES,
     STREAM_MISS_BYTES,
     Advice,
     Readahead,
     Trails,
 )
-from cloudverge_mount.filedata.download.replicas import AHEAD, Sources
-from cloudverge_mount.filedata.interface import Sink
+from cloudverge_client.filedata.download.replicas import AHEAD, Sources
+from cloudverge_client.filedata.interface import Sink
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, ChunkId, InodeId
@@ -44,7 +45,7 @@ MOVED_PAUSE_S = 0.3
 class _Fetch:
     """Blocks on their way; ``run`` is there when ``done`` is set and nothing failed."""
 
-    __slots__ = ("chunk", "depth", "done", "end", "need", "run", "start")
+    __slots__ = ("chunk", "depth", "done", "end", "need", "run", "start", "turn")
 
     def __init__(self, chunk: ChunkId, start: int, end: int, need: int, depth: int | None) -> None:
         self.chunk = chunk
@@ -54,6 +55,7 @@ class _Fetch:
         self.need = need
         self.done = trio.Event()
         self.run: Run | None = None
+        self.turn: Turn | None = None  # of read-ahead from a server
 
 
 class Reader:
@@ -66,6 +68,7 @@ class Reader:
         self._disk = disk
         self._patterns = Readahead()
         self._trails = Trails()
+        self._gate = AheadGate(sources.speed)
         self._fetches: dict[int, _Fetch] = {}  # by block
         self._doubted: set[ChunkId] = set()  # with damage on all replicas
         self._ahead_bytes = 0
@@ -100,6 +103,11 @@ class Reader:
     async def views(self, ino: InodeId, offset: int, length: int) -> list[Buffer]:
         """The clean bytes [offset, offset + length) of ``ino`` in pieces. Holes are zeroes."""
         advice = self._patterns.note(ino, offset, length)
+        if advice.pattern == "random":
+            self._gate.moved(ino)
+        elif advice.pattern == "stream" and self._sources.speed.of_piece(FETCH_BYTES) < length:
+            # On a slow line, these bytes must not overtake earlier ones, which a program needs first.
+            await self._read_ahead(ino, Advice("stream", offset, offset + length))
         if advice.ahead_end:
             await self._read_ahead(ino, advice)
         for attempt in range(MOVED_TRIES):
@@ -144,6 +152,8 @@ class Reader:
                     views.append(part)
                     at += len(part)
                     continue
+            if run is None and self._disk.has_part(chunk, at):
+                run = await self._disk.range(chunk, at, stop)
             if run is None:
                 run = await self._fetched(extent, at, stop, pattern)
             taken = min(stop, run.end)
@@ -164,7 +174,7 @@ class Reader:
             under_way = self._fetches.get(key_of(chunk, at))
             if under_way is None:
                 is_doubted = chunk in self._doubted
-                most = self._sources.speed.of_request(FETCH_BYTES)
+                most = self._sources.speed.of_miss(FETCH_BYTES)
                 start, end = _miss_range(extent, at, stop, "needed" if is_doubted else pattern, most)
                 start, end = self._start_alike(chunk, start, at), self._end_alike(chunk, at, end)
                 fetch = _Fetch(chunk, start, end, min(stop, end), _depth(extent, at))
@@ -175,6 +185,8 @@ class Reader:
                         raise
                 self._doubt(chunk)
                 continue
+            if under_way.turn is not None:
+                under_way.turn.is_awaited = True
             await under_way.done.wait()
             run = under_way.run
             if run is not None and run.start <= at < run.end:
@@ -192,6 +204,8 @@ class Reader:
         """From where on, at ``start`` or later, the blocks up to that of ``at`` can be had together."""
         block, is_on_disk = at - at % BLOCK_BYTES, self._disk.has(chunk, at)
         while block > start and self._is_alike(chunk, block - BLOCK_BYTES, is_on_disk):
+            if is_on_disk and not self._disk.has(chunk, block - 1):
+                break  # the end of that block was evicted
             block -= BLOCK_BYTES
         return block
 
@@ -221,6 +235,8 @@ class Reader:
         try:
             run = await self._from_disk(fetch)
             if run is None:
+                if fetch.turn is not None and not await self._gate.passed(fetch.turn):
+                    raise Unavailable(Code.UNAVAILABLE, "the program reads elsewhere now")
                 run = await self._sources.read(fetch.chunk, fetch.start, fetch.end, fetch.need, purpose)
                 self._disk.offer(run, fetch.depth)
             self._cache.put(run)
@@ -242,7 +258,7 @@ class Reader:
         piece = self._trails.note(chunk, at)
         if piece is not None:
             start = piece.start - piece.start % BLOCK_BYTES
-            self._ahead(chunk, start, piece.end, None)
+            self._ahead(-chunk, chunk, start, piece.end, None)
 
     async def _read_ahead(self, ino: InodeId, advice: Advice) -> None:
         start, end = advice.ahead_start, advice.ahead_end
@@ -251,20 +267,23 @@ class Reader:
             if low < high:
                 at = extent.chunk_offset + low - extent.offset
                 stop = at + high - low
-                self._ahead(extent.chunk, at - at % BLOCK_BYTES, stop, extent)
+                self._ahead(ino, extent.chunk, at - at % BLOCK_BYTES, stop, extent)
 
-    def _ahead(self, chunk: ChunkId, start: int, end: int, extent: Extent | None) -> None:
+    def _ahead(self, stream: int, chunk: ChunkId, start: int, end: int, extent: Extent | None) -> None:
         """Fetch what of [start, end) is not here yet; without an ``extent`` it may not exist."""
         speed = self._sources.speed
         while start < end and self._nursery is not None and chunk not in self._doubted:
             if self._is_near(chunk, start):
                 start += BLOCK_BYTES
                 continue
-            stop = self._end_alike(chunk, start, min(end, start + speed.of_request(FETCH_BYTES)))
+            is_on_disk = self._disk.has(chunk, start)
+            most = FETCH_BYTES if is_on_disk else speed.of_piece(FETCH_BYTES)
+            stop = self._end_alike(chunk, start, min(end, start + min(most, speed.of_request(FETCH_BYTES))))
             if self._ahead_bytes + stop - start > speed.ahead(AHEAD_BYTES):
                 return
             need, depth = (stop, _depth(extent, start)) if extent else (start, None)
             fetch = _Fetch(chunk, start, stop, need, depth)
+            fetch.turn = None if is_on_disk else self._gate.enter(stream, stop - start)
             first = key_of(chunk, start)
             for key in range(first, first + (stop - start + BLOCK_BYTES - 1) // BLOCK_BYTES):
                 self._fetches[key] = fetch  # now, not when the task starts: the next read must see it
@@ -281,6 +300,8 @@ class Reader:
             log.error("a fetch ahead of need failed", chunk=fetch.chunk, exc_info=error)
         finally:
             self._ahead_bytes -= fetch.end - fetch.start
+            if fetch.turn is not None:
+                self._gate.leave(fetch.turn)
 
 
 def _depth(extent: Extent, at: int) -> int | None:

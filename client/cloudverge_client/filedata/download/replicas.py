@@ -14,11 +14,12 @@ from collections.abc import Callable, Sequence
 import structlog
 import trio
 
-from cloudverge_mount.filedata.download.linespeed import LineSpeed
-from cloudverge_mount.filedata.download.memorycache import Run
-from cloudverge_mount.servers.chunkservers import ChunkClients, Locations
-from cloudverge_mount.servers.chunktickets import TicketBook
-from cloudverge_mount.servers.contact import Contact
+from cloudverge_client.filedata.download.linespeed import LineSpeed
+from cloudverge_client.filedata.download.memorycache import Run
+from cloudverge_client.filedata.pace import Pace
+from cloudverge_client.servers.chunkservers import ChunkClients, Locations
+from cloudverge_client.servers.chunktickets import TicketBook
+from cloudverge_client.servers.contact import Contact
 from cloudverge_protocol.checksum import pieces_match
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, ServerId
@@ -76,8 +77,10 @@ class Sources:
         tickets: TicketBook,
         damage: DamageNote,
         contact: Contact,
+        pace: Pace,
     ) -> None:
-        self.speed = LineSpeed()
+        self.speed = LineSpeed(pace)
+        self._pace = pace
         self._contact = contact
         self._locations = locations
         self._clients = clients
@@ -91,6 +94,7 @@ class Sources:
     async def read(self, chunk: ChunkId, start: int, end: int, need: int, purpose: str) -> Run:
         """The blocks of [start, end) of ``chunk``, as far as they exist but at least up to ``need``."""
         with self._contact.limited():
+            await self._pace.turn(end - start)
             return await self._read(chunk, start, end, need, purpose)
         raise self._contact.error()
 
@@ -118,6 +122,7 @@ class Sources:
         run: Run | None = None
         errors: list[CloudVergeError] = [self._contact.error()]
         with self._contact.limited():
+            await self._pace.turn(end - start)
             run, errors = await self._try_each(places, chunk, start, end, end, "exact", ticket)
         if run is None:
             raise next((error for error in errors if error.code == Code.UNAUTHORIZED), None) or _worst(errors)

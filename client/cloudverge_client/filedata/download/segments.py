@@ -5,6 +5,7 @@ both kinds need room, each gets half. Of one kind, the least recently used segme
 leaves as much of the disk free as it uses, because the spill needs that room more.
 """
 
+import math
 import os
 import shutil
 from collections import OrderedDict
@@ -13,9 +14,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from cloudverge_client.localdisk import tag_as_cache
+
 SEGMENT_BYTES: Final = 32 * 1024 * 1024
 SUFFIXES: Final = {False: ".blocks", True: ".large"}
-CACHEDIR_TAG: Final = "Signature: 8a477f597d28d172789f06886806bc55\n"  # backup programs skip such a folder
 
 
 class Segment:
@@ -51,7 +53,6 @@ class Segments:
         self._is_tagged = is_tagged
         self._folder = folder
         self._limit = limit_bytes
-        self.is_too_small = limit_bytes < 2 * SEGMENT_BYTES
         self._evicted = evicted
         self._current: dict[bool, int] = {}  # what is written to, by kind
         self._all: OrderedDict[int, Segment] = OrderedDict()  # least recently used first
@@ -64,14 +65,51 @@ class Segments:
         self._last = max(self._all, default=0)
         with suppress(OSError):  # then the first write switches the cache off
             self.repair()
-            self._make_room()  # on a full disk, the mount could not start otherwise
+            # On a full disk, the mount could not start otherwise. The user's limit may be higher, and comes later.
+            self._make_room(math.inf)
+
+    @property
+    def is_too_small(self) -> bool:
+        """Whether the limit allows no cache."""
+        return self._limit < 2 * SEGMENT_BYTES
+
+    def resize(self, limit_bytes: int) -> None:
+        """Set the limit, and remove files above it. No write may be in progress."""
+        self._limit = limit_bytes
+        if self.is_too_small:
+            self._current.clear()
+        self._make_room(limit_bytes)
+
+    def give_way(self, count: int) -> int:
+        """Remove the least recently used files to free ``count`` bytes. Returns the freed bytes."""
+        freed = 0
+        for number in [number for number in self._all if number not in self._current.values()]:
+            if freed >= count:
+                break
+            freed += self._all[number].size
+            self._remove(number)
+        return freed
+
+    def replace(self, number: int, scratch: Path) -> None:
+        """Put a new file in the place of one. Its keys are forgotten. No write may be in progress."""
+        segment = self._all[number]
+        size = scratch.stat().st_size
+        scratch.replace(segment.path)
+        self._evicted(number, segment.keys)
+        segment.close()
+        segment.size, segment.keys = size, []
+        self._current = {kind: each for kind, each in self._current.items() if each != number}
+        if not size:
+            self._remove(number)
+
+    def __contains__(self, number: int) -> bool:
+        return number in self._all
 
     def repair(self) -> None:
         """Make the folder if it is missing, and forget the files that a cleaner has deleted."""
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         if self._is_tagged:
-            with suppress(OSError):
-                (self._folder / "CACHEDIR.TAG").write_text(CACHEDIR_TAG)
+            tag_as_cache(self._folder)
         self._current.clear()
         for number in [number for number, segment in self._all.items() if not segment.path.exists()]:
             self._remove(number)
@@ -104,7 +142,7 @@ class Segments:
             path = self._folder / f"{number:08d}{SUFFIXES[is_large]}"
             self._all[number] = Segment(path, 0, is_large=is_large)
             self._current[is_large] = number
-            self._make_room()
+            self._make_room(self._limit)
         return number
 
     def close(self) -> None:
@@ -112,8 +150,8 @@ class Segments:
         for segment in self._all.values():
             segment.close()
 
-    def _make_room(self) -> None:
-        limit = min(self._limit, (self.held_bytes + shutil.disk_usage(self._folder).free) // 2)
+    def _make_room(self, limit_bytes: float) -> None:
+        limit = min(limit_bytes, (self.held_bytes + shutil.disk_usage(self._folder).free) // 2)
         while self._reserved(True, False) > limit:
             is_large = self._reserved(True) > limit // 2
             idle = [number for number in self._all if number not in self._current.values()]

@@ -6,6 +6,7 @@ starts before it contains all its bytes. The least recently used runs are droppe
 
 from bisect import bisect_right, insort
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Final
 
 from cloudverge_protocol.ids import ChunkId
@@ -53,10 +54,16 @@ class ExactCache:
         """Set the limit, and drop runs above it."""
         self.limit_bytes = limit_bytes
         while self.held_bytes > limit_bytes and len(self._runs) > 1:
-            self._drop_oldest()
+            self._drop(*next(iter(self._runs)))
 
-    def _drop_oldest(self) -> None:
-        (chunk, start), data = self._runs.popitem(last=False)
+    def drop(self, is_unwanted: Callable[[int, int, int], bool]) -> None:
+        """Forget the runs for whose chunk, start and end this is true."""
+        for (chunk, start), data in list(self._runs.items()):
+            if is_unwanted(chunk, start, start + len(data)):
+                self._drop(chunk, start)
+
+    def _drop(self, chunk: ChunkId, start: int) -> None:
+        data = self._runs.pop((chunk, start))
         self.held_bytes -= len(data) + RUN_WEIGHT
         starts = self._starts[chunk]
         del starts[bisect_right(starts, start) - 1]

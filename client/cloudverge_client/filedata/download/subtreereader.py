@@ -1,11 +1,11 @@
 """Returns the clean bytes of files for a mount of one granted folder or of a reader.
 
 It fetches only the bytes of files that the user may read now. A block can also contain bytes of other files. So the
-memory cache stores runs of bytes instead of blocks, and the disk cache gets only blocks that were fetched completely.
+memory cache stores runs of bytes instead of blocks, and the disk cache also gets parts of blocks.
 
 Each fetch is within one range with a ticket. It is a part of an extent, cut where the offset in the chunk is a
-multiple of ``PIECE_BYTES``. For a small file that is read from its start, the fetch also includes the bytes around it
-in the ticket's range. They belong to other small files that the user may read.
+multiple of ``PIECE_BYTES``, or of a block on a slow line. For a small file that is read from its start, the fetch also
+includes the bytes around it in the ticket's range. They belong to other small files that the user may read.
 
 Every byte has passed its checksum in this process (in ``Sources``). Bytes that are being fetched are not fetched
 twice. If there is no right to an extent yet, because our own Write is not committed, the extent is requested again,
@@ -19,13 +19,14 @@ from typing import Final, NamedTuple
 import structlog
 import trio
 
-from cloudverge_mount.filedata.download.diskcache import DiskCache
-from cloudverge_mount.filedata.download.memorycache import Run
-from cloudverge_mount.filedata.download.rangetickets import RangeBook, Right
-from cloudverge_mount.filedata.download.readahead import LONG_READ, Advice, Readahead
-from cloudverge_mount.filedata.download.replicas import Sources
-from cloudverge_mount.filedata.download.subtreecache import ExactCache
-from cloudverge_mount.filedata.interface import Sink
+from cloudverge_client.filedata.download.aheadgate import AheadGate, Turn
+from cloudverge_client.filedata.download.diskcache import DiskCache
+from cloudverge_client.filedata.download.memorycache import Run
+from cloudverge_client.filedata.download.rangetickets import RangeBook, Right
+from cloudverge_client.filedata.download.readahead import LONG_READ, Advice, Readahead
+from cloudverge_client.filedata.download.replicas import Sources
+from cloudverge_client.filedata.download.subtreecache import ExactCache
+from cloudverge_client.filedata.interface import Sink
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
 from cloudverge_protocol.extents import clip
@@ -36,6 +37,7 @@ log = structlog.get_logger(__name__)
 
 PIECE_BYTES: Final = 1024 * 1024
 AHEAD_PIECES: Final = 8  # of read-ahead in progress
+SLOW_BYTES_PER_S: Final = 8e6
 PATIENCE_S: Final = 10.0
 PAUSE_S: Final = 0.3
 PAUSE_MAX_S: Final = 1.0
@@ -50,16 +52,18 @@ class _Piece(NamedTuple):
     end: int
     ino: InodeId
     offset: int
+    is_short: bool  # not cut from a long range
 
 
 class _Fetch:
     """Bytes [start, end) of a chunk that are under way."""
 
-    __slots__ = ("done", "end", "start")
+    __slots__ = ("done", "end", "start", "turn")
 
     def __init__(self, start: int, end: int) -> None:
         self.start, self.end = start, end
         self.done = trio.Event()
+        self.turn: Turn | None = None  # of read-ahead
 
 
 class ExactReader:
@@ -75,7 +79,8 @@ class ExactReader:
         self._cache = cache
         self._under_way: dict[ChunkId, list[_Fetch]] = {}
         self._patterns = Readahead()
-        self._ahead = 0
+        self._gate = AheadGate(sources.speed)
+        self._ahead_bytes = 0
         self._nursery: trio.Nursery | None = None
 
     async def run(self) -> None:
@@ -92,6 +97,11 @@ class ExactReader:
     async def views(self, ino: InodeId, offset: int, length: int) -> list[Buffer]:
         """The clean bytes [offset, offset + length) of ``ino`` in pieces; what no extent covers is zeroes."""
         advice = self._patterns.note(ino, offset, length)
+        if advice.pattern == "random":
+            self._gate.moved(ino)
+        if self._piece_bytes() < min(length, PIECE_BYTES) and advice.pattern != "start":
+            # Otherwise each piece would take a round trip.
+            await self._read_ahead(ino, Advice("stream", offset, offset + length))
         if advice.ahead_end:
             await self._read_ahead(ino, advice)
         deadline, pause_s = trio.current_time() + PATIENCE_S, 0.0
@@ -105,12 +115,16 @@ class ExactReader:
             await trio.sleep(pause_s)
             pause_s = min(PAUSE_MAX_S, pause_s + PAUSE_S)
 
+    def _piece_bytes(self) -> int:
+        """There are only two sizes, because a piece is not found in the memory cache as several smaller ones."""
+        return BLOCK_BYTES if self._sources.speed.usable < SLOW_BYTES_PER_S else PIECE_BYTES
+
     async def _read(self, ino: InodeId, offset: int, length: int) -> list[Buffer]:
         end = offset + length
         parts: list[Buffer] = []
         at = offset
         for extent in clip(await self._sink.file_extents(ino, offset, length), offset, end):
-            for piece in _pieces(ino, extent, at, end):
+            for piece in _pieces(ino, extent, at, end, self._piece_bytes()):
                 low = max(at, piece.offset)
                 high = min(end, piece.offset + piece.end - piece.start)
                 data = await self._bytes_of(piece)
@@ -126,6 +140,8 @@ class ExactReader:
                 return known
             other = self._covering(piece)
             if other is not None:
+                if other.turn is not None:
+                    other.turn.is_awaited = True
                 await other.done.wait()
             elif (data := await self._fetch(piece, self._begin(piece))) is not None:
                 return data
@@ -143,19 +159,21 @@ class ExactReader:
         return fetch
 
     async def _fetch(self, piece: _Piece, fetch: _Fetch) -> memoryview | None:
-        """The bytes of ``piece``; None if another fetch, which has begun meanwhile, brings them."""
+        """The bytes of ``piece``; None if a later fetch brings them, or a seek has dropped this one."""
         try:
             kept = await self._disk.range(piece.chunk, piece.start, piece.end)
             data = memoryview(b"") if kept is None or kept.cleaned is not None else kept.data
             if len(data) != piece.end - piece.start:
+                if fetch.turn is not None and not await self._gate.passed(fetch.turn):
+                    return None
                 right = await self._ranges.right(piece.ino, piece.offset, piece.chunk, piece.start, piece.end)
                 if right is None:
                     raise ChunkFault(Code.MOVED, f"no right to these bytes of chunk {piece.chunk} yet")
                 if self._is_near(piece, besides=fetch):
                     return None
-                fetch.start, fetch.end = _window(piece, right)
+                fetch.start, fetch.end = _window(piece, right, self._sources.speed.of_request(PIECE_BYTES))
                 data = await self._ask(piece.chunk, fetch, right)
-                self._disk.offer(_whole_blocks(piece.chunk, fetch.start, data), piece.offset or None)
+                self._disk.offer(Run(piece.chunk, fetch.start, data), piece.offset or None)
             self._cache.put(piece.chunk, fetch.start, data)
         finally:
             self._under_way[piece.chunk].remove(fetch)
@@ -175,20 +193,22 @@ class ExactReader:
 
     async def _read_ahead(self, ino: InodeId, advice: Advice) -> None:
         start, end = advice.ahead_start, advice.ahead_end
-        most = self._sources.speed.ahead(AHEAD_PIECES * PIECE_BYTES) // PIECE_BYTES
+        most = self._sources.speed.ahead(AHEAD_PIECES * PIECE_BYTES)
         for extent in clip(await self._sink.file_extents(ino, start, end - start), start, end):
-            for piece in _pieces(ino, extent, start, end):
-                if self._nursery is None or self._ahead >= most:
+            for piece in _pieces(ino, extent, start, end, self._piece_bytes()):
+                if self._nursery is None or self._ahead_bytes + self._piece_bytes() > most:
                     return
                 if not self._is_near(piece):
-                    self._ahead += 1
-                    self._nursery.start_soon(self._fetch_ahead, piece, self._begin(piece))
+                    fetch, weight = self._begin(piece), self._piece_bytes()
+                    turn = fetch.turn = self._gate.enter(ino, piece.end - piece.start)
+                    self._ahead_bytes += weight
+                    self._nursery.start_soon(self._fetch_ahead, piece, fetch, turn, weight)
 
     def _is_near(self, piece: _Piece, besides: _Fetch | None = None) -> bool:
         known = self._cache.get(piece.chunk, piece.start, piece.end)
         return known is not None or self._covering(piece, besides) is not None
 
-    async def _fetch_ahead(self, piece: _Piece, fetch: _Fetch) -> None:
+    async def _fetch_ahead(self, piece: _Piece, fetch: _Fetch, turn: Turn, weight: int) -> None:
         try:
             await self._fetch(piece, fetch)
         except CloudVergeError as error:
@@ -196,36 +216,30 @@ class ExactReader:
         except Exception as error:
             log.error("a fetch ahead of need failed", chunk=piece.chunk, exc_info=error)
         finally:
-            self._ahead -= 1
+            self._ahead_bytes -= weight
+            self._gate.leave(turn)
 
 
-def _pieces(ino: InodeId, extent: Extent, low: int, high: int) -> Iterator[_Piece]:
-    """The extent cut at multiples of PIECE_BYTES of its chunk: what meets [low, high) of the file."""
+def _pieces(ino: InodeId, extent: Extent, low: int, high: int, size: int = PIECE_BYTES) -> Iterator[_Piece]:
+    """The extent cut at multiples of ``size`` of its chunk: what meets [low, high) of the file."""
     low, high = max(low, extent.offset), min(high, extent.end)
     if low >= high:
         return
     shift = extent.chunk_offset - extent.offset
     first = low + shift
-    at = max(extent.chunk_offset, first - first % PIECE_BYTES)
+    at = max(extent.chunk_offset, first - first % size)
     while at < high + shift:
-        stop = min(extent.chunk_offset + extent.length, at - at % PIECE_BYTES + PIECE_BYTES)
-        yield _Piece(extent.chunk, at, stop, ino, at - shift)
+        stop = min(extent.chunk_offset + extent.length, at - at % size + size)
+        yield _Piece(extent.chunk, at, stop, ino, at - shift, extent.length < LONG_READ)
         at = stop
 
 
-def _whole_blocks(chunk: ChunkId, start: int, data: memoryview) -> Run:
-    """The blocks of which ``data`` has every byte."""
-    first = start + -start % BLOCK_BYTES
-    end = max(first, (start + len(data)) // BLOCK_BYTES * BLOCK_BYTES)
-    return Run(chunk, first, data[first - start : end - start])
-
-
-def _window(piece: _Piece, right: Right) -> tuple[int, int]:
+def _window(piece: _Piece, right: Right, most: int) -> tuple[int, int]:
     """What to fetch for ``piece``: with a short read at a file's start also what lies around it, if we may read it.
 
     A long read is not widened: what follows it is already being fetched ahead of need.
     """
-    if piece.offset or piece.end - piece.start >= LONG_READ:
+    if piece.offset or not piece.is_short:
         return piece.start, piece.end
-    floor = piece.start - piece.start % PIECE_BYTES
-    return max(right.start, floor), min(right.end, max(piece.end, floor + PIECE_BYTES))
+    floor = piece.start - piece.start % most
+    return max(right.start, floor), min(right.end, max(piece.end, floor + most))

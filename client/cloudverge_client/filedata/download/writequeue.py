@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import trio
 
-from cloudverge_mount.filedata.download.growingblocks import Stretch
+from cloudverge_client.filedata.download.growingblocks import Stretch
 
 QUEUE_BYTES = 16 * 1024 * 1024
 GAPS_MAX = 500  # of up to 2 MiB each
@@ -37,7 +37,7 @@ class WriteQueue:
 
     def __init__(self, whole_bytes: int, clock: Callable[[], float]) -> None:
         self.size_bytes = 0
-        self._whole_bytes = whole_bytes
+        self.whole_bytes = whole_bytes
         self._clock = clock
         self._queue: deque[tuple[bool, Stretch]] = deque()  # with whether it is of a large file
         self._gaps: deque[Gap] = deque(maxlen=GAPS_MAX)
@@ -54,7 +54,7 @@ class WriteQueue:
     def offer(self, stretch: Stretch, depth: int | None = None) -> bool:
         """Add these bytes if that is worth it; whether they were added. ``depth``: see ``DiskCache``."""
         length = stretch.length
-        if depth is not None and depth >= self._whole_bytes and not self._admits(length):
+        if depth is not None and depth >= self.whole_bytes and not self._admits(length):
             return False
         if self.size_bytes + length > QUEUE_BYTES:
             self.missed(Gap(stretch.chunk, stretch.start, stretch.start + length, depth))
@@ -94,6 +94,10 @@ class WriteQueue:
         """These bytes should be in the cache, and are not."""
         self._gaps.append(gap)
         self._has_gaps.set()
+
+    def forget_gaps(self, is_unwanted: Callable[[Gap], bool]) -> None:
+        """Do not fetch these gaps."""
+        self._gaps = deque((gap for gap in self._gaps if not is_unwanted(gap)), maxlen=GAPS_MAX)
 
     async def gap(self) -> Gap:
         """Bytes that came too fast, newest first, once there is time for them. The caller offers them again."""

@@ -16,15 +16,17 @@ from typing import NamedTuple
 import structlog
 import trio
 
-from cloudverge_mount.filedata.background import keep_going
-from cloudverge_mount.filedata.upload.chunksupply import ChunkYard
-from cloudverge_mount.filedata.upload.crashcopy import Keeper
-from cloudverge_mount.filedata.upload.dirtyfile import DirtyFile
-from cloudverge_mount.filedata.upload.openchunk import Chain, blames_server, landings
-from cloudverge_mount.filedata.upload.packer import NEVER, LaneName, Packer, Parcel
-from cloudverge_mount.servers.chunkservers import ChunkClients
-from cloudverge_mount.servers.chunktickets import TicketBook
-from cloudverge_mount.servers.connection import Connection
+from cloudverge_client.filedata.background import keep_going
+from cloudverge_client.filedata.pace import Pace
+from cloudverge_client.filedata.upload.chunksupply import ChunkYard
+from cloudverge_client.filedata.upload.crashcopy import Keeper
+from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
+from cloudverge_client.filedata.upload.lanespeed import SLOWEST_PARCEL_BYTES, LaneSpeed
+from cloudverge_client.filedata.upload.openchunk import Chain, blames_server, landings
+from cloudverge_client.filedata.upload.packer import NEVER, LaneName, Packer, Parcel
+from cloudverge_client.servers.chunkservers import ChunkClients
+from cloudverge_client.servers.chunktickets import TicketBook
+from cloudverge_client.servers.connection import Connection
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Unavailable
 from cloudverge_protocol.ids import ChunkId
@@ -32,12 +34,11 @@ from cloudverge_protocol.ids import ChunkId
 log = structlog.get_logger(__name__)
 
 SYNC_IDLE_S = 0.1  # a receipt is requested this long after the last append
-SLOWEST_PARCEL_BYTES = 64 * 1024
-PARCEL_TIME_S = 1.0  # the longest transfer time of a parcel
+PARCEL_TIME_S = 0.5  # the longest transfer time of a parcel
+SYNC_EVERY_S = 2.0  # of transfer time, because callers see progress only in receipts
 LONGEST_PAUSE_S = 2.0
 WORKERS = 4
 REST_AFTER_S = 600.0  # after this idle time, a lane gives up its chunk and the space reserved for it
-SLOWER = 64  # the factor by which a timeout lowers the estimated bandwidth; successful appends raise it soon
 PASSING = {Code.FENCED, Code.UNAUTHORIZED, Code.QUOTA}
 FULL_PAUSE_S = 1.0
 STALL_TRIES = 4  # consecutive failures, before the user is told
@@ -77,6 +78,7 @@ class Lane:
         settle: Callable[[Iterable[DirtyFile]], None],
         trouble: Callable[[], None],
         sync_bytes: int,
+        pace: Pace,
     ) -> None:
         self.name = name
         self.chain: Chain | None = None
@@ -97,9 +99,19 @@ class Lane:
         self._sync_wanted = False
         self._turn = trio.Lock()
         self._streak = 0  # failures since the last progress
-        self.bytes_per_s = 64e6
+        self._pace = pace
+        self._speed = LaneSpeed()
         self._last_append_at = 0.0
-        self._last_ack_at = 0.0
+
+    @property
+    def bytes_per_s(self) -> float:
+        """The estimated bandwidth, within the user's limit."""
+        return min(self._speed.bytes_per_s, self._pace.bytes_per_s)
+
+    @property
+    def is_speed_known(self) -> bool:
+        """Whether ``bytes_per_s`` is more than a guess."""
+        return self._speed.is_known or self._pace.is_limited
 
     @property
     def stall(self) -> CloudVergeError | None:
@@ -140,6 +152,7 @@ class Lane:
             await self._turn.acquire()
             try:
                 await self._wait_for_work()
+                await self._pace.turn()
                 prepared = await self._prepare()
             except CloudVergeError as error:
                 self._note(error, is_final(error))
@@ -152,7 +165,7 @@ class Lane:
     async def ship_now(self) -> bool:
         """Send the next parcel from the caller's task, if the lane works normally. Returns whether it was sent."""
         chain = self.chain
-        if chain is None or self._streak or chain.retired or chain.is_full_with():
+        if chain is None or self._streak or chain.retired or chain.is_full_with() or self._pace.is_limited:
             return False
         if not self._clients.is_connected(chain.grant.places[0], chain.purpose):
             return False
@@ -227,6 +240,7 @@ class Lane:
     def _take(self, chain: Chain, connection: Connection, ticket: str) -> Prepared | None:
         now = trio.current_time()
         limit = max(SLOWEST_PARCEL_BYTES, int(self.bytes_per_s * PARCEL_TIME_S))
+        limit = int(min(limit, self._pace.bytes_per_s * PARCEL_TIME_S))
         parcel = self._packer.fill(self.name, min(limit, chain.room), now)
         if parcel is not None and not self._keeper.load(parcel):
             self._trouble()
@@ -237,12 +251,13 @@ class Lane:
         if sync:
             self._sync_wanted = False
         self._last_append_at = now
+        self._pace.spend(0 if parcel is None else parcel.length)
         return Prepared(chain, connection, ticket, parcel, chain.begin(parcel, sync), sync)
 
     def _wants_sync(self, chain: Chain, parcel: Parcel, now: float) -> bool:
         if self._sync_wanted or parcel.hurried or chain.is_full_with(parcel.length):
             return True
-        if chain.unasked + parcel.length >= self._sync_bytes:
+        if chain.unasked + parcel.length >= min(self._sync_bytes, self.bytes_per_s * SYNC_EVERY_S):
             return True
         return self.name is LaneName.SMALL and not self._packer.is_ready(self.name, now)
 
@@ -258,15 +273,8 @@ class Lane:
             self._break(chain, Unavailable(Code.TIMEOUT, "an append was cancelled"))
             raise
         if parcel is not None:
-            self._measure(parcel.length, sent_at)
+            self._speed.answered(parcel.length, sent_at, trio.current_time())
         self._arrive(chain)
-
-    def _measure(self, length: int, sent_at: float) -> None:
-        now = trio.current_time()
-        rate = length / max(1e-4, now - max(sent_at, self._last_ack_at))
-        self._last_ack_at = now
-        if length >= SLOWEST_PARCEL_BYTES:
-            self.bytes_per_s += 0.3 * (min(rate, 1e9) - self.bytes_per_s)
 
     def _arrive(self, chain: Chain) -> None:
         if chain.broken is not None:
@@ -299,7 +307,7 @@ class Lane:
             self._tickets.expire()
             self._clients.distrust(chain.grant.places[0].server)
         if error.code in (Code.TIMEOUT, Code.UNREACHABLE):  # a parcel that is stuck ends its connection
-            self.bytes_per_s = max(SLOWEST_PARCEL_BYTES, self.bytes_per_s / SLOWER)
+            self._speed.timed_out()
         if self.chain is chain:
             self.chain = None
         self.ground(chain, error)

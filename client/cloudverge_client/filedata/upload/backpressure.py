@@ -1,6 +1,6 @@
 """Makes writers wait while the memory for dirty bytes is full.
 
-Uploads free memory first. Next, bytes that are in the spill file are dropped from memory. If uploads have stalled,
+Uploads free memory first. Next, bytes that are in the spill file are dropped from memory. If uploads are slow,
 bytes of open files are moved to the spill file, too, up to its limit. A writer waits at most ``PATIENCE_S`` without
 progress. It does not wait after a refusal that will not change, or while the servers are away.
 """
@@ -8,11 +8,12 @@ progress. It does not wait after a refusal that will not change, or while the se
 import structlog
 import trio
 
-from cloudverge_mount.filedata.upload.budget import Budget
-from cloudverge_mount.filedata.upload.crashcopy import Keeper
-from cloudverge_mount.filedata.upload.dirtyfile import DirtyFile
-from cloudverge_mount.filedata.upload.uploader import Uploader
-from cloudverge_mount.servers.contact import Contact
+from cloudverge_client.filedata.upload.budget import Budget
+from cloudverge_client.filedata.upload.crashcopy import Keeper
+from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
+from cloudverge_client.filedata.upload.spillroom import claim_of, reserved_memory
+from cloudverge_client.filedata.upload.uploader import Uploader
+from cloudverge_client.servers.contact import Contact
 from cloudverge_protocol.errors import CloudVergeError, NoRoom
 from cloudverge_protocol.ids import InodeId
 
@@ -20,6 +21,7 @@ log = structlog.get_logger(__name__)
 
 PATIENCE_S = 20.0
 STALL_S = 2.0  # without progress, before bytes of open files are spilled
+SLOW_S = 1.0  # they are spilled at once if uploading the whole memory takes longer
 LOOK_AGAIN_S = 0.05  # between two searches through all files, if they free little memory
 
 
@@ -43,11 +45,28 @@ class Room:
         self._uploader = uploader
         self._looked_at = -1e9
 
-    def has(self, ino: InodeId, length: int) -> bool:
-        """Whether ``length`` more bytes of ``ino`` fit now."""
-        if not self._budget.has_room(length):
+    def has(self, ino: InodeId, length: int, end: int) -> bool:
+        """Whether ``length`` more bytes of ``ino``, which reach offset ``end``, fit now."""
+        if not self._budget.has_room(length + reserved_memory(claim_of(end), self._budget.limit_bytes)):
             return False
         return len(self._files) < self._files_max or ino in self._files
+
+    def check_spill(self, length: int, end: int) -> None:
+        """While the servers are away: raise NoRoom unless a close could spill these bytes, and all earlier ones."""
+        if self._fits_spill(self._budget.held_bytes + length, end):
+            return
+        # Some bytes in memory may be spilled already. After this, all are.
+        is_spilled = all(self._spill(file) for file in list(self._files.values()) if file.unspilled)
+        self._budget.charge(-sum(file.release() for file in self._files.values() if file.weight))
+        if not (is_spilled and self._fits_spill(length, end)):
+            raise self._contact.out_of("written bytes")
+
+    def _fits_spill(self, length: int, end: int) -> bool:
+        try:
+            self._keeper.check_room(length, claim_of(end))
+        except NoRoom:
+            return False
+        return True
 
     async def on_servers(self) -> None:
         """Wait while the servers free space for earlier bytes. Raises NoRoom if they have none to free."""
@@ -58,18 +77,19 @@ class Room:
             with trio.move_on_after(STALL_S / 2):
                 await self._budget.wait()
 
-    async def make(self, ino: InodeId, length: int) -> None:
+    async def make(self, ino: InodeId, length: int, end: int) -> None:
         """Wait until these bytes fit. Raises NoRoom, Denied or Unavailable."""
         uploader = self._uploader
         refusals, progress = uploader.refusals, uploader.progress
         stalled_at = trio.current_time()
-        while not self.has(ino, length):
+        while not self.has(ino, length, end):
             uploader.press()
             now = trio.current_time()
             if uploader.progress != progress:
                 progress, stalled_at = uploader.progress, now
             is_away = self._contact.is_away
-            if self._release(length, spill_open=is_away or now > stalled_at + STALL_S):
+            is_slow = self._budget.limit_bytes > uploader.bytes_per_s * SLOW_S
+            if self._release(length, spill_open=is_away or is_slow or now > stalled_at + STALL_S):
                 continue
             if is_away:
                 raise self._contact.out_of("written bytes")

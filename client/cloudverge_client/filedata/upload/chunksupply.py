@@ -11,10 +11,10 @@ or seals them: closing the old incarnation does that.
 import structlog
 import trio
 
-from cloudverge_mount.filedata.upload.openchunk import Chain
-from cloudverge_mount.servers.chunktickets import TicketBook
-from cloudverge_mount.servers.metaserver import MetaClient
-from cloudverge_mount.servers.sessioninfo import Rights
+from cloudverge_client.filedata.upload.openchunk import Chain
+from cloudverge_client.servers.chunktickets import TicketBook
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Unavailable
 from cloudverge_protocol.ids import ChunkId, ServerId
 from cloudverge_protocol.messages import ChunkAllocate, ChunkGrant, ChunkSeal, ChunkSealed

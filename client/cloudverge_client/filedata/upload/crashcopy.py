@@ -12,14 +12,16 @@ from collections.abc import Callable, Iterable, Iterator
 
 import structlog
 
-from cloudverge_mount.filedata.buffers import joined
-from cloudverge_mount.filedata.interface import Spilled, forgotten
-from cloudverge_mount.filedata.upload.dirtyfile import DirtyFile
-from cloudverge_mount.filedata.upload.packer import Parcel
-from cloudverge_mount.filedata.upload.pieces import Piece
-from cloudverge_mount.filedata.upload.spill import Spill
+from cloudverge_client.filedata.buffers import joined
+from cloudverge_client.filedata.interface import Spilled, forgotten
+from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
+from cloudverge_client.filedata.upload.packer import Parcel
+from cloudverge_client.filedata.upload.pieces import Piece
+from cloudverge_client.filedata.upload.spill import Spill
+from cloudverge_client.filedata.upload.spillroom import Claim, claim_of
+from cloudverge_client.servers.contact import Contact
 from cloudverge_protocol.checksum import Buffer
-from cloudverge_protocol.errors import ChunkFault, Code, NoRoom
+from cloudverge_protocol.errors import ChunkFault, Code
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Extents
 
@@ -40,7 +42,10 @@ class Keeper:
         spill: Spill,
         log_spill: Callable[[Spilled], None],
         note: Callable[[str], None],
+        contact: Contact,
     ) -> None:
+        self._contact = contact
+        self.check_room = spill.check_room
         self._files = files
         self._spill = spill
         self._log_spill = log_spill
@@ -66,8 +71,8 @@ class Keeper:
 
     def _keep_group(self, file: DirtyFile, group: list[Piece]) -> None:
         buffers: list[Buffer] = [piece.view(piece.start, piece.end) for piece in group]
-        if not self._spill.has_room(sum(map(len, buffers))):
-            raise NoRoom(Code.NO_SPACE, "the cache folder has reached its limit of unsent bytes")
+        claim = Claim.ACCEPTED if self._contact.is_away else claim_of(group[-1].end)
+        self._spill.check_room(sum(map(len, buffers)), claim)
         record = self._spill.append(file.ino, group[0].start, buffers)
         self._log_spill(record)
         self._spill.adopt(record)
@@ -80,7 +85,9 @@ class Keeper:
     # --- after a crash ---------------------------------------------------------------------------------------
 
     def is_whole(self, record: Spilled) -> bool:
-        """Whether the spill file has the bytes of this record."""
+        """Whether the spill file has the bytes of this record, or does not need them."""
+        if self._spill.was_discarded(record):
+            return True
         try:
             self._spill.read(record)
         except ChunkFault:

@@ -28,8 +28,8 @@ memory. (A trimmed piece may keep a buffer of up to twice its length. Otherwise,
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 
-from cloudverge_mount.filedata.interface import ALL_RECORDS, Spilled
-from cloudverge_mount.filedata.upload.pieces import STUCK, Landing, Piece, Report, Taken
+from cloudverge_client.filedata.interface import ALL_RECORDS, Spilled
+from cloudverge_client.filedata.upload.pieces import STUCK, Landing, Piece, Report, Taken
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.ids import FILE_BYTES_MAX, ChunkId, InodeId
 from cloudverge_protocol.inodes import Extent

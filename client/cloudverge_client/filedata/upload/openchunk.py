@@ -11,11 +11,11 @@ Pure, except for ``Chain.append``, which makes the call.
 from collections import deque
 from collections.abc import Sequence
 
-from cloudverge_mount.filedata.buffers import body_crcs
-from cloudverge_mount.filedata.upload.dirtyfile import DirtyFile
-from cloudverge_mount.filedata.upload.packer import Parcel
-from cloudverge_mount.filedata.upload.pieces import Landing
-from cloudverge_mount.servers.connection import Connection
+from cloudverge_client.filedata.buffers import body_crcs
+from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
+from cloudverge_client.filedata.upload.packer import Parcel
+from cloudverge_client.filedata.upload.pieces import Landing
+from cloudverge_client.servers.connection import Connection
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, class_of, make_error
 from cloudverge_protocol.messages import Append, AppendReply, ChunkGrant, FrameType, Receipt

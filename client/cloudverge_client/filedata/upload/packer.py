@@ -16,8 +16,8 @@ Invariant: a file with unsent bytes is in exactly one queue. Only ``forget`` rem
 import enum
 from collections.abc import Iterable
 
-from cloudverge_mount.filedata.upload.dirtyfile import DirtyFile
-from cloudverge_mount.filedata.upload.pieces import Taken
+from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
+from cloudverge_client.filedata.upload.pieces import Taken
 from cloudverge_protocol.checksum import Buffer
 
 MIB = 1024 * 1024

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from cloudverge_mount.filedata.interface import Spilled
+from cloudverge_client.filedata.interface import Spilled
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.inodes import Extents
 

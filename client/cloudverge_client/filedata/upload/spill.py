@@ -5,7 +5,8 @@ files for an fsync while the servers were away. ``Spilled`` records in the journ
 
 Invariants:
 
-- The bytes of a record stay from ``adopt`` until ``free`` reports the commit of the entry that replaces it.
+- The bytes of a record stay from ``adopt`` until ``free`` reports the commit of the entry that replaces it, or
+  until ``discard``. The file ``discarded`` lists the records of the latter kind, so that a replay does not miss them.
 - A segment is deleted when it has no records left, but not before a replay has read all records (``sweep``). Its
   number is not reused while a record may refer to it.
 - Bytes that are read back have passed their checksum.
@@ -13,16 +14,23 @@ Invariants:
   database need them: without a Write in the journal, no bytes can ever be freed here.
 """
 
+import contextlib
+import ctypes
+import math
 import os
 import shutil
+import struct
 import time
-from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from cloudverge_mount.filedata.buffers import after
-from cloudverge_mount.filedata.interface import Spilled
-from cloudverge_mount.localdisk import disk_fault
+import trio
+
+from cloudverge_client.filedata.buffers import after
+from cloudverge_client.filedata.interface import Spilled
+from cloudverge_client.filedata.ranges import Ranges
+from cloudverge_client.filedata.upload.spillroom import Claim, allowed
+from cloudverge_client.localdisk import disk_fault, write_durably
 from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.errors import ChunkFault, Code, NoRoom
 from cloudverge_protocol.ids import InodeId
@@ -32,18 +40,29 @@ EMPTY_BYTES = 4 * 1024 * 1024  # a current segment of this size is closed when i
 SPARE_BYTES = 32 * 1024 * 1024
 FREE_KNOWN_S = 0.02  # asking for each small file would cost more than writing it
 IOV_MAX = 1000
+DISCARDED = "discarded"
+PUNCH_HOLE = 3  # FALLOC_FL_PUNCH_HOLE and FALLOC_FL_KEEP_SIZE
 
 
 class Spill:
-    """The segment files under ``folder``. Records get numbers from ``first_number`` on."""
+    """The segment files under ``folder``. Records get numbers from ``first_number`` on.
 
-    def __init__(self, folder: Path, limit_bytes: int, first_number: int) -> None:
+    ``give_way`` tries to free a number of bytes on the same disk, and returns how many it has freed.
+    """
+
+    def __init__(
+        self, folder: Path, limit_bytes: int, first_number: int, give_way: Callable[[int], int] = lambda _: 0
+    ) -> None:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._folder = folder
-        self._limit = limit_bytes
-        self._number = first_number
-        self._lives: Counter[int] = Counter()  # segment -> number of live records
-        self._sizes = {_number_of(path): path.stat().st_size for path in folder.glob("*.spill")}
+        self.limit_bytes = limit_bytes
+        self._give_way = give_way
+        self._listed = _read_numbers(folder / DISCARDED)  # until the replay has ended
+        self._discarded: set[int] = set()  # numbers of records that the journal still has
+        self._number = max((first_number, *self._listed))
+        self._lives: dict[int, set[int]] = {}  # segment -> numbers of its live records
+        self._sizes = {_number_of(path): _used_by(path) for path in folder.glob("*.spill")}
+        self.size_bytes = sum(self._sizes.values())  # of all segment files, without their holes
         self._current = max(self._sizes, default=0)  # no segment is open: the next write opens a new one
         self._fd = -1
         self._read_fds: dict[int, int] = {}
@@ -52,18 +71,19 @@ class Spill:
         self._free_at_s = float("-inf")
         self._old = max(self._sizes, default=0)  # a replay may still find records of segments up to this one
 
-    @property
-    def size_bytes(self) -> int:
-        """The size of all segment files."""
-        return sum(self._sizes.values())
-
     def files(self) -> list[Path]:
         """The segment files, oldest first."""
         return [self._path(segment) for segment in sorted(self._sizes)]
 
-    def has_room(self, length: int) -> bool:
-        """Whether ``length`` more bytes may be spilled."""
-        return self.size_bytes + length <= self._limit
+    def check_room(self, length: int, claim: Claim) -> None:
+        """Raise NoRoom unless ``length`` more bytes may be spilled, or Unavailable if the disk is broken."""
+        size = self.size_bytes + length
+        if size > allowed(claim, self.limit_bytes, math.inf):
+            raise NoRoom(Code.NO_SPACE, "the cache folder has reached its limit of unsent bytes")
+        while size > allowed(claim, self.limit_bytes, self.size_bytes + self._free() - SPARE_BYTES):
+            if not self._give_way(length):
+                raise NoRoom(Code.NO_SPACE, f"cannot write to {self._folder}: the disk is full")
+            self._free_at_s = -math.inf
 
     def next_number(self) -> int:
         """A new record number."""
@@ -85,8 +105,14 @@ class Spill:
     def adopt(self, record: Spilled) -> None:
         """Keep the bytes of this record, which is in the journal."""
         self._number = max(self._number, record.number)
-        if not record.forgets:
-            self._lives[record.segment] += 1
+        if record.number in self._listed:
+            self._discarded.add(record.number)
+        elif not record.forgets:
+            self._lives.setdefault(record.segment, set()).add(record.number)
+
+    def was_discarded(self, record: Spilled) -> bool:
+        """During a replay: whether later records have made the bytes of this one unnecessary."""
+        return record.number in self._listed
 
     def read(self, record: Spilled) -> bytes:
         """The bytes of ``record``. Raises ChunkFault(DAMAGED) if they are missing or fail their checksum."""
@@ -100,12 +126,33 @@ class Spill:
 
     def free(self, record: Spilled) -> None:
         """Drop the bytes of a record, because it will never be replayed."""
-        self._lives[record.segment] -= 1
+        self._discarded.discard(record.number)
+        self._lives.get(record.segment, set()).discard(record.number)
         self._remove_if_dead(record.segment)
+
+    async def discard(self, records: Sequence[Spilled]) -> None:
+        """Free the disk space of records that later, durable ones cover. One task at a time may call it."""
+        by_segment: dict[int, list[Spilled]] = {}
+        for record in filter(self._is_live, records):
+            by_segment.setdefault(record.segment, []).append(record)
+        if not by_segment:
+            return
+        numbers = self._discarded.union(record.number for each in by_segment.values() for record in each)
+        try:
+            listed = struct.pack(f"<{len(numbers)}Q", *numbers)
+            await trio.to_thread.run_sync(write_durably, self._folder / DISCARDED, listed)
+        except OSError as error:
+            raise disk_fault(error, f"cannot write to {self._folder}") from error
+        for segment, each in by_segment.items():
+            self._discard_in(segment, list(filter(self._is_live, each)))
+            await trio.lowlevel.checkpoint()
 
     def sweep(self) -> None:
         """After recovery: delete the segments without records."""
-        self._old = 0
+        self._old, self._listed = 0, set()
+        if not self._discarded:
+            with contextlib.suppress(OSError):
+                (self._folder / DISCARDED).unlink()
         for segment in list(self._sizes):
             self._remove_if_dead(segment)
 
@@ -122,14 +169,38 @@ class Spill:
     def _path(self, segment: int) -> Path:
         return self._folder / f"{segment:08d}.spill"
 
-    def _check_disk(self, length: int) -> None:
+    def _is_live(self, record: Spilled) -> bool:
+        return record.number in self._lives.get(record.segment, ())
+
+    def _discard_in(self, segment: int, records: Sequence[Spilled]) -> None:
+        for record in records:
+            self._lives[segment].remove(record.number)
+            self._discarded.add(record.number)
+        self._remove_if_dead(segment)
+        if segment in self._sizes:
+            with contextlib.suppress(OSError):  # then the space is free when the whole segment is
+                _punch(
+                    self._path(segment),
+                    Ranges((each.position, each.position + each.length) for each in records),
+                )
+                self._resize(segment, _used_by(self._path(segment)))
+        self._free_at_s = -math.inf
+
+    def _resize(self, segment: int, size: int) -> None:
+        self.size_bytes += size - self._sizes[segment]
+        self._sizes[segment] = size
+
+    def _free(self) -> int:
         now_s = time.monotonic()
         if now_s > self._free_at_s + FREE_KNOWN_S:
             try:
                 self._free_bytes, self._free_at_s = shutil.disk_usage(self._folder).free, now_s
             except OSError as error:
                 raise disk_fault(error, f"cannot write to {self._folder}") from error
-        if self._free_bytes < length + SPARE_BYTES:
+        return self._free_bytes
+
+    def _check_disk(self, length: int) -> None:
+        if self._free() < length + SPARE_BYTES:
             raise NoRoom(Code.NO_SPACE, f"cannot write to {self._folder}: the disk is full")
         self._free_bytes -= length
 
@@ -160,7 +231,7 @@ class Spill:
             os.ftruncate(self._fd, self._position)
             raise disk_fault(error, f"cannot write to {self._folder}") from error
         self._position += length
-        self._sizes[self._current] = self._position
+        self._resize(self._current, self._sizes[self._current] + length)
 
     def _reading(self, segment: int) -> int:
         fd = self._read_fds.get(segment)
@@ -171,7 +242,7 @@ class Spill:
         return fd
 
     def _remove_if_dead(self, segment: int) -> None:
-        if self._lives[segment] or segment not in self._sizes or segment <= self._old:
+        if self._lives.get(segment) or segment not in self._sizes or segment <= self._old:
             return
         if segment == self._current and self._fd >= 0:
             if self._position < EMPTY_BYTES:
@@ -182,12 +253,36 @@ class Spill:
         if fd is not None:
             os.close(fd)
         self._lives.pop(segment, None)
-        del self._sizes[segment]
+        self.size_bytes -= self._sizes.pop(segment)
         self._path(segment).unlink(missing_ok=True)
 
 
 def _number_of(path: Path) -> int:
     return int(path.stem) if path.stem.isdigit() else 0
+
+
+def _used_by(path: Path) -> int:
+    found = path.stat()
+    return min(found.st_size, found.st_blocks * 512)
+
+
+def _read_numbers(path: Path) -> set[int]:
+    try:
+        data = path.read_bytes()
+    except OSError:
+        return set()
+    return set(struct.unpack_from(f"<{len(data) // 8}Q", data))
+
+
+def _punch(path: Path, ranges: Ranges) -> None:
+    """Free these ranges of a file, if its file system can."""
+    fallocate = getattr(ctypes.CDLL(None), "fallocate64", None) or ctypes.CDLL(None).fallocate
+    fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
+    try:
+        for start, end in ranges:
+            fallocate(fd, PUNCH_HOLE, ctypes.c_int64(start), ctypes.c_int64(end - start))
+    finally:
+        os.close(fd)
 
 
 def _lost(record: Spilled, why: str) -> ChunkFault:

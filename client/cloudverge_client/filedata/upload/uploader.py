@@ -14,19 +14,20 @@ from collections.abc import Iterable
 import structlog
 import trio
 
-from cloudverge_mount.filedata.background import keep_going
-from cloudverge_mount.filedata.interface import MAX_EXTENTS, Sink
-from cloudverge_mount.filedata.upload.appender import Keep, Lane
-from cloudverge_mount.filedata.upload.budget import Budget
-from cloudverge_mount.filedata.upload.chunksupply import ChunkYard
-from cloudverge_mount.filedata.upload.crashcopy import Keeper
-from cloudverge_mount.filedata.upload.dirtyfile import DirtyFile
-from cloudverge_mount.filedata.upload.packer import LaneName, Packer
-from cloudverge_mount.filedata.upload.pieces import Report
-from cloudverge_mount.servers.chunkservers import ChunkClients
-from cloudverge_mount.servers.chunktickets import TicketBook
-from cloudverge_mount.servers.metaserver import MetaClient
-from cloudverge_mount.servers.sessioninfo import Rights
+from cloudverge_client.filedata.background import keep_going
+from cloudverge_client.filedata.interface import MAX_EXTENTS, Sink
+from cloudverge_client.filedata.pace import Pace
+from cloudverge_client.filedata.upload.appender import Keep, Lane
+from cloudverge_client.filedata.upload.budget import Budget
+from cloudverge_client.filedata.upload.chunksupply import ChunkYard
+from cloudverge_client.filedata.upload.crashcopy import Keeper
+from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
+from cloudverge_client.filedata.upload.packer import LaneName, Packer
+from cloudverge_client.filedata.upload.pieces import Report
+from cloudverge_client.servers.chunkservers import ChunkClients
+from cloudverge_client.servers.chunktickets import TicketBook
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import ChunkId, InodeId
 from cloudverge_protocol.messages import Place, Receipt
@@ -36,6 +37,7 @@ log = structlog.get_logger(__name__)
 PATIENCE_S = 20.0  # without progress; the caller's own limit is 30 s
 TEND_EVERY_S = 1.0
 SYNC_BYTES = 8 * 1024 * 1024
+UNKNOWN_BYTES_PER_S = 64e6  # until a large file was sent
 LONG_S = 0.005  # an entry that takes longer is about a file with very many extents
 REST = 10  # times as long as the last entry took, before the next one
 
@@ -55,6 +57,7 @@ class Uploader:
         sink: Sink,
         *,
         keep: Keep,
+        pace: Pace,
     ) -> None:
         self.packer = Packer()
         self._files = files
@@ -73,6 +76,7 @@ class Uploader:
                 settle=self.settle,
                 trouble=self._trouble,
                 sync_bytes=min(SYNC_BYTES, budget.limit_bytes // 4),
+                pace=pace,
             )
             for name in LaneName
         }
@@ -94,7 +98,8 @@ class Uploader:
     @property
     def bytes_per_s(self) -> float:
         """The estimated bandwidth for large files."""
-        return self._lanes[LaneName.BULK].bytes_per_s
+        lane = self._lanes[LaneName.BULK]
+        return lane.bytes_per_s if lane.is_speed_known else UNKNOWN_BYTES_PER_S
 
     # --- what happens to files --------------------------------------------------------------------------
 

@@ -6,7 +6,7 @@ Each operation names the inodes that it expects. So the first one on a name tell
 from collections import defaultdict
 from collections.abc import Iterable
 
-from cloudverge_mount.journal.reconcile import Place, content_changed
+from cloudverge_client.journal.reconcile import Place, content_changed
 from cloudverge_protocol.operations import (
     RENAME_EXCHANGE,
     CloneRange,

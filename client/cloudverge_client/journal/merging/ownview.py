@@ -11,10 +11,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cloudverge_mount.journal.merging.outcome import Outcome, effects
-from cloudverge_mount.journal.reconcile import Others, Place, Reconciler, contents_met
-from cloudverge_mount.journal.unsavedattributes import Pending
-from cloudverge_mount.metadata.cache import UNKNOWN, Rows
+from cloudverge_client.journal.merging.outcome import Outcome, effects
+from cloudverge_client.journal.reconcile import Others, Place, Reconciler, contents_met
+from cloudverge_client.journal.unsavedattributes import Pending
+from cloudverge_client.metadata.cache import UNKNOWN, Rows
 from cloudverge_protocol.ids import FIRST_FREE_ID, ROOT_INODE, DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import Create, Link, Operation, Rmdir

@@ -7,8 +7,8 @@ of such a branch would be deleted some weeks later. So it gets its file again, w
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from cloudverge_mount.journal.merging.survey import Survey
-from cloudverge_mount.journal.reconcile import Place
+from cloudverge_client.journal.merging.survey import Survey
+from cloudverge_client.journal.reconcile import Place
 from cloudverge_protocol.ids import NAME_MAX
 from cloudverge_protocol.operations import Rename, Rmdir
 

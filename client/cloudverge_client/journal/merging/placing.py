@@ -11,11 +11,11 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final, Protocol
 
-from cloudverge_mount.journal.merging.ownview import is_stand_in
-from cloudverge_mount.journal.merging.programfiles import INDEX, copy_name, database_of, logs_of, refs_start
-from cloudverge_mount.journal.merging.survey import Survey, is_database
-from cloudverge_mount.journal.merging.theirrows import Draft
-from cloudverge_mount.journal.reconcile import Place
+from cloudverge_client.journal.merging.ownview import is_stand_in
+from cloudverge_client.journal.merging.programfiles import INDEX, copy_name, database_of, logs_of, refs_start
+from cloudverge_client.journal.merging.survey import Survey, is_database
+from cloudverge_client.journal.merging.theirrows import Draft
+from cloudverge_client.journal.reconcile import Place
 from cloudverge_protocol.ids import ROOT_INODE, DentryId, InodeId
 from cloudverge_protocol.operations import Create, Link, Operation, Rename, Rmdir, Setattr, Setxattr, Unlink
 from cloudverge_protocol.rules import apply

@@ -11,12 +11,12 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from cloudverge_mount.journal.merging.outcome import AttributeChange, NameChange, effects
-from cloudverge_mount.journal.merging.placing import PARKED, Facts, Placing
-from cloudverge_mount.journal.merging.programfiles import refs_start
-from cloudverge_mount.journal.merging.survey import Survey
-from cloudverge_mount.journal.merging.theirrows import Draft
-from cloudverge_mount.journal.reconcile import Place, content_changed
+from cloudverge_client.journal.merging.outcome import AttributeChange, NameChange, effects
+from cloudverge_client.journal.merging.placing import PARKED, Facts, Placing
+from cloudverge_client.journal.merging.programfiles import refs_start
+from cloudverge_client.journal.merging.survey import Survey
+from cloudverge_client.journal.merging.theirrows import Draft
+from cloudverge_client.journal.reconcile import Place, content_changed
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.operations import Create, Operation, Rename, Rmdir, Setattr, Setxattr, preserving

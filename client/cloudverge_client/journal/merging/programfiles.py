@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final
 
-from cloudverge_mount.journal.reconcile import Place, conflict_name
+from cloudverge_client.journal.reconcile import Place, conflict_name
 from cloudverge_protocol.ids import NAME_MAX
 
 JOURNAL: Final = b"-journal"

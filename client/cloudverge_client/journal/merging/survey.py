@@ -7,11 +7,17 @@ here (``ConflictCopies``). After that, the device has replaced the file, and onl
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from cloudverge_mount.journal.merging.outcome import Outcome
-from cloudverge_mount.journal.merging.ownview import OwnView
-from cloudverge_mount.journal.merging.programfiles import INDEX, JOURNAL, PAGE_BYTES_MIN, database_of, logs_of
-from cloudverge_mount.journal.merging.theirrows import TheirRows
-from cloudverge_mount.journal.reconcile import Others, Place
+from cloudverge_client.journal.merging.outcome import Outcome
+from cloudverge_client.journal.merging.ownview import OwnView
+from cloudverge_client.journal.merging.programfiles import (
+    INDEX,
+    JOURNAL,
+    PAGE_BYTES_MIN,
+    database_of,
+    logs_of,
+)
+from cloudverge_client.journal.merging.theirrows import TheirRows
+from cloudverge_client.journal.reconcile import Others, Place
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import PRESENT_END
 from cloudverge_protocol.operations import Rename

@@ -6,7 +6,7 @@ nothing was missing. So the number of requests depends on the depth of the folde
 
 from collections.abc import Callable, Container, Iterable, Mapping
 
-from cloudverge_mount.journal.reconcile import Place
+from cloudverge_client.journal.reconcile import Place
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
 from cloudverge_protocol.memoryset import MemorySet

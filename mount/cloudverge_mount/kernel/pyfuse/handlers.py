@@ -25,13 +25,13 @@ from pyfuse3 import (
     StatvfsData,
 )
 
+from cloudverge_client.operations.filesystem import Caller, FileSystem, SetattrRequest, only_appends
 from cloudverge_mount.kernel.kernelcache import attributes_s
 from cloudverge_mount.kernel.listingsize import ListingSize
 from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S, Lasting
 from cloudverge_mount.kernel.protocol.abi import RENAME_WHITEOUT
 from cloudverge_mount.kernel.refusals import REVOKED, errno_after
 from cloudverge_mount.kernel.slowreads import SlowReads
-from cloudverge_mount.operations.filesystem import Caller, FileSystem, SetattrRequest, only_appends
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import NAME_MAX
 from cloudverge_protocol.inodes import Inode

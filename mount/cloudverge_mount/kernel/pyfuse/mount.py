@@ -5,9 +5,9 @@ from typing import Final
 
 import pyfuse3
 
+from cloudverge_client.operations.filesystem import FileSystem
 from cloudverge_mount.kernel.mount import KernelMount
 from cloudverge_mount.kernel.pyfuse.handlers import PyfuseHandlers
-from cloudverge_mount.operations.filesystem import FileSystem
 from cloudverge_protocol.errors import Code, Refused
 
 IDLE_WORKERS_MAX: Final = 4

@@ -1,0 +1,40 @@
+"""Asks the running mount about one of its paths."""
+
+import contextlib
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from cloudverge_mount.kernel.mounttable import resolve
+from cloudverge_mount.process.controlclient import ask
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above
+from cloudverge_mount.process.shares.siblingfolder import SHARED, is_virtual
+from cloudverge_protocol.errors import Code, Refused
+
+
+def through_link(path: Path, mounts: Sequence[MountRecord]) -> Path:
+    """The absolute path. Unlike other symlinks, one in the folder Shared of a mount stands for its share."""
+    absolute = resolve(path)
+    is_in_shared = any(absolute.parent == Path(each.mountpoint, SHARED) for each in mounts)
+    if is_in_shared and is_virtual(absolute):
+        with contextlib.suppress(OSError):
+            return absolute.readlink()
+    return absolute
+
+
+def located(path: Path) -> tuple[MountRecord, str]:
+    """The mount with this path, and the path in it."""
+    mounts = all_mounts()
+    absolute = through_link(path, mounts)
+    if (record := mount_above(absolute, mounts)) is not None:
+        return record, str(absolute.relative_to(record.mountpoint))
+    raise Refused(Code.NOT_FOUND, f"{path} is not in one of your CloudVerge mounts: mount the space first")
+
+
+def ask_about(path: Path, do: str, **arguments: object) -> dict[str, Any]:
+    """The last answer of the mount to a request about ``path``."""
+    record, below = located(path)
+    *_, answer = ask(
+        Path(record.socket), do, arguments={"path": below, "mountpoint": record.mountpoint, **arguments}
+    )
+    return answer

@@ -1,0 +1,123 @@
+"""Connects the marks and the actions to Nautilus."""
+
+# ruff: noqa: ANN401  the objects of Nautilus and GIO have no annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from gi.repository import Gio, GLib, Nautilus  # type: ignore[import-not-found]
+
+from . import windows
+from .actions import FREE, KEEP, LINK, VERSIONS, Actions, Item, offered
+from .marks import Marks
+from .processes import Runner
+
+ATTRIBUTE: Final = "xattr::cloudverge.state"  # GIO's name for user.cloudverge.state
+TICK_S: Final = 2
+
+
+class NautilusView:
+    """The ``View`` of the marks. It holds no file of Nautilus, which could not free it then."""
+
+    def read(self, path: str, is_folder: bool, then: Callable[[str], None]) -> None:
+        def ended(file: Any, outcome: Any) -> None:
+            try:
+                state = file.query_info_finish(outcome).get_attribute_string(ATTRIBUTE)
+            except GLib.Error:
+                state = None
+            then(state or "")
+
+        flags = Gio.FileQueryInfoFlags.NONE if is_folder else Gio.FileQueryInfoFlags.NOFOLLOW_SYMLINKS
+        Gio.File.new_for_path(path).query_info_async(ATTRIBUTE, flags, GLib.PRIORITY_LOW, None, ended)
+
+    def is_shown(self, path: str) -> bool:
+        return Nautilus.FileInfo.lookup(Gio.File.new_for_path(path)) is not None
+
+    def redraw(self, path: str) -> None:
+        if (file := Nautilus.FileInfo.lookup(Gio.File.new_for_path(path))) is not None:
+            file.invalidate_extension_info()
+
+
+class Extension:
+    """The methods of Nautilus's InfoProvider and MenuProvider. None of them touches a file."""
+
+    def __init__(self, marks: Marks, actions: Actions, runner: Runner) -> None:
+        self._marks, self._actions, self._runner = marks, actions, runner
+        self._is_ticking = False
+
+    def update_file_info(self, file: Any) -> None:
+        """Add the mark of the last known state."""
+        if state := self._see(_path_of(file)):
+            file.add_emblem(f"cloudverge-{state}")
+
+    def _see(self, path: str) -> str:
+        if not path:
+            return ""
+        if not self._is_ticking:
+            self._is_ticking = True
+            GLib.timeout_add_seconds(TICK_S, self._tick)
+        return self._marks.seen(path)
+
+    def _tick(self) -> bool:
+        self._marks.tick()
+        self._is_ticking = not self._marks.is_idle
+        return self._is_ticking
+
+    def get_file_items(self, files: Sequence[Any]) -> list[Any]:
+        """The menu of a selection."""
+        items = [self._item(file) for file in files]
+        return [_entry("file", label, partial(self._do, label, items)) for label in offered(items)]
+
+    def _item(self, file: Any) -> Item:
+        """A renamed file may be unknown. Nautilus asks for the menu again when its mark arrives."""
+        path = _path_of(file)
+        return Item(path, self._marks.state(path) or self._see(path), file.is_directory())
+
+    def get_background_items(self, folder: Any) -> list[Any]:
+        """The menu of the open folder."""
+        path = _path_of(folder)
+        if not path or not self._marks.has_files_in(path):
+            return []
+        return [_entry("folder", label, partial(self._do_in, label, path)) for label in (KEEP, FREE)]
+
+    def _do_in(self, label: str, folder: str) -> None:
+        failed = partial(windows.tell, f"{windows.name_of(folder)} cannot be found")
+        self._runner.run(self._actions.real_folder(folder), lambda item: self._do(label, [item]), failed)
+
+    def _do(self, label: str, items: Sequence[Item]) -> None:
+        path, run = items[0].path, self._runner.run
+        what = windows.name_of(path) if len(items) == 1 else f"{len(items)} items"
+
+        def refresh(_: None) -> None:
+            self._marks.refresh(item.path for item in items if self._marks.state(item.path))
+
+        if label == KEEP:
+            run(
+                self._actions.keep(items),
+                refresh,
+                partial(windows.tell, f"Cannot keep {what} on this device"),
+            )
+        elif label == FREE:
+            run(self._actions.free(items), refresh, partial(windows.tell, f"Cannot free the space of {what}"))
+        elif label == LINK:
+            failed = partial(windows.tell, f"Cannot make a link to {what}")
+            run(self._actions.link(path), partial(windows.copy_link, path), failed)
+        elif label == VERSIONS:
+            windows.VersionsWindow(path, self._actions, self._runner).open()
+
+
+def extension_for(cv: str) -> Extension:
+    """The extension that runs the program at this path."""
+    return Extension(Marks(NautilusView()), Actions(cv), Runner())
+
+
+def _path_of(file: Any) -> str:
+    """Empty for places such as the trash and other machines."""
+    return file.get_location().get_path() or "" if file.get_uri_scheme() == "file" else ""
+
+
+def _entry(menu: str, label: str, act: Callable[[], None]) -> Any:
+    entry = Nautilus.MenuItem(name=f"CloudVerge::{menu}-{label.replace(' ', '-')}", label=label)
+    entry.connect("activate", lambda _: act())
+    return entry

@@ -1,0 +1,8 @@
+"""Files and folders by path, for programs and the web server.
+
+Reading order:
+
+- for both: hosting, files, past, upload, overwrite, contenttags, treeversions;
+- for async programs: opening, asyncspace, streams, paths, calls, programfolder, librarylog;
+- for blocking ones: blocking, blockingfiles, processspaces, loopthread.
+"""

@@ -1,0 +1,258 @@
+"""The open files of a blocking program, as ``io`` objects.
+
+A written file is stored by ``close``, and only if it is whole. Wrappers also call ``close`` when their ``with`` block
+has failed, or when they are collected. ``WrittenFile`` recognizes both.
+"""
+
+import errno
+import io
+import os
+import sys
+import threading
+import warnings
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import IO, TYPE_CHECKING, Final, TypeVar, cast
+
+from cloudverge_client.api.calls import os_errors
+from cloudverge_client.api.loopthread import LoopThread
+from cloudverge_client.api.streams import Reader, Stream, Writer, incomplete
+from cloudverge_client.api.upload import WRITE_BYTES
+
+if TYPE_CHECKING:
+    from types import FrameType
+
+    from _typeshed import ReadableBuffer, WriteableBuffer
+
+READ_BUFFER_BYTES: Final = 256 * 1024
+READ_BYTES_MAX: Final = 16 * 1024 * 1024  # at once, because they are copied
+
+T = TypeVar("T")
+
+
+def _run(loop: LoopThread, stream: Stream, action: Callable[[], Awaitable[T]]) -> T:
+    with os_errors(stream.name):
+        return loop.run(action)
+
+
+def _check_open(file: io.IOBase) -> None:
+    if file.closed:
+        raise ValueError("I/O operation on closed file")
+
+
+class _RawReader(io.RawIOBase):
+    def __init__(self, loop: LoopThread, reader: Reader) -> None:
+        self._loop, self._reader = loop, reader
+        self._position = 0
+        self.name, self.mode = reader.name, "rb"
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        _check_open(self)
+        start = {os.SEEK_SET: 0, os.SEEK_CUR: self._position, os.SEEK_END: self._reader.size}.get(whence)
+        if start is None or start + offset < 0:
+            raise OSError(errno.EINVAL, "this is not a position in the file", self.name)
+        self._position = start + offset
+        return self._position
+
+    def readall(self) -> bytes:
+        return self._read(-1)
+
+    def readinto(self, buffer: "WriteableBuffer") -> int:
+        view = memoryview(buffer).cast("B")
+        data = self._read(min(len(view), READ_BYTES_MAX))
+        view[: len(data)] = data
+        return len(data)
+
+    def _read(self, size: int) -> bytes:
+        _check_open(self)
+        data = _run(self._loop, self._reader, partial(self._reader.read_at, self._position, size))
+        self._position += len(data)
+        return data
+
+    def close(self) -> None:
+        if not self.closed:
+            self._loop.start(self._reader.aclose)
+        super().close()
+
+
+class ReadFile(io.BufferedReader):
+    """See ``Reader``. ``size``: of the file, in bytes."""
+
+    def __init__(self, loop: LoopThread, reader: Reader) -> None:
+        super().__init__(_RawReader(loop, reader), READ_BUFFER_BYTES)
+        self.size = reader.size
+
+
+class WrittenFile(io.BufferedIOBase):
+    """See ``Writer``. It cannot seek, and ``flush`` stores nothing."""
+
+    def __init__(self, loop: LoopThread, writer: Writer, mode: str) -> None:
+        self._loop, self._writer = loop, writer
+        self.name, self.mode = writer.name, mode
+        self._size = writer.tell()
+        self._buffer = bytearray()
+        self._lock = threading.RLock()
+        self._is_whole = True
+        self.is_unwrapping = False  # see ``_dealloc_warn``
+        self._older_error = sys.exception()  # a file that is opened in a handler is not affected by its error
+
+    def writable(self) -> bool:
+        return True
+
+    def tell(self) -> int:
+        _check_open(self)
+        return self._size
+
+    def write(self, data: "ReadableBuffer") -> int:
+        view = memoryview(data)
+        view = view.cast("B") if view.c_contiguous and view.nbytes else memoryview(view.tobytes())
+        with self._lock:
+            _check_open(self)
+            was_whole, self._is_whole = self._is_whole, False
+            for at in range(0, len(view), WRITE_BYTES):
+                self._buffer += view[at : at + WRITE_BYTES]
+                if len(self._buffer) >= WRITE_BYTES and not self.is_unwrapping:
+                    self._hand_over()
+            self._size += len(view)
+            self._is_whole = was_whole
+        return len(view)
+
+    def _hand_over(self) -> None:
+        data, self._buffer = self._buffer, bytearray()
+        _run(self._loop, self._writer, partial(self._writer.write, data))
+
+    def close(self) -> None:
+        """Store the file on the servers, or raise OSError. It is closed in both cases."""
+        with self._lock:
+            if self.closed or self.is_unwrapping:
+                self.is_unwrapping = False
+                return
+            try:
+                error = sys.exception()
+                if error is not None and error is not self._older_error and _is_leaving_a_block():
+                    error.add_note(f"{self.name} was not stored")
+                    return
+                with os_errors(self.name):
+                    if not self._is_whole:
+                        raise incomplete()
+                self._hand_over()
+                _run(self._loop, self._writer, self._writer.aclose)
+            finally:
+                self.discard()
+
+    def discard(self) -> None:
+        """Close the file without storing it. An older file of this name stays as it is."""
+        if not self.closed:
+            self._buffer, self._older_error = bytearray(), None
+            self._loop.start(self._writer.discard)
+            super().close()
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        _leave(self, kind)
+
+    def _dealloc_warn(self, wrapper: object) -> None:
+        """A ``TextIOWrapper`` that nobody has closed calls this, and then ``close``, which must not count."""
+        self.is_unwrapping = True
+
+    def __del__(self) -> None:
+        if not self.closed and not self._loop.is_inherited:
+            self.discard()
+            warnings.warn(
+                f"{self.name} was not stored, because it was not closed", RuntimeWarning, stacklevel=2
+            )
+
+
+class CompressedFile(io.BufferedIOBase):
+    """Writes to ``file`` through ``compressor``, and closes both. ``GzipFile`` and its like leave the file open."""
+
+    def __init__(self, file: WrittenFile, compressor: IO[bytes]) -> None:
+        self._file, self._compressor = file, compressor
+        self.name, self.mode = file.name, file.mode
+
+    @property
+    def closed(self) -> bool:
+        return self._file.closed
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: "ReadableBuffer") -> int:
+        self._compressor.write(data)
+        return memoryview(data).nbytes
+
+    def close(self) -> None:
+        """See ``WrittenFile``."""
+        if not self.closed and not self._file.is_unwrapping:
+            try:
+                self._compressor.close()
+            except BaseException:
+                self._file.discard()
+                raise
+        self._file.close()
+
+    def discard(self) -> None:
+        """See ``WrittenFile``."""
+        self._file.discard()
+        with suppress(ValueError):  # it writes its last bytes
+            self._compressor.close()
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        _leave(self, kind)
+
+    def _dealloc_warn(self, wrapper: object) -> None:
+        self._file._dealloc_warn(wrapper)
+
+    def __del__(self) -> None:
+        """The file warns."""
+
+
+class WrittenText(io.TextIOWrapper):
+    """A ``WrittenFile`` or ``CompressedFile`` for text."""
+
+    def discard(self) -> None:
+        """See ``WrittenFile``."""
+        cast("WrittenFile", self.buffer).discard()
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        _leave(self, kind)
+
+
+def _leave(file: WrittenFile | CompressedFile | WrittenText, failure: type[BaseException] | None) -> None:
+    if failure is None:
+        file.close()
+    else:
+        file.discard()
+
+
+def _is_leaving_a_block() -> bool:
+    """Whether a context manager is the caller. Those of fsspec, pandas and pyarrow do not pass their error on."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_code.co_name != "__exit__":
+        frame = frame.f_back
+    return frame is not None
+
+
+def binary_mode(mode: str) -> str:
+    """The mode of the file below the text. Raises ValueError."""
+    binary = mode.replace("b" if "b" in mode else "t", "", 1) + "b"
+    if binary not in ("rb", "wb", "xb", "ab"):
+        raise ValueError(f"a file cannot be opened with mode {mode!r}: use r, w, x or a, perhaps with b")
+    return binary
+
+
+def wrap(
+    file: io.BufferedIOBase,
+    encoding: str | None = None,
+    errors: str | None = None,
+    newline: str | None = None,
+) -> io.TextIOWrapper:
+    """The file for text. UTF-8 is the default, because other machines read it, too."""
+    kind = WrittenText if file.writable() else io.TextIOWrapper
+    return kind(cast("IO[bytes]", file), encoding or "utf-8", errors, newline)

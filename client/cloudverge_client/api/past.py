@@ -1,0 +1,35 @@
+"""Earlier versions and deleted files of a space. Paths are text, from the root of the space."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from cloudverge_client.space.openspace import OpenSpace
+from cloudverge_client.space.pastrequests import PastRequests
+
+Item = dict[str, Any]  # with the keys of ``cv history --json`` or ``cv trash --json``; ``item`` is its number
+
+
+class Past:
+    """All methods raise CloudVergeError."""
+
+    def __init__(self, space: OpenSpace) -> None:
+        self._requests = PastRequests(space.vfs, space.meta).handlers
+
+    async def versions(self, path: str) -> list[Item]:
+        """The kept versions of a file, the newest first."""
+        versions: list[Item] = (await self._requests["history"]({"path": path}))["versions"]
+        return versions
+
+    async def trash(self) -> tuple[list[Item], bool]:
+        """The newest deleted item of each name, and whether these are all."""
+        found = await self._requests["trash"]({"path": "/"})
+        return found["deleted"], found["is_complete"]
+
+    async def restore(self, path: str, item: int) -> None:
+        """Bring a listed version or deleted item back to its path; with 0, what was lost there last."""
+        await self._requests["restore"]({"path": path, "item": item})
+
+    async def purge(self, items: Sequence[int]) -> None:
+        """Delete these items of the trash for good. Named snapshots keep them."""
+        if items:
+            await self._requests["purge"]({"path": "/", "items": list(items)})

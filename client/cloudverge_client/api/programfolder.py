@@ -1,0 +1,104 @@
+"""The cache folder of one space in one program. It has nothing that outlasts the program: closed files are stored.
+
+    $XDG_CACHE_HOME/cloudverge/programs/NAME.N
+    $TMPDIR/cloudverge-programs-UID/NAME.N          if that cannot be written
+
+A program takes the first folder that is not locked. If a killed one has left it, its session is continued, so that the
+metaserver frees the leases and half-written files. Its journal is dropped: no call has reported those changes as done,
+and they must not be applied days later. So there are never more folders and open sessions than programs that ran at
+the same time.
+"""
+
+import os
+import shutil
+import stat
+import tempfile
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+import platformdirs
+
+from cloudverge_client.space.cachefolder import CacheFolder, Home, folder_names
+from cloudverge_client.space.copiedfolder import CLOSED
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable, file_error
+
+FOLDERS_MAX: Final = 1000
+SESSION: Final = ("cache-id", "incarnation")
+
+_taken: Final[set[CacheFolder]] = set()
+
+
+def _leave_to_parent() -> None:
+    """A forked process has copies of the locks, which would outlast those of its parent."""
+    while _taken:
+        _taken.pop().unlock()
+
+
+os.register_at_fork(after_in_child=_leave_to_parent)
+
+
+@contextmanager
+def program_folder(home: Home, cache_dir: Path | None) -> Iterator[CacheFolder]:
+    """A locked folder without changes or contents. ``cache_dir``: the program's choice of the folder above it."""
+    name = folder_names(home, owned=False)[0]
+    if cache_dir is not None:
+        folder = _take(cache_dir / "programs", name)
+    else:
+        try:
+            folder = _take(platformdirs.user_cache_path("cloudverge") / "programs", name)
+        except (CloudVergeError, RuntimeError):  # the second: the user has no home
+            folder = _take(_temporary_root(), name)
+    _taken.add(folder)
+    try:
+        _empty(folder.path, SESSION)
+        yield folder
+    finally:
+        folder.unlock()
+        if folder in _taken:
+            _taken.remove(folder)
+            _leave(folder)
+
+
+def _take(root: Path, name: str) -> CacheFolder:
+    if not root.is_absolute():  # "~" could not be expanded
+        raise Denied(Code.FORBIDDEN, "this user has no home folder")
+    for number in range(FOLDERS_MAX):
+        folder = CacheFolder(root / f"{name}.{number}")
+        if folder.lock():
+            return folder
+    raise Unavailable(Code.BUSY, f"{FOLDERS_MAX} programs use this space already, with folders in {root}")
+
+
+def _temporary_root() -> Path:
+    try:
+        root = Path(tempfile.gettempdir()) / f"cloudverge-programs-{os.geteuid()}"
+        root.mkdir(mode=0o700, exist_ok=True)
+        found = root.lstat()
+    except OSError as error:
+        raise file_error(error, "there is no folder for the cache, so give one with cache_dir") from None
+    if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid() or found.st_mode & 0o077:
+        raise Denied(Code.FORBIDDEN, f"other users can change {root}: give another folder with cache_dir")
+    return root
+
+
+def _leave(folder: CacheFolder) -> None:
+    """Closing the space has unlocked the folder. If another program has taken it since, that one has emptied it."""
+    with suppress(CloudVergeError, OSError):
+        if folder.lock():
+            try:
+                note = folder.path / "incarnation"
+                # The id of a closed session must not get into an image, from which many containers start.
+                is_open = note.exists() and not note.read_bytes().startswith(CLOSED)
+                _empty(folder.path, SESSION if is_open else ())
+            finally:
+                folder.unlock()
+
+
+def _empty(path: Path, kept: Collection[str]) -> None:
+    for each in path.iterdir():
+        if each.is_dir():
+            shutil.rmtree(each)
+        elif each.name not in ("lock", *kept):
+            each.unlink()

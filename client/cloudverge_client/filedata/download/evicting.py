@@ -1,0 +1,71 @@
+"""Writes a file of the disk cache again without some bytes. Otherwise the next start would find them again."""
+
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from cloudverge_client.filedata.download.diskformat import HEADER_BYTES, Record, header_of, records_in
+from cloudverge_client.filedata.ranges import Ranges
+from cloudverge_protocol.checksum import crc32c
+from cloudverge_protocol.ids import BLOCK_BYTES
+from cloudverge_protocol.inodes import Extent
+
+SCRATCH: Final = "evicting"  # one name, so that kills leave at most one such file
+
+Unwanted = Mapping[int, Ranges]  # by chunk
+
+
+def unwanted_of(extents: Iterable[Extent], spared: Iterable[Extent]) -> Unwanted:
+    """The bytes of ``extents`` that are in none of ``spared``."""
+    kept: dict[int, Ranges] = {}
+    for extent in spared:
+        kept.setdefault(extent.chunk, Ranges()).add(extent.chunk_offset, extent.chunk_offset + extent.length)
+    found: dict[int, Ranges] = {}
+    for extent in extents:
+        ranges = found.setdefault(extent.chunk, Ranges())
+        for gap in kept.get(extent.chunk, Ranges()).gaps(
+            extent.chunk_offset, extent.chunk_offset + extent.length
+        ):
+            ranges.add(*gap)
+    return found
+
+
+def rewrite(path: Path, segment: int, unwanted: Unwanted) -> list[Record] | None:
+    """Write the other bytes of a file to ``SCRATCH`` beside it. Returns their records; None if all would stay.
+
+    It waits for the disk, and raises OSError. If no record is left, it needs no free space.
+    """
+    old = list(records_in(path, segment))
+    if not any(_meets(record, unwanted) for record in old):
+        return None
+    new: list[Record] = []
+    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
+    with path.open("rb") as source, open(os.open(path.with_name(SCRATCH), flags, 0o600), "wb") as target:
+        for record in old:
+            for kept, data in _remains(record, source, unwanted):
+                target.write(header_of(kept))
+                new.append(kept._replace(position=target.tell()))
+                target.write(data)
+    return new
+
+
+def _meets(record: Record, unwanted: Unwanted) -> bool:
+    ranges = unwanted.get(record.chunk)
+    return ranges is not None and ranges.meets(record.start, record.start + record.length)
+
+
+def _remains(record: Record, source: BinaryIO, unwanted: Unwanted) -> Iterator[tuple[Record, bytes]]:
+    if not _meets(record, unwanted):
+        yield record, os.pread(source.fileno(), record.length, record.position)
+        return
+    for index, (_, block) in enumerate(record.blocks()):
+        first = record.start + index * BLOCK_BYTES
+        unused = Ranges(block.unused_from(first))
+        gaps = unwanted[record.chunk].gaps(first, first + block.length)
+        data = os.pread(source.fileno(), block.length, block.position) if gaps else b""
+        if crc32c(data) != block.crc:
+            continue  # a new checksum would hide the damage
+        for start, end in (each for gap in gaps for each in unused.gaps(*gap)):
+            part = data[start - first : end - first]
+            yield Record(record.segment, HEADER_BYTES, record.chunk, start, len(part), (crc32c(part),)), part

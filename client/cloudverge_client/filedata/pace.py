@@ -1,0 +1,42 @@
+"""Keeps the transfers of one direction below the rate that the user has chosen.
+
+A task waits before it sends a request, never while the request is in progress. So the wait counts for no timeout.
+"""
+
+import math
+from typing import Final
+
+import trio
+
+SLACK_S: Final = 0.05  # a task that wakes this late loses nothing of the rate
+
+
+class Pace:
+    """``bytes_per_s`` is infinite without a limit. Tasks get their turns in order."""
+
+    def __init__(self) -> None:
+        self.bytes_per_s = math.inf
+        self._free_at = -math.inf
+        self._turns = trio.StrictFIFOLock()
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether there is a limit."""
+        return self.bytes_per_s < math.inf
+
+    def limit(self, bytes_per_s: int) -> None:
+        """Use this rate from now on. 0: no limit."""
+        self.bytes_per_s = bytes_per_s or math.inf
+
+    async def turn(self, count: int = 0) -> None:
+        """Wait until the time of earlier bytes has passed, then ``spend``. Without a limit, it does not suspend."""
+        if self.is_limited:
+            async with self._turns:
+                if self.is_limited:
+                    await trio.sleep_until(self._free_at)
+                self.spend(count)
+
+    def spend(self, count: int) -> None:
+        """These bytes are sent or requested now."""
+        if self.is_limited:
+            self._free_at = max(self._free_at, trio.current_time() - SLACK_S) + count / self.bytes_per_s

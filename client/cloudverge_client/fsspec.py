@@ -1,0 +1,253 @@
+"""The fsspec filesystem for ``cloudverge://SPACE/PATH``, on the blocking API.
+
+It caches nothing: the engine does, and knows when others change something. Where fsspec's defaults take any error for
+"there is no such file", this one raises it, so that a job never works on a part of its data.
+"""
+
+import errno
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from functools import lru_cache, partial
+from typing import IO, Any, Final, TypeVar, cast
+
+from fsspec import AbstractFileSystem
+from fsspec.compression import compr
+from fsspec.core import get_compression
+
+from cloudverge_client.api.asyncspace import MISSING, Stat
+from cloudverge_client.api.blocking import BlockingSpace, list_spaces
+from cloudverge_client.api.blockingfiles import CompressedFile, binary_mode, wrap
+from cloudverge_client.api.opening import Options, check_options
+
+SPACES_MAX: Final = 256  # whose addresses are remembered
+# Options that fsspec and pandas give to any filesystem.
+IGNORED: Final = ("use_listings_cache", "listings_expiry_time", "max_paths", "skip_instance_cache", "anon")
+
+T = TypeVar("T")
+Info = dict[str, Any]
+
+
+def _raise_unless_missing(error: OSError) -> None:
+    if error.errno not in MISSING:
+        raise error
+
+
+def _unless_missing(look: Callable[[], T]) -> T | None:
+    try:
+        return look()
+    except OSError as error:
+        _raise_unless_missing(error)
+        return None
+
+
+def _refuse_home(path: str) -> None:
+    """pyarrow replaces ~ by the home folder. Its first name could be that of another space, such as "home"."""
+    home = os.path.expanduser("~").rstrip("/")
+    if path.lstrip("/").partition("/")[0] == "~" or (home and f"{path}/".startswith(f"{home}/")):
+        raise OSError(
+            errno.EINVAL, "begin with the name of a space, which ls('') lists, and not with ~ or /", path
+        )
+
+
+def _info(name: str, found: Stat) -> Info:
+    kind = (
+        "directory" if found.is_dir else "file" if found.is_file else "link" if found.is_symlink else "other"
+    )
+    times = {"mtime": found.mtime_ns / 1e9, "ctime": found.ctime_ns / 1e9}
+    return {"name": name, "size": found.size, "type": kind, "mode": found.mode, "ino": found.ino, **times}
+
+
+def _top(name: str) -> Info:
+    return {"name": name, "size": 0, "type": "directory"}
+
+
+class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
+    """The options are those of ``connect``. The first name of a path is that of a space or a shared folder."""
+
+    protocol = "cloudverge"
+
+    def __init__(self, **options: object) -> None:
+        super().__init__()
+        self._options = cast("Options", {key: value for key, value in options.items() if key not in IGNORED})
+        check_options(self._options)
+        self._space = lru_cache(SPACES_MAX)(partial(BlockingSpace, **self._options))
+
+    @classmethod
+    def _strip_protocol(cls, path: Any) -> Any:  # noqa: ANN401  one path or a list
+        stripped = super()._strip_protocol(path)
+        if not isinstance(stripped, str):
+            return stripped
+        _refuse_home(stripped)
+        return stripped.lstrip("/")
+
+    def _split(self, path: str) -> tuple[BlockingSpace, str]:
+        name, _, rest = self._strip_protocol(path).partition("/")
+        if not name:
+            raise OSError(
+                errno.EINVAL, "a path begins with the name of a space: cloudverge://SPACE/PATH", path
+            )
+        return self._space(name), rest
+
+    def _in_folder(self, path: str, make: Callable[[], T]) -> T:
+        """Make a file, and its folders if they are missing, as libraries expect of a remote filesystem."""
+        try:
+            return make()
+        except FileNotFoundError:
+            self.makedirs(self._parent(path), exist_ok=True)
+        return make()
+
+    # --- looking -----------------------------------------------------------------------------------------
+
+    def info(self, path: str, **_: object) -> Info:
+        path = self._strip_protocol(path)
+        if not path:
+            return _top("")
+        space, inside = self._split(path)
+        return _info(path, space.stat(inside))
+
+    def ls(self, path: str, detail: bool = True, **_: object) -> list[Any]:
+        path = self._strip_protocol(path)
+        infos = self._children(path) if path else [_top(name) for name in list_spaces(**self._options)]
+        return infos if detail else [each["name"] for each in infos]
+
+    def _children(self, path: str) -> list[Info]:
+        space, inside = self._split(path)
+        try:
+            children = space.scandir(inside)
+        except NotADirectoryError:
+            return [self.info(path)]
+        for name, found in children.items():
+            if found.is_symlink:  # one to a folder stays a link, so that no walk is endless
+                target = _unless_missing(partial(space.stat, f"{inside}/{name}"))
+                children[name] = target if target is not None and target.is_file else found
+        return [_info(f"{path}/{name}", found) for name, found in children.items()]
+
+    def walk(
+        self, path: str, maxdepth: int | None = None, topdown: bool = True, **more: object
+    ) -> Iterator[Any]:
+        more.setdefault("on_error", _raise_unless_missing)
+        yield from super().walk(path, maxdepth, topdown, **more)
+
+    def _type(self, path: str) -> str | None:
+        return _unless_missing(lambda: str(self.info(path)["type"]))
+
+    def _lstat(self, path: str) -> Stat | None:
+        space, inside = self._split(path)
+        return _unless_missing(partial(space.stat, inside, follow_symlinks=False))
+
+    def exists(self, path: str, **_: object) -> bool:
+        return self._type(path) is not None
+
+    def isdir(self, path: str) -> bool:
+        return self._type(path) == "directory"
+
+    def isfile(self, path: str) -> bool:
+        return self._type(path) == "file"
+
+    def modified(self, path: str) -> datetime:
+        space, inside = self._split(path)
+        return datetime.fromtimestamp(space.stat(inside).mtime_ns / 1e9, UTC)
+
+    # --- contents ----------------------------------------------------------------------------------------
+
+    def open(
+        self,
+        path: str,
+        mode: str = "rb",
+        block_size: int | None = None,
+        cache_options: object = None,
+        compression: str | None = None,
+        **more: Any,  # noqa: ANN401
+    ) -> IO[Any]:
+        if "r" not in mode and not more.get("autocommit", not self._intrans):
+            raise NotImplementedError("CloudVerge has no transactions: each file is stored when it is closed")
+        space, inside = self._split(path)
+        begin = partial(space.open, inside, binary_mode(mode))
+        compress = compr[get_compression(path, compression)]
+        file: Any = begin() if "r" in mode else self._in_folder(path, begin)
+        if (compressor := compress(file, mode=mode[0])) is not file:
+            file = compressor if "r" in mode else CompressedFile(file, compressor)
+        text = {key: more[key] for key in ("encoding", "errors", "newline") if key in more}
+        return cast("IO[Any]", file if "b" in mode else wrap(file, **text))
+
+    def _open(self, path: str, mode: str = "rb", **more: Any) -> IO[Any]:  # noqa: ANN401
+        """For fsspec's caching filesystems."""
+        return self.open(path, mode, autocommit=more.get("autocommit", True))
+
+    def cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: object) -> bytes:
+        space, inside = self._split(path)
+        if start is None and end is None:
+            return space.read_bytes(inside)
+        with space.open(inside, "rb") as file:
+            start, end, _step = slice(start, end).indices(file.seek(0, os.SEEK_END))
+            file.seek(start)
+            return cast("bytes", file.read(max(0, end - start)))
+
+    def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **_: object) -> None:
+        with self.open(path, "xb" if mode == "create" else "wb") as file:
+            file.write(value)
+
+    def cp_file(self, path1: str, path2: str, **_: object) -> None:
+        (space, source), (other, target) = self._split(path1), self._split(path2)
+        found = space.stat(source)
+        if found.is_dir:
+            self.makedirs(path2, exist_ok=True)
+        elif space is other:
+            self._in_folder(path2, partial(space.copy, source, target))
+        elif self._lstat(path2) == found:  # the space has two names; ``mv`` would remove the only file
+            raise OSError(errno.EINVAL, "a file cannot be copied onto itself", path1)
+        else:
+            with self.open(path1) as old, self.open(path2, "wb") as new:
+                shutil.copyfileobj(old, new, self.blocksize)
+
+    # --- names -------------------------------------------------------------------------------------------
+
+    def mkdir(self, path: str, create_parents: bool = True, **_: object) -> None:
+        space, inside = self._split(path)
+        space.mkdir(inside, parents=create_parents)
+
+    def makedirs(self, path: str, exist_ok: bool = False) -> None:
+        space, inside = self._split(path)
+        space.mkdir(inside, parents=True, exist_ok=exist_ok)
+
+    def rmdir(self, path: str) -> None:
+        space, inside = self._split(path)
+        space.rmdir(inside)
+
+    def rm_file(self, path: str) -> None:
+        space, inside = self._split(path)
+        try:
+            space.remove(inside)
+        except IsADirectoryError:
+            space.rmdir(inside)
+
+    def rm(self, path: str | list[str], recursive: bool = False, maxdepth: int | None = None) -> None:
+        """A name that exists is no pattern, whatever its characters."""
+        matches: set[str] = set()
+        for each in self._strip_protocol(path if isinstance(path, list) else [path]):
+            matches.update([each] if self._lstat(each) else self.expand_path(each, maxdepth=maxdepth))
+        for each in sorted(matches, reverse=True):
+            space, inside = self._split(each)
+            if not recursive or not space.stat(inside, follow_symlinks=False).is_dir:
+                self.rm_file(each)
+            elif maxdepth is None:
+                space.rmtree(inside)
+            else:
+                for below in reversed(self.find(each, maxdepth, withdirs=True)):
+                    self.rm_file(below)
+
+    def mv(
+        self, path1: str, path2: str, recursive: bool = False, maxdepth: int | None = None, **_: object
+    ) -> None:
+        """One file or folder is renamed in one step. All else is copied and removed."""
+        is_one = isinstance(path1, str) and isinstance(path2, str) and not path1.endswith("/")
+        if is_one and maxdepth is None and self._lstat(path1):
+            (space, source), (other, target) = self._split(path1), self._split(path2)
+            if space is other:
+                if source != target and (path2.endswith("/") or self.isdir(path2)):
+                    name = source.rpartition("/")[2]
+                    path2, target = f"{path2.rstrip('/')}/{name}", f"{target}/{name}"
+                return self._in_folder(path2, partial(space.rename, source, target))
+        super().mv(path1, path2, recursive, maxdepth)

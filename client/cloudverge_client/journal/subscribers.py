@@ -1,0 +1,92 @@
+"""Tells all who are interested what changes in a space: the kernel, inotify events, the tags of folders for apps."""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+
+from cloudverge_protocol.operations import Operation
+from cloudverge_protocol.touched import Touched
+
+Names = list[tuple[int, bytes]]
+
+
+class Subscriber:
+    """Overrides what it wants to hear of. No method may wait or raise: each is called in the middle of a change."""
+
+    def accepted(self, op: Operation) -> None:
+        """This device has changed names or attributes."""
+
+    def written(self, ino: int) -> None:
+        """Bytes that this device wrote to a file have become durable, and its extents name them."""
+
+    def forgetting(self, inodes: Collection[int]) -> None:
+        """These rows are about to be rebuilt, without their listings and extents. The old ones are still there."""
+
+    def committed(self, seqs: Sequence[int], seq: int) -> None:
+        """A batch of this device was committed with these seqs, and the space is at ``seq``."""
+
+    def note(self, touched: Touched) -> None:
+        """Others have changed these rows. The old ones are still there."""
+
+    def taken_in(self) -> None:
+        """The rows are as new as all noted changes."""
+
+    def outdated(self, inodes: list[int], names: Names, done: Callable[[], None]) -> None:
+        """Copies of these rows are wrong now. Call ``done`` once, when they are gone; that may be later."""
+        done()
+
+    def succeeded(self, folders: Mapping[int, int]) -> None:
+        """Reconciling has given these folders new inodes."""
+
+
+class Subscribers:
+    """Passes each event to all subscribers, in the order in which they were added."""
+
+    def __init__(self) -> None:
+        self._all: tuple[Subscriber, ...] = ()
+
+    def add(self, subscriber: Subscriber) -> None:
+        self._all += (subscriber,)
+
+    def remove(self, subscriber: Subscriber) -> None:
+        self._all = tuple(each for each in self._all if each is not subscriber)
+
+    def accepted(self, op: Operation) -> None:
+        for each in self._all:
+            each.accepted(op)
+
+    def written(self, ino: int) -> None:
+        for each in self._all:
+            each.written(ino)
+
+    def forgetting(self, inodes: Collection[int]) -> None:
+        for each in self._all:
+            each.forgetting(inodes)
+
+    def committed(self, seqs: Sequence[int], seq: int) -> None:
+        for each in self._all:
+            each.committed(seqs, seq)
+
+    def note(self, touched: Touched) -> None:
+        for each in self._all:
+            each.note(touched)
+
+    def taken_in(self) -> None:
+        for each in self._all:
+            each.taken_in()
+
+    def outdated(self, inodes: list[int], names: Names, done: Callable[[], None] = lambda: None) -> None:
+        """``done`` is called when all subscribers are done."""
+        left = len(self._all) + 1
+
+        def one_done() -> None:
+            nonlocal left
+            left -= 1
+            if not left:
+                done()
+
+        for each in self._all:
+            each.outdated(inodes, names, one_done)
+        one_done()
+
+    def succeeded(self, folders: Mapping[int, int]) -> None:
+        for each in self._all:
+            each.succeeded(folders)

@@ -1,0 +1,284 @@
+"""Follows the pins: loads all rows below and above them, and tells the store which versions of files it must have.
+
+It looks at everything once after a start, and then only at folders in which something has changed. ``fetching`` brings
+the bytes. Symlinks are not followed, and ``.snapshots`` is in no listing.
+"""
+
+import os
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
+from typing import Final
+
+import trio
+from msgspec.structs import replace
+
+from cloudverge_client.journal.subscribers import Subscriber
+from cloudverge_client.operations.context import Core
+from cloudverge_client.pins import walking
+from cloudverge_client.pins.pinlist import Pin, PinList
+from cloudverge_client.pins.store import KeptStore
+from cloudverge_client.pins.tables import Tables, Version
+from cloudverge_protocol.errors import CloudVergeError, Refused
+from cloudverge_protocol.ids import ROOT_INODE
+from cloudverge_protocol.inodes import Extents, Inode
+from cloudverge_protocol.operations import Operation
+from cloudverge_protocol.touched import Touched, inodes_met
+
+CHANGED_MAX: Final = 20_000  # inodes; after more, everything is looked at
+GATHER_S: Final = 0.1
+RETRY_S: Final = 2.0
+REST: Final = 3  # times as long as the last round took,
+REST_MAX_S: Final = 5.0  # but at most this
+
+
+class Keeper(Subscriber):
+    """``wanted`` is set whenever the store may want more bytes."""
+
+    def __init__(self, core: Core, store: KeptStore, pins: PinList) -> None:
+        self._core, self._store, self.pins = core, store, pins
+        self._below: dict[int, set[int]] = {}  # each pinned folder that was looked at, with its folders
+        self._above: dict[
+            int, set[bytes]
+        ] = {}  # each folder above a pin, with the names of pinned files in it
+        self._changed: set[int] = set()
+        self._is_all_changed = True
+        self._todo: set[int] = set()  # folders
+        self._losses = store.losses
+        self._has_news = True
+        self._looking = trio.Lock()
+        self._wake = trio.Event()
+        self.wanted = trio.Event()
+        self.trouble = ""
+
+    # --- what others ask ---------------------------------------------------------------------------------
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the store knows of all files that this mount knows of."""
+        is_due = self._is_all_changed or self._changed or self._todo or self._losses != self._store.losses
+        return not self.pins.pins or not (is_due or self._looking.locked())
+
+    def is_unchanged(self, folder: int) -> bool:
+        """The same for a pinned folder with all below it, as far as that is known without looking."""
+        if self._is_all_changed or folder not in self._below:
+            return False
+        return not any(self.is_within(each, folder) for each in self._todo)
+
+    def is_within(self, ino: int, folder: int) -> bool:
+        """Whether an inode is this folder, or is known to be below it."""
+        return ino == folder or folder in walking.known_above(self._core, ino)
+
+    def pin_over(self, ino: int) -> Pin | None:
+        """The pin of this inode, or of a folder above it. For the files of a guest, ask about their folder, too."""
+        by_inode = {pin.ino: pin for pin in self.pins.pins}
+        chain = (ino, *walking.known_above(self._core, ino)) if by_inode else ()
+        return next((by_inode[each] for each in chain if each in by_inode), None)
+
+    async def change(self, pins: Iterable[Pin]) -> None:
+        """Replace the list of pins, and look at what has changed. Raises CloudVergeError."""
+        async with self._looking:
+            self._is_all_changed |= not self.pins.pins  # changes were not followed
+            self.pins.store(tuple(pins))
+            self._has_news = True
+        self._wake.set()
+        await self.look()
+
+    # --- changes -----------------------------------------------------------------------------------------
+
+    def accepted(self, op: Operation) -> None:
+        """See ``Subscriber``."""
+        if self.pins.pins:
+            self.forgetting(inodes_met(op))
+
+    def written(self, ino: int) -> None:
+        """See ``Subscriber``."""
+        self.forgetting((ino,))
+
+    def note(self, touched: Touched) -> None:
+        """See ``Subscriber``. The new rows are not there yet."""
+        self.forgetting(touched.inodes)
+
+    def outdated(
+        self, inodes: list[int], names: Sequence[tuple[int, bytes]], done: Callable[[], None]
+    ) -> None:
+        """See ``Subscriber``. A look that came between ``note`` and this has seen the old rows."""
+        self.forgetting(inodes)
+        done()
+
+    def forgetting(self, inodes: Collection[int]) -> None:
+        """See ``Subscriber``."""
+        if not self.pins.pins:
+            return
+        if len(self._changed) + len(inodes) > CHANGED_MAX:
+            self._is_all_changed, self._changed = True, set()
+        else:
+            self._changed.update(inodes)
+        self._wake.set()
+
+    # --- looking -----------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        while True:
+            self._wake, began_at = trio.Event(), trio.current_time()
+            try:
+                if not self.is_current or not self._store.is_empty:
+                    await self.look()
+                self.trouble = ""
+            except CloudVergeError as error:
+                self.trouble = error.message
+            await trio.sleep(min(REST_MAX_S, max(GATHER_S, REST * (trio.current_time() - began_at))))
+            while self.is_current and not self._wake.is_set():
+                with trio.move_on_after(RETRY_S):  # the store does not tell of a loss
+                    await self._wake.wait()
+            if self.trouble:
+                await trio.sleep(RETRY_S)
+
+    async def look(self) -> None:
+        """Take in all changes so far. Raises the first error, after it has done all that it can."""
+        async with self._looking:
+            try:
+                if self.pins.pins:
+                    await self._look()
+                if not self.pins.pins and not self.pins.trouble:
+                    self._below, self._above, self._todo = {}, {}, set()
+                    await self._store.clear()
+            finally:
+                if self._has_news:  # a change outside the pins must not cost a sync of the disk
+                    self._has_news = False
+                    self.wanted.set()
+
+    async def _look(self) -> None:
+        walking.check_whole(self._core)
+        earlier = await self._store.write(Tables.dropped)
+        await self._take_changes()
+        before = {*self._below, *self._above}
+        await self._follow_pins()
+        failed: dict[int, CloudVergeError] = {}
+        while todo := self._todo - failed.keys():
+            for folder in todo:
+                try:
+                    await self._look_at(folder)
+                    self._todo.discard(folder)
+                except CloudVergeError as error:
+                    failed[folder] = error
+        self._prune()
+        for folder in self._todo & failed.keys():
+            raise failed[folder]
+        folders = {*self._below, *self._above}
+        if before - folders or not before:
+            self._has_news = True
+            await self._store.write(lambda tables: tables.drop_folders_but(folders))
+        # A file that has just left one folder may be in another one that was looked at too early.
+        dropped = (
+            earlier if self._changed or self._is_all_changed else await self._store.write(Tables.dropped)
+        )
+        if dropped:
+            await self._store.write(lambda tables: tables.sweep(dropped))
+        while await self._store.write(Tables.shrink):
+            pass
+
+    async def _take_changes(self) -> None:
+        if self._is_all_changed or self._losses != self._store.losses:
+            self._below, self._above, self._todo = {}, {}, set()
+            self._is_all_changed, self._changed, self._losses = False, set(), self._store.losses
+        changed, self._changed = self._changed, set()
+        try:
+            folders = await self._store.write(lambda tables: tables.folders_of(changed))
+        except BaseException:
+            self._changed |= changed
+            raise
+        nodes = (self._core.rows.node(ino) for ino in changed)
+        folders.update(
+            changed, (node.row.parent for node in nodes if node is not None and node.row is not None)
+        )
+        if any(
+            self._core.rows.node(ino) is None for ino in changed
+        ):  # forgotten: a listing above may lack a row
+            folders.update(self._above)
+        self._todo.update(each for each in folders if each in self._below or each in self._above)
+
+    async def _follow_pins(self) -> None:
+        """Find each pin again after renames and saves, and the folders above it."""
+        found = [await self._found(pin) for pin in self.pins.pins]
+        pins = tuple({pin.ino: pin for pin in found if pin is not None}.values())
+        above: dict[int, set[bytes]] = {}
+        for pin in pins:
+            for folder in await walking.folders_above(self._core, pin.folder):
+                above.setdefault(folder, set())
+            if not pin.is_dir:
+                above[pin.folder].add(pin.place[1])
+        if pins != self.pins.pins:
+            self.pins.store(pins)
+        self._todo.update(folder for folder, names in above.items() if self._above.get(folder) != names)
+        self._above = above
+        self._add(pin.ino for pin in pins if pin.is_dir)
+        self._prune()
+
+    async def _found(self, pin: Pin) -> Pin | None:
+        """A folder keeps its pin wherever it goes. For a file the name counts first: editors save under a new inode."""
+        if pin.ino == ROOT_INODE:
+            return pin
+        there = await walking.at(self._core, *pin.place)
+        successor = None if there is None or there.is_dir != pin.is_dir else replace(pin, ino=there.ino)
+        if successor is not None and (successor == pin or not pin.is_dir):
+            return successor
+        row = await walking.row_of(self._core, pin.ino)
+        place = None if row is None else await walking.place_of(self._core, row, pin.folder)
+        if place is None:
+            return successor or (pin if await walking.row_of(self._core, pin.folder) else None)
+        return Pin(pin.ino, place[0], os.fsdecode(place[1]), pin.is_dir)
+
+    def _add(self, folders: Iterable[int]) -> None:
+        for folder in folders:
+            if folder not in self._below:
+                self._below[folder] = set()
+                self._todo.add(folder)
+
+    def _prune(self) -> None:
+        """Forget the folders that no pin leads to."""
+        reached, level = set[int](), {pin.ino for pin in self.pins.pins if pin.is_dir}
+        while level:
+            reached |= level
+            level = {each for folder in level for each in self._below.get(folder, ())} - reached
+        for folder in self._below.keys() - reached:
+            del self._below[folder]
+            self._todo.add(folder)  # it may be above a pin still
+        self._todo = {each for each in self._todo if each in self._below or each in self._above}
+
+    async def _look_at(self, folder: int) -> None:
+        core, is_pinned, chosen = self._core, folder in self._below, self._above.get(folder, set())
+        known = await self._store.write(lambda tables: tables.newest_in(folder))
+        folders = set[int]()
+        self._has_news |= is_pinned or bool(chosen or known)
+        if await walking.row_of(core, folder) is not None:
+            await walking.load_attributes(core, [folder])
+            async for page in walking.pages(core, folder):
+                kept = [(name, row) for name, row in page if is_pinned or name in chosen]
+                await walking.load_attributes(core, [row.ino for _, row in kept])
+                folders.update(row.ino for _, row in kept if row.is_dir)
+                if versions := await self._new_versions(folder, kept, known):
+                    await self._store.write(partial(Tables.want, versions=versions))
+        if known:
+            await self._store.write(lambda tables: tables.drop(folder, known))
+        if is_pinned:
+            self._below[folder] = folders
+            self._add(folders)
+
+    async def _new_versions(
+        self, folder: int, children: list[tuple[bytes, Inode]], known: dict[bytes, tuple[int, bytes]]
+    ) -> list[tuple[Version, Extents]]:
+        """The files that differ from ``known``. All files are taken out of that."""
+        versions = []
+        for name, child in children:
+            if child.is_file:
+                try:
+                    row, extents = await self._core.retry(walking.stored_state, self._core, child.ino)
+                except Refused:
+                    continue  # deleted meanwhile
+                digest = walking.digest_of(row, extents)
+                if known.pop(name, None) != (row.ino, digest):
+                    versions.append(
+                        (Version(0, folder, name, row.ino, row.size, row.mtime_ns, digest), extents)
+                    )
+        return versions

@@ -1,0 +1,62 @@
+"""Lists the root, and lists folders again whose rows were rebuilt, so that they can be used without the servers."""
+
+from collections.abc import Collection
+from itertools import islice
+from typing import Final
+
+import trio
+
+from cloudverge_client.journal.subscribers import Subscriber
+from cloudverge_client.operations.context import Core
+from cloudverge_client.pins import walking
+from cloudverge_protocol.errors import CloudVergeError, Refused
+from cloudverge_protocol.ids import ROOT_INODE
+from cloudverge_protocol.moments import PRESENT_END
+
+FOLDERS_MAX: Final = 2000
+LOOKED_AT_MAX: Final = 50_000  # rows of one rebuild
+EVERY_S: Final = 1.0
+REST: Final = 10  # times as long as the last round took
+
+
+class Listings(Subscriber):
+    """Nothing is loaded unless ``run`` or ``restore`` is called."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._todo: set[int] = {ROOT_INODE}
+
+    def forgetting(self, inodes: Collection[int]) -> None:
+        """See ``Subscriber``."""
+        for ino in islice(inodes, LOOKED_AT_MAX):
+            if len(self._todo) < FOLDERS_MAX and ino < PRESENT_END and self._was_listed(ino):
+                self._todo.add(ino)
+
+    def _was_listed(self, ino: int) -> bool:
+        node, unbuilt = self._core.rows.node(ino), self._core.ledger.unbuilt
+        if node is None or node.row is None or not node.row.is_dir:
+            return False
+        return self._core.loader.is_listed(ino) or (unbuilt is not None and ino in unbuilt.inodes)
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        while True:
+            began_at = trio.current_time()
+            await self.restore()
+            await trio.sleep(max(EVERY_S, REST * (trio.current_time() - began_at)))
+
+    async def restore(self) -> None:
+        """List these folders now, as far as that is possible."""
+        core = self._core
+        if not core.loader.is_listed(ROOT_INODE):
+            self._todo.add(ROOT_INODE)
+        while self._todo and not core.rights.contact.is_away and core.ledger.unbuilt is None:
+            folder = self._todo.pop()
+            try:
+                async for page in walking.pages(core, folder):
+                    del page
+            except Refused:
+                pass  # it was deleted
+            except CloudVergeError:
+                self._todo.add(folder)
+                return

@@ -1,0 +1,59 @@
+"""The pins of a folder of a mount, in the file ``pins.json``."""
+
+import os
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+
+from cloudverge_client.localdisk import disk_fault, write_durably
+from cloudverge_protocol import jsontext
+from cloudverge_protocol.errors import Code, NoRoom
+
+PINS: Final = "pins.json"
+PINS_MAX: Final = 10_000
+
+_log = structlog.get_logger()
+
+
+class Pin(msgspec.Struct, frozen=True):
+    """An inode, so that it survives renames, and its last place, so that it survives being replaced."""
+
+    ino: int
+    folder: int
+    name: str  # as in Python file names
+    is_dir: bool
+
+    @property
+    def place(self) -> tuple[int, bytes]:
+        """The folder and the name."""
+        return self.folder, os.fsencode(self.name)
+
+
+class PinList:
+    """``pins`` changes only through ``store``."""
+
+    def __init__(self, folder: Path) -> None:
+        self._path = folder / PINS
+        self.pins: tuple[Pin, ...] = ()
+        self.trouble = ""
+        try:
+            self.pins = jsontext.decode(self._path.read_bytes(), tuple[Pin, ...])
+        except FileNotFoundError:
+            pass
+        except (OSError, msgspec.DecodeError) as error:
+            _log.error("the pins cannot be read", path=str(self._path), error=str(error))
+            self.trouble = f"{self._path} is damaged, so nothing is kept on this device: run cv pin again"
+
+    def store(self, pins: tuple[Pin, ...]) -> None:
+        """Raises CloudVergeError, and then changes nothing."""
+        if len(pins) > PINS_MAX:
+            raise NoRoom(
+                Code.NO_SPACE, f"a mount can have {PINS_MAX} pins: pin a folder instead of its files"
+            )
+        try:
+            write_durably(self._path, jsontext.encode(pins))
+        except OSError as error:
+            raise disk_fault(error, f"{self._path} cannot be written") from None
+        self.pins, self.trouble = pins, ""

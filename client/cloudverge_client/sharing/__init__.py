@@ -1,0 +1,8 @@
+"""Other devices in the same space: their changes, their locks, and conflicts with them.
+
+Reading order:
+
+- recalls, remotechanges, sharedlocks, securing;
+- conflicts: reconciling, mergefacts, conflictcopies, successors;
+- for programs that watch files: foreignevents, foreignchanges.
+"""

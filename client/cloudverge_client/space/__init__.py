@@ -1,0 +1,10 @@
+"""One open space: assembles the lower rooms, keeps them running, and closes them.
+
+Reading order:
+
+- opening: entering, openspace, startup, vfs;
+- opening without the servers: lastsession, offlinenotes, offlinestart;
+- its folder on the local disk: cachefolder, copiedfolder, unsent;
+- while it runs: stalls, memory, pastrequests (requests about earlier states), ondevice (pins and limits);
+- after the user has lost access: revoked, salvage, lastcopies.
+"""

@@ -1,0 +1,80 @@
+"""The first step of a mount: finds out which space is meant, from auth or else from the last session."""
+
+import dataclasses
+from typing import NamedTuple
+
+from cloudverge_client.account.authserver import AuthClient, Ticket
+from cloudverge_client.account.credentials import Expired
+from cloudverge_client.account.identity import TicketKeeper
+from cloudverge_client.account.target import Target, locate, make_identity
+from cloudverge_client.space.cachefolder import Home
+from cloudverge_client.space.lastsession import LastSession, name_of
+from cloudverge_client.space.openspace import briefly, patiently
+from cloudverge_protocol.errors import CloudVergeError, Denied, Unavailable
+
+
+class Entry(NamedTuple):
+    """What ``OpenSpace`` and the choice of a folder need. ``names``: for ``SpaceUse``."""
+
+    identity: TicketKeeper
+    ticket: Ticket
+    home: Home
+    space_name: str
+    names: tuple[str, ...]
+
+
+class Loss(NamedTuple):
+    """The right of an earlier session has ended."""
+
+    entry: Entry
+    refusal: Denied
+
+
+async def enter(target: Target, auth: AuthClient, last: LastSession | None) -> Entry:
+    """With ``last``, an auth server that cannot be reached is no error. Raises CloudVergeError."""
+    earlier = None if last is None else _continued(target, auth, last)
+    if earlier is None:
+        cluster = locate(target).cluster or (await patiently(auth.keys)).cluster
+        identity = make_identity(target, cluster, auth)
+        return await _entry(target, identity, await patiently(identity.ticket))
+
+    async def ask() -> Entry:
+        identity = make_identity(target, locate(target).cluster or (await auth.keys()).cluster, auth)
+        return await _entry(target, identity, await identity.ticket())
+
+    try:
+        return await briefly(ask)
+    except Unavailable:
+        return earlier
+
+
+async def loss_of(target: Target, auth: AuthClient, last: LastSession) -> Loss | None:
+    """After ``enter`` was refused: whether that is about the space of ``last``, and not just about its name."""
+    earlier = _continued(target, auth, last)
+    try:
+        if earlier is not None:
+            await briefly(earlier.identity.ticket)
+    except CloudVergeError as error:
+        if earlier is not None and isinstance(error, Denied) and not isinstance(error, Expired):
+            return Loss(earlier, error)
+    return None
+
+
+async def _entry(target: Target, identity: TicketKeeper, ticket: Ticket) -> Entry:
+    home = Home(identity.cluster, ticket.space, identity.account, ticket.grant or None)
+    name = await identity.space_name()
+    by_number = dataclasses.replace(target, space=str(ticket.space))
+    by_label = dataclasses.replace(target, space=ticket.label)
+    names = [target, by_number, *([by_label] if ticket.role == "owner" else ())]
+    return Entry(identity, ticket, home, name, tuple(map(name_of, names)))
+
+
+def _continued(target: Target, auth: AuthClient, last: LastSession) -> Entry | None:
+    """None after a sign-out, and if the folder of a cluster holds another one now."""
+    if locate(target).cluster not in ("", last.cluster):
+        return None
+    identity = make_identity(target, last.cluster, auth)
+    identity.continue_from(last.ticket)
+    if identity.account != last.account or not identity.is_signed_in():
+        return None
+    return Entry(identity, last.ticket, last.home, last.ticket.label or str(last.ticket.space), last.names)

@@ -1,0 +1,88 @@
+"""Keeps the ``LastSession`` of an open space current, and resumes a session from it."""
+
+import contextlib
+import time
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from cloudverge_client.account.authserver import Ticket
+from cloudverge_client.servers.session import Session
+from cloudverge_client.space import lastsession
+from cloudverge_client.space.lastsession import LastSession
+from cloudverge_client.space.unsent import has_unsent
+from cloudverge_protocol.errors import Unavailable, file_error
+from cloudverge_protocol.messages import SessionReply
+
+
+class OfflineNotes:
+    """Without ``names``, it stores nothing, and nothing can be resumed."""
+
+    def __init__(self, folder: Path, names: tuple[str, ...]) -> None:
+        self._folder, self._names = folder, names
+        self.last = lastsession.load(folder) if names else None
+
+    def opened(self, reply: SessionReply, session: Session, ticket: Ticket, account: str) -> None:
+        """Call this before the new incarnation is used. Raises if the last spare may still be stored."""
+        if not self._names:
+            return
+        last, names = self.last, lastsession.with_names(self.last, self._names)
+        new = LastSession(
+            names, session.cluster, session.history, account, ticket.spent(), reply, time.time()
+        )
+        if last is not None:
+            new = replace(new, free_bytes=last.free_bytes)
+            if reply.read_only and ticket.role != "reader" and last.spare_in(session.history, reply.session):
+                new = replace(
+                    new, reply=last.reply, is_spare_used=last.is_spare_used
+                )  # -o ro closes no spare
+        self._supersede(new)
+
+    def _supersede(self, new: LastSession) -> None:
+        try:
+            lastsession.supersede(self._folder, new)
+        except OSError as error:
+            raise file_error(error, f"cannot write to {self._folder}") from None
+        self.last = new
+
+    def note_use(self, session: Session) -> None:
+        """Store the used and the free space, so that df and file managers are about right after an offline start."""
+        stored = lastsession.load(self._folder) if self.last is not None and session.is_open else None
+        if stored is None:
+            return
+        reply = replace(
+            stored.reply,
+            quota_bytes=session.quota_bytes,
+            quota_inodes=session.quota_inodes,
+            used_bytes=session.used_bytes,
+            used_inodes=session.used_inodes,
+        )
+        if (new := replace(stored, reply=reply, free_bytes=session.free_bytes)) != stored:
+            with contextlib.suppress(OSError):
+                lastsession.store(self._folder, new)
+                self.last = new
+
+    def reply_to_resume(self, *, reads: bool) -> SessionReply | None:
+        """None if this folder needs the servers to start. ``reads``: the mount is read-only."""
+        last = self.last
+        if (
+            last is None
+            or not last.allows_start(time.time())
+            or not (self._folder / "replica.sqlite3").exists()
+        ):
+            return None
+        if last.reply.spare is not None and not reads:
+            return last.reply
+        if has_unsent(self._folder):  # a start can make entries of them
+            return last.reply if last.reply.spare is not None else None
+        return replace(last.reply, read_only=True, alone=True, spare=None) if reads else last.reply
+
+    def resume(self, session: Session, reply: SessionReply, why: Unavailable) -> range:
+        """Resume with the result of ``reply_to_resume``. Returns the ids of its spare."""
+        last, spare = self.last, reply.spare
+        assert last is not None
+        if spare is not None and not last.is_spare_used:
+            # If this fails, the mount can still start. But the next one cannot, and trusts the older check for copies.
+            self._supersede(replace(last, is_spare_used=True))
+        session.resume(reply, last.cluster, last.history, last.free_bytes, why)
+        return range(0) if spare is None else range(spare.first_id, spare.first_id + spare.ids)

@@ -1,0 +1,160 @@
+"""Brings the rows up to date at a start without the servers.
+
+``Rebase`` cannot be used, because it loads the rows that it forgets. The local database has all operations up to its
+position, so only the later ones are applied, in the order in which they were accepted.
+
+That can fail: an operation needs a row that was loaded just before the crash, or the crash came while rows were being
+rebuilt. Such rows are *hidden* until the servers answer. They are unknown, so programs get EIO, and never an older
+state or ENOENT. A folder keeps its own row and its other names, so that the paths through it still work.
+"""
+
+import contextlib
+import json
+from collections.abc import Collection, Iterator
+
+from msgspec.structs import replace
+
+from cloudverge_client.journal.accept import Ledger, made
+from cloudverge_client.journal.outbox import entry_of, item_of
+from cloudverge_client.journal.records import ASIDE, ENTRY, HELD, WRITE, HeldRecord
+from cloudverge_client.journal.replay import Replay, torn_save
+from cloudverge_client.metadata.database import LISTED, Replica
+from cloudverge_client.metadata.databasewriter import ALL_OWN, UNBUILT
+from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.context import Core
+from cloudverge_protocol.codec import decode
+from cloudverge_protocol.errors import ChunkFault, Code, Refused, Unavailable
+from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.operations import Operation
+from cloudverge_protocol.rules import apply
+from cloudverge_protocol.touched import Touched, inodes_met, nothing_touched
+
+
+def stored_form(unbuilt: Touched | None, hidden: Touched | None) -> str:
+    """``Ledger.unbuilt`` for the state of the database. Only hidden rows are known to be the only wrong ones."""
+    if unbuilt is None:
+        return "[]"
+    return json.dumps(sorted(unbuilt.inodes)) if unbuilt is hidden else ALL_OWN
+
+
+def hidden_in(replica: Replica) -> list[int]:
+    """The inodes that an earlier start has hidden."""
+    stored = replica.state(UNBUILT)
+    return [] if stored in (None, ALL_OWN) else list(json.loads(stored))
+
+
+def _accepted(ledger: Ledger, position: int) -> Iterator[tuple[Operation, int]]:
+    """The operations from ``position`` on, each with its number as a waiting one, or 0."""
+    for found in ledger.journal.scan(position):
+        if found.kind == HELD:
+            record = decode(HeldRecord, found.payload)
+            yield record.op, record.hold
+        elif found.kind in (ENTRY, WRITE) and (item := item_of(found)) is not None:
+            yield entry_of(item).op, 0
+
+
+def skip_used_ids(ledger: Ledger, spare_ids: range) -> None:
+    """Pass over the ids that earlier starts took from the spare. What the journal has lost, nobody else has seen."""
+    named = (getattr(op, key, 0) for op, _ in _accepted(ledger, 0) for key in ("ino", "dentry", "other"))
+    highest = max((each for each in named if each in spare_ids), default=None)
+    with contextlib.suppress(Unavailable):
+        while highest is not None and ledger.rights.take_id() < highest:
+            pass
+
+
+async def continue_rows(core: Core, replay: Replay, position: int) -> Touched | None:
+    """Apply the operations after ``position``, but set aside those whose bytes are lost. Returns the hidden rows."""
+    ledger, replica = core.ledger, core.rows.replica
+    damaged = {ino: ChunkFault(Code.DAMAGED, why) for ino, why in core.content.finish_restore().items()}
+    lost = {ino: (torn_save(ino), since) for ino, since in replay.torn.items()}
+    lost |= {ino: (error, 0) for ino, error in damaged.items()}
+    waiting = [held for ino, (_, since) in lost.items() for held in core.holding.waiting_since(ino, since)]
+    doomed = core.aside.with_dependents(waiting)
+    is_rebuilding = replica.state(UNBUILT) == ALL_OWN
+    if is_rebuilding or any(found.kind == ASIDE for found in ledger.journal.scan(position)):
+        wrong = _all_own(ledger, replay, position)
+    else:
+        wrong = _apply_later(ledger, position, {held.hold: held.op for held in doomed})
+    for ino, (error, _) in lost.items():
+        core.aside.held_unapplied([held for held in doomed if core.holding.holds(held)], error)
+        if not _has_ended(core, ino):
+            core.aside.lost(ino, error)
+    for ino in damaged:
+        ledger.writes.forget_content(ino)
+    wrong.inodes.update(ino for ino in ledger.pendings if not _has_extents(core, ino))
+    earlier = hidden_in(replica)
+    if wrong.inodes:
+        await _hide(core, wrong)
+    wrong.inodes.update(earlier)
+    ledger.unbuilt = wrong if wrong.inodes else None
+    return ledger.unbuilt
+
+
+def _all_own(ledger: Ledger, replay: Replay, position: int) -> Touched:
+    """All rows that this mount may have changed."""
+    own = nothing_touched()
+    own.include(*replay.doubtful)
+    own.inodes.update(ledger.pendings)
+    for item in ledger.outbox:
+        own.add(entry_of(item).op)
+    for held in ledger.holding.held.values():
+        own.add(held.op)
+    for op, _ in _accepted(ledger, position):
+        own.add(op)
+    return own
+
+
+def _apply_later(ledger: Ledger, position: int, doomed: dict[int, Operation]) -> Touched:
+    """Returns the rows that are wrong nevertheless."""
+    wrong = nothing_touched()
+    for op, hold in _accepted(ledger, position):
+        if doomed.pop(hold, None) is None and not _apply(ledger, op, wrong.inodes):
+            wrong.add(op)
+    for op in doomed.values():  # the database has them
+        wrong.add(op)
+    return wrong
+
+
+def _apply(ledger: Ledger, op: Operation, wrong: Collection[int]) -> bool:
+    met = inodes_met(op)
+    if any(ino in wrong for ino in met):
+        return False
+    ledger.local.begin(made(op))
+    try:
+        apply(op, ledger.local)
+    except (NotLoaded, Refused):
+        ledger.local.begin()
+        return not met
+    ledger.local.commit()
+    return True
+
+
+async def _hide(core: Core, wrong: Touched) -> None:
+    files = set(wrong.inodes)
+    for ino in wrong.inodes:
+        node = core.rows.node(ino)
+        if node is not None and node.row is not None and node.row.is_dir:
+            files.remove(ino)
+            node.known &= ~LISTED
+            core.rows.put_inode(replace(node.row, entries=max(1, node.row.entries)))  # it may not be empty
+    await core.writer.forget(files, wrong.names)
+
+
+def _has_extents(core: Core, ino: int) -> bool:
+    try:
+        core.ledger.local.extents(InodeId(ino), 0)
+    except NotLoaded:
+        return False
+    return True
+
+
+def _has_ended(core: Core, ino: int) -> bool:
+    node = core.rows.node(ino)
+    return node is not None and (node.row is None or not node.row.nlink) and not core.holding.waits_for(ino)
+
+
+def forget_ended(core: Core) -> None:
+    """Drop the dirty bytes of files that are known to be deleted."""
+    for ino in list(core.pendings):
+        if _has_ended(core, ino):
+            core.ledger.writes.forget_content(InodeId(ino))

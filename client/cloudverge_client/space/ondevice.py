@@ -1,0 +1,314 @@
+"""What a mount keeps on this device: pins, limits, and the requests of ``cv pin``, ``unpin``, ``evict`` and ``limit``.
+
+Requests and answers have the form of ``pastrequests``.
+"""
+
+import contextlib
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+import trio
+
+from cloudverge_client.filedata.background import keep_going
+from cloudverge_client.filedata.content import Content
+from cloudverge_client.filedata.limits import Limits
+from cloudverge_client.localdisk import disk_fault, write_durably
+from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.pins import walking
+from cloudverge_client.pins.fetching import PART_BYTES, Fetcher
+from cloudverge_client.pins.filestates import STATE, FileStates
+from cloudverge_client.pins.keeper import Keeper
+from cloudverge_client.pins.pinlist import Pin, PinList
+from cloudverge_client.pins.store import KeptStore
+from cloudverge_client.pins.tables import Tables, Version
+from cloudverge_client.space.vfs import Vfs
+from cloudverge_client.words.limits import LEAST
+from cloudverge_client.words.pendingwork import size_in_words
+from cloudverge_protocol import jsontext
+from cloudverge_protocol.errors import (
+    ChunkFault,
+    CloudVergeError,
+    Code,
+    NoRoom,
+    Refused,
+    Unavailable,
+    file_error,
+)
+from cloudverge_protocol.extents import clip
+from cloudverge_protocol.ids import ROOT_INODE, InodeId
+from cloudverge_protocol.inodes import Extent, Extents, Inode
+
+LIMITS: Final = "limits.json"
+FINISH_S: Final = 2.0
+
+Answer = dict[str, Any]
+
+
+def _shown(request: Answer, path: str = "") -> str:
+    """A path in the space as the user knows it; by default, that of the request."""
+    return str(Path(request.get("mountpoint", "/"), (path or request["path"]).lstrip("/")))
+
+
+class OnDevice:
+    """``handlers`` has the function for each request. ``limits``: of the mount's options."""
+
+    def __init__(
+        self, vfs: Vfs, content: Content, store: KeptStore, folder: Path, limits: Mapping[str, int]
+    ) -> None:
+        self._vfs, self._core, self._content, self._store, self._folder = (
+            vfs,
+            vfs.core,
+            content,
+            store,
+            folder,
+        )
+        self._keeper = Keeper(vfs.core, store, PinList(folder))
+        self._fetcher = Fetcher(vfs.core, content, store, self._keeper)
+        self._states = FileStates(vfs.core, content, store, self._keeper, self._fetcher)
+        self._changing = trio.Lock()
+        self._limits = self._stored_limits() | dict(limits)
+        self._apply_limits()
+        vfs.subscribe(self._keeper)
+        vfs.xattrs.offer(STATE, self._states.attribute)
+        self.handlers: dict[str, Callable[[Answer], Awaitable[Answer]]] = {
+            "pin": self._pin,
+            "unpin": self._unpin,
+            "pins": self._pins,
+            "previous": self._previous,
+            "evict": self._evict,
+            "limit": self._limit,
+        }
+
+    async def run(self) -> None:
+        """The background work, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_going, "listings", self._vfs.listings.run)
+            nursery.start_soon(keep_going, "pins", self._keeper.run)
+            nursery.start_soon(keep_going, "pinned bytes", self._fetcher.run)
+
+    async def finish(self) -> None:
+        """Before an unmount: give what has just changed a moment to be kept."""
+        with trio.move_on_after(FINISH_S):
+            await self._vfs.listings.restore()
+            while not self._is_complete and not self.troubles():  # noqa: ASYNC110  it depends on two tasks
+                await trio.sleep(0.05)
+
+    def close(self) -> None:
+        """After ``run`` has ended."""
+        self._store.close()
+
+    # --- status ------------------------------------------------------------------------------------------
+
+    @property
+    def _is_complete(self) -> bool:
+        return not self._keeper.pins.pins or (self._keeper.is_current and self._fetcher.is_done)
+
+    def status(self) -> Answer:
+        """The keys ``pinned`` and ``limits`` of ``cv status``."""
+        left = self._fetcher.left.values()
+        pinned = {
+            "pins": len(self._keeper.pins.pins),
+            "bytes": self._store.size_bytes,
+            "files_to_fetch": sum(files for files, _ in left),
+            "bytes_to_fetch": sum(size for _, size in left),
+            "is_downloaded": self._fetcher.is_done,  # as of the last look, which a busy mount repeats all the time
+            "is_complete": self._is_complete,
+        }
+        return {"pinned": pinned, "limits": {name: self._limits.get(name, 0) for name in LEAST}}
+
+    def troubles(self) -> list[str]:
+        """Why pinned files are missing, for ``cv status``."""
+        found, failure = [self._keeper.pins.trouble], self._fetcher.failure
+        if self._core.rights.contact.is_away:
+            lacks = self._fetcher.left or self._keeper.trouble
+            found += ["some pinned files are not on this device yet: cv pin lists them"] if lacks else []
+        elif self._keeper.trouble:
+            found.append(f"pinned folders cannot be followed: {self._keeper.trouble}")
+        elif failure is not None:
+            what = "pinned files" if failure[0] is None else f"the pinned file {self._path_of(failure[0])}"
+            found.append(f"downloading {what} has paused: {failure[1].message}")
+        return [each for each in found if each]
+
+    def _path_of(self, version: Version | Pin) -> str:
+        if isinstance(version, Pin) and version.ino == ROOT_INODE:
+            return "/"
+        folder, name = version.place if isinstance(version, Pin) else (version.folder, version.name)
+        return self._vfs.known_paths([InodeId(folder)]).path(folder, name)
+
+    # --- pins --------------------------------------------------------------------------------------------
+
+    async def _find(self, request: Answer) -> tuple[Pin, Inode]:
+        """The pin that the path of the request would get."""
+        row, folder, name = await self._core.retry(self._core.row, ROOT_INODE), ROOT_INODE, ""
+        for name in Path(request["path"]).parts:
+            folder, found = (
+                row.ino,
+                await walking.at(self._core, row.ino, os.fsencode(name)) if row.is_dir else None,
+            )
+            if found is None:
+                hint = ": earlier states and the trash stay on the servers" if name.startswith(".") else ""
+                raise Refused(Code.NOT_FOUND, f"{_shown(request)} is no file or folder of this space{hint}")
+            row = found
+        return Pin(row.ino, folder, name, row.is_dir), row
+
+    async def _pin(self, request: Answer) -> Answer:
+        """Returns when the files are listed; the status tells when their bytes have arrived."""
+        async with self._changing:
+            (pin, _), before = await self._find(request), self._keeper.pins.pins
+            if any(each.ino == pin.ino for each in before):
+                await self._keeper.look()
+            else:
+                try:
+                    await self._add(pin, _shown(request))
+                except CloudVergeError:
+                    with contextlib.suppress(CloudVergeError):
+                        await self._keeper.change(
+                            each for each in self._keeper.pins.pins if each.place != pin.place
+                        )
+                    raise
+        return {"done": True}
+
+    async def _add(self, pin: Pin, path: str) -> None:
+        room, held = self._store.room_bytes(), self._store.size_bytes
+        await self._keeper.change((*self._keeper.pins.pins, pin))
+        needed = await self._store.write(Tables.missing_bytes) + max(0, self._store.size_bytes - held)
+        if needed > room:
+            raise NoRoom(
+                Code.NO_SPACE,
+                f"{path} is not pinned: it needs {size_in_words(needed)}, but the disk of {self._folder} has room for "
+                f"{size_in_words(room)}. Make room, or pin a smaller folder",
+            )
+
+    async def _unpin(self, request: Answer) -> Answer:
+        """Removes the pins below the path, too."""
+        async with self._changing:
+            pins, held = self._keeper.pins.pins, self._store.size_bytes
+            gone = [each for each in pins if self._path_of(each) == f"/{request['path']}"]
+            try:
+                pin, _ = await self._find(request)
+            except CloudVergeError:
+                if not gone:
+                    raise
+            else:
+                gone = [each for each in pins if self._is_at_or_below(each, pin)]
+                if not gone:
+                    raise Refused(
+                        Code.NOT_FOUND, self._why_pinned(request, pin) or f"{_shown(request)} is not pinned"
+                    )
+            with contextlib.suppress(Unavailable):  # offline, the bytes are freed later
+                await self._keeper.change(each for each in pins if each not in gone)
+                if not self._store.is_empty:
+                    await self._store.write(Tables.sync)
+        return {"unpinned": len(gone), "freed_bytes": max(0, held - self._store.size_bytes)}
+
+    def _is_at_or_below(self, pin: Pin, other: Pin) -> bool:
+        return pin.ino == other.ino or (other.is_dir and self._keeper.is_within(pin.folder, other.ino))
+
+    def _why_pinned(self, request: Answer, pin: Pin) -> str:
+        over = self._keeper.pin_over(pin.ino) or self._keeper.pin_over(pin.folder)
+        if over is None:
+            return ""
+        path = _shown(request, self._path_of(pin))
+        if over.ino == pin.ino:
+            return f"{path} is pinned: cv unpin frees its space"
+        return f"{path} is in the pinned folder {_shown(request, self._path_of(over))}: use cv unpin on that folder"
+
+    async def _pins(self, request: Answer) -> Answer:
+        """All pins, and some of the files that they lack."""
+        pins = [
+            {"path": self._path_of(pin), "state": await self._state_of(pin)} for pin in self._keeper.pins.pins
+        ]
+        wanted = (
+            [] if self._store.is_empty else await self._store.read(partial(Tables.wanted, after=0, count=20))
+        )
+        return {
+            "pins": pins,
+            "lacking": [self._path_of(each) for each in wanted],
+            "troubles": self.troubles(),
+        }
+
+    async def _state_of(self, pin: Pin) -> str:
+        node = self._core.rows.node(pin.ino)
+        is_deleted = node is not None and (node.row is None or not node.row.nlink)
+        return "deleted" if is_deleted else await self._states.of(pin.ino)
+
+    async def _previous(self, request: Answer) -> Answer:
+        """Copy the last whole version of a pinned file to the absolute path ``to``, which must not exist."""
+        path = Path(request["path"])
+        folder, name = (await self._find(request | {"path": str(path.parent)}))[0].ino, os.fsencode(path.name)
+        version = None if self._store.is_empty else await self._store.read(lambda t: t.whole_at(folder, name))
+        if version is None:
+            raise Refused(Code.NOT_FOUND, f"no complete version of {_shown(request)} is kept on this device")
+        extents = await self._store.read(lambda tables: tables.extents(version.id))
+        try:
+            await self._copy(version, extents, request["to"])
+        except OSError as error:
+            raise file_error(error, f"{request['to']} cannot be written") from None
+        return {"size": version.size, "mtime": version.mtime_ns / 1e9}
+
+    async def _copy(self, version: Version, extents: Extents, to: str) -> None:
+        """In threads, because ``to`` may be in this mount."""
+        async with await trio.open_file(to, "xb", opener=partial(os.open, mode=0o600)) as file:
+            try:
+                for start in range(0, version.size, PART_BYTES):
+                    length = min(PART_BYTES, version.size - start)
+                    if clip(extents, start, start + length):
+                        views = await self._store.views(extents, start, length)
+                        if views is None:
+                            raise ChunkFault(
+                                Code.DAMAGED, "the kept version is damaged, or was just replaced"
+                            )
+                        await file.seek(start)
+                        await file.write(b"".join(views))
+                await file.truncate(version.size)
+            except (OSError, CloudVergeError):
+                await trio.to_thread.run_sync(os.unlink, to)
+                raise
+
+    # --- the cache and the limits ------------------------------------------------------------------------
+
+    async def _evict(self, request: Answer) -> Answer:
+        pin, row = await self._find(request)
+        if why := self._why_pinned(request, pin):
+            raise Refused(Code.BUSY, why)
+        extents = [extent async for extent in self._cached_below(row)]
+        unsent = self._core.ledger.writes.unsent_extents()  # a revocation would leave them only here
+        return {"freed_bytes": await self._content.evict(tuple(extents), unsent)}
+
+    async def _cached_below(self, top: Inode) -> AsyncIterator[Extent]:
+        """The extents with cached bytes. Only files whose rows are on this device can have been read."""
+        core, todo = self._core, [int(top.ino)]
+        while todo:
+            await core.gate.passed()
+            ino, after = todo.pop(), 0
+            while page := core.rows.page(ino, after, walking.PAGE):
+                todo += [child for _, _, child, *_ in page]
+                after = page[-1][0]
+            with contextlib.suppress(NotLoaded, Refused):
+                for extent in walking.stored_state(core, ino)[1]:
+                    yield extent
+            await trio.lowlevel.checkpoint()
+
+    def _stored_limits(self) -> dict[str, int]:
+        try:
+            stored = jsontext.decode((self._folder / LIMITS).read_bytes(), dict[str, int])
+        except (OSError, msgspec.DecodeError):
+            return {}
+        return {name: size for name, size in stored.items() if name in LEAST and size >= LEAST[name]}
+
+    async def _limit(self, request: Answer) -> Answer:
+        if changed := {name: int(size) for name, size in request.get("limits", {}).items() if name in LEAST}:
+            try:
+                write_durably(self._folder / LIMITS, jsontext.encode(self._stored_limits() | changed))
+            except OSError as error:
+                raise disk_fault(error, f"{self._folder / LIMITS} cannot be written") from None
+            self._limits |= changed
+            self._apply_limits()
+        return dict(self.status()["limits"])
+
+    def _apply_limits(self) -> None:
+        self._content.set_limits(Limits(**self._limits))

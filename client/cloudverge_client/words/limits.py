@@ -1,0 +1,45 @@
+"""The limits of a mount as users write and read them. Pure."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from cloudverge_client.words.pendingwork import size_in_words
+from cloudverge_client.words.units import parse_size
+from cloudverge_protocol.errors import Code, Refused
+
+RATES: Final = ("upload", "download")
+# Below these, saving a document or renewing a session would fail.
+LEAST: Final = {"cache": 1 << 20, "unsent": 64 << 20, "upload": 16 << 10, "download": 16 << 10}
+
+
+def parse_limits(texts: Mapping[str, str]) -> dict[str, int]:
+    """The limits among these options, in bytes; 0: the default. Raises Refused."""
+    return {name: _parse(name, text) for name, text in texts.items() if name in LEAST}
+
+
+def _parse(name: str, text: str) -> int:
+    word = text.strip().lower()
+    if word == "default" or (word == "none" and name in RATES):
+        return 0
+    try:
+        size = parse_size(word.removesuffix("/s") if name in RATES else word)
+    except Refused:
+        size = 0
+    if not size:
+        expected = (
+            "bytes for each second, such as 500K or 2M, or none" if name in RATES else "500M, 20G or default"
+        )
+        raise Refused(Code.INVALID, f"{name}={text} is not a limit: write {expected}")
+    if size < LEAST[name]:
+        least = limit_in_words(name, LEAST[name])
+        raise Refused(
+            Code.INVALID, f"{name}={text} is only {limit_in_words(name, size)}: the lowest limit is {least}"
+        )
+    return size
+
+
+def limit_in_words(name: str, size: int) -> str:
+    """Such as "2.0 MiB/s"."""
+    if not size:
+        return "none" if name in RATES else "default"
+    return size_in_words(size) + ("/s" if name in RATES else "")

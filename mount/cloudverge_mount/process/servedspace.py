@@ -1,0 +1,203 @@
+"""One space of a mount process: its folder, its status, and the tasks that run while a kernel uses it."""
+
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Self, TypeVar
+
+import trio
+
+from cloudverge_client.account.authserver import AuthClient
+from cloudverge_client.filedata.background import keep_going
+from cloudverge_client.space import lastsession
+from cloudverge_client.space.cachefolder import CacheFolder
+from cloudverge_client.space.entering import Entry, enter, loss_of
+from cloudverge_client.space.lastsession import LastSession
+from cloudverge_client.space.openspace import OpenSpace, SpaceUse
+from cloudverge_client.space.pastrequests import PastRequests
+from cloudverge_client.space.salvage import saved_instead
+from cloudverge_client.space.startup import OwnerPolicy
+from cloudverge_client.words.limits import parse_limits
+from cloudverge_mount.kernel.kernelcache import KernelCache
+from cloudverge_mount.kernel.mount import KernelMount
+from cloudverge_mount.process.config import MountConfig
+from cloudverge_mount.process.controlsocket import Handler, Status
+from cloudverge_mount.process.identify import locate
+from cloudverge_mount.process.inotifyreplay import InotifyReplay
+from cloudverge_mount.process.notifications import Notifier
+from cloudverge_mount.process.statefolders import unsafe_place, used_folders
+from cloudverge_mount.process.statusreport import ServerList, describe
+from cloudverge_mount.process.takefolder import take_folder_of
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
+
+T = TypeVar("T")
+
+# Gets a folder as soon as it is ours. Returns limits for those that the mount's options leave open.
+Taken = Callable[[Entry, CacheFolder], Mapping[str, int]]
+
+
+def _is_strict(config: MountConfig) -> bool:
+    return "offline" in config.options.values
+
+
+class ServedSpace:
+    """``enter``, then ``space.run`` with work that stays within ``shown``."""
+
+    def __init__(self, config: MountConfig, entry: Entry, space: OpenSpace) -> None:
+        self._config = config
+        self.entry, self.space = entry, space
+        self.is_evicted = False  # the right has ended, and the folder is cleared
+        self._servers = ServerList(space.endpoints.tls())
+        self._fuse: Status = {}  # the binding, the reason for it, missing features of the kernel
+        self._life: trio.Nursery | None = None
+
+    @classmethod
+    async def enter(cls, config: MountConfig, auth: AuthClient, taken: Taken) -> Self:
+        """Find out which space is meant, and take its folder. Raises CloudVergeError."""
+        last = lastsession.find(config.target, used_folders(config.cache_folder))
+        try:
+            entry = await enter(config.target, auth, None if _is_strict(config) else last)
+        except Denied as error:
+            refusal = None if last is None else await cls.evict_if_lost(config, auth, last, taken)
+            if refusal is None:
+                raise
+            raise refusal from error
+        return await cls._prepare(config, entry, taken)
+
+    @classmethod
+    async def evict_if_lost(
+        cls, config: MountConfig, auth: AuthClient, last: LastSession, taken: Taken
+    ) -> Denied | None:
+        """Clear the folder of ``last`` if auth says that its right has ended. Returns the error for the user then."""
+        lost = await loss_of(config.target, auth, last)
+        if lost is None:
+            return None
+        return await (await cls._prepare(config, lost.entry, taken)).space.evict(lost.refusal)
+
+    @classmethod
+    async def _prepare(cls, config: MountConfig, entry: Entry, taken: Taken) -> Self:
+        """Take the folder, and choose how the space is used."""
+        options, ticket = config.options, entry.ticket
+        folder = await take_folder_of(entry.home, config.cache_folder, owned=ticket.role == "owner")
+        try:
+            use = SpaceUse(
+                OwnerPolicy(options.preserve_owner, config.uid, config.gid),
+                str(config.mountpoint),
+                read_only=options.read_only,
+                shows_past=not options.nosnapshots,
+                is_strict=_is_strict(config),
+                outlasts_sign_in=True,
+                names=entry.names,
+                limits={**taken(entry, folder), **parse_limits(options.values)},
+            )
+            space = OpenSpace(entry.identity, ticket, lambda last: locate(config, last), folder, use)
+        except BaseException:
+            folder.unlock()
+            raise
+        return cls(config, entry, space)
+
+    # --- serving -----------------------------------------------------------------------------------------
+
+    @contextmanager
+    def shown(self, kernel: KernelMount, reason: str, nursery: trio.Nursery) -> Iterator[KernelCache]:
+        """``kernel`` uses the space within this block. ``reason``: for its binding.
+
+        The background tasks of each open space start here.
+        """
+        space, vfs = self.space, self.space.vfs
+        self._fuse = {"binding": kernel.binding, "reason": reason, "missing": kernel.missing}
+        cache_of_kernel = KernelCache(kernel)
+        replay = InotifyReplay(self._config, kernel, vfs)
+        try:
+            with vfs.mounted(cache_of_kernel, has_acls=kernel.has_acls):
+                nursery.start_soon(cache_of_kernel.run)
+                nursery.start_soon(space.keep, "inotify events", replay.run)
+                nursery.start_soon(self._await_eviction, kernel, cache_of_kernel)
+                nursery.start_soon(
+                    keep_going, "notifications", Notifier(self.progress, space.folder.path).run
+                )
+                self._life = nursery
+                yield cache_of_kernel
+        finally:
+            self._life = None
+            replay.end()
+            cache_of_kernel.end()
+
+    async def while_open(self, action: Callable[[], Awaitable[T]]) -> T:
+        """For callers that outlive the space: ``action`` ends before its files are closed. Raises Unavailable then."""
+        is_done, results, errors = trio.Event(), list[T](), list[Exception]()
+
+        async def act() -> None:
+            try:
+                results.append(await action())
+            except Exception as error:
+                errors.append(error)
+            finally:
+                is_done.set()
+
+        if self._life is not None:
+            self._life.start_soon(act)
+            await is_done.wait()
+        if not results:
+            raise errors[0] if errors else Unavailable(Code.UNAVAILABLE, "the mount has ended")
+        return results[0]
+
+    async def ship(self, wait_s: float) -> None:
+        """Try to send all that is pending, unless the space is closed first."""
+        with suppress(Unavailable):
+            await self.while_open(partial(self.space.ship, wait_s))
+
+    async def _await_eviction(self, kernel: KernelMount, cache_of_kernel: KernelCache) -> None:
+        space = self.space
+        await space.eviction.run(
+            space.folder.path, kernel.revoke, space.vfs, space.content, cache_of_kernel.drop
+        )
+        self.is_evicted = True
+
+    def handlers(self) -> dict[str, Handler]:
+        """For the requests of the control socket that are about files."""
+        space = self.space
+        return {
+            **PastRequests(space.vfs, space.meta).handlers,
+            **(space.on_device.handlers if space.on_device else {}),
+        }
+
+    # --- status ------------------------------------------------------------------------------------------
+
+    async def status(self) -> Status:
+        """``progress``, and what only the servers know."""
+        space = self.space
+        if space.session.contact.is_away:
+            return self.progress() | {"servers": []}
+        try:
+            ticket = (await space.identity.ticket()).ticket
+        except CloudVergeError as error:
+            return self.progress() | {"servers": [], "unknown": error.message}
+        servers = await self._servers.get(space.endpoints.metaserver_url, ticket)
+        return self.progress() | {"servers": servers} | self._servers.health
+
+    def progress(self) -> Status:
+        """What this device knows."""
+        space = self.space
+        status = describe(self._config, space.session, space.vfs, space.content)
+        reason = space.eviction.reason
+        status |= {"space": self.entry.space_name, "right_ended": reason, "fuse": self._fuse}
+        others = [
+            each for each in status["degraded"] if each not in reason
+        ]  # which may quote the same refusal
+        saved = [] if reason else saved_instead(space.folder.path)
+        place = "" if self._config.cache_folder else unsafe_place(space.folder.path)
+        silent = [space.vfs.core.disk.trouble, space.stalls.reason, *self._unreadable()] if not reason else []
+        if space.on_device is not None and not reason:
+            status |= space.on_device.status()
+            silent += space.on_device.troubles()
+        status["degraded"] = list(filter(None, [*space.failures, *others, *silent, *saved, place, reason]))
+        status["not_sent"] = [*space.vfs.core.aside.open_reasons(), *saved]
+        return status
+
+    def _unreadable(self) -> list[str]:
+        failed = self.space.content.unreadable
+        if not failed:
+            return []
+        paths = self.space.vfs.known_paths(failed)
+        return [f"{paths.of(ino)} could not be read ({why}): see cv doctor" for ino, why in failed.items()]

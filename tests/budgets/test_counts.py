@@ -1,0 +1,167 @@
+"""Budgets for the counts that decide speed. Times vary with the machine, but these do not.
+
+Each budget is a little above the count that ``-s`` prints. Lower it after an improvement. Before you raise one, measure
+the change with ``./dev bench``.
+"""
+
+import contextlib
+import io
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import tarfile
+import time
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from cloudverge_mount.kernel.handlers import keeps_pages_right
+from tests.fixtures.cluster import Cluster, wait_until
+
+COUNTING = Path(__file__).parent / "counting"
+MIB = 1 << 20
+FILES, SAVES, STREAM_MIB = 400, 200, 256
+
+# Before Linux 6.19, writes pass through the kernel's pages.
+REQUESTS_A_FILE = 11 if keeps_pages_right(os.uname().release) else 12.5
+CALLS_A_FILE = 1000
+WRITE_COPIES_IN_MOUNT = 1.4
+READ_COPIES_IN_MOUNT = 0.7
+COPIES_IN_SERVERS = 0.8
+STATEMENTS_A_SAVE = 2
+
+# How often these run depends on the time between two requests.
+WAITING = ("/requestloop.py:", "/polling.py:")
+
+
+@pytest.fixture(scope="module")
+def counted():
+    """A cluster of its own, whose servers and mounts count."""
+    cluster = Cluster()
+    try:
+        library = cluster.folder / "copies.so"
+        options = ("-O1", "-fno-builtin", "-shared", "-fPIC")
+        subprocess.run(["gcc", *options, COUNTING / "copies.c", "-o", library, "-ldl"], check=True)
+        for name in ("servers", "mounts"):
+            (cluster.folder / name).write_bytes(bytes(8))
+        preload = ("env", f"LD_PRELOAD={library}")
+        cluster.enter_servers = (*preload, f"COUNTED_BYTES={cluster.folder}/servers")
+        calls = (f"PYTHONPATH={COUNTING}", f"COUNTED_CALLS={cluster.folder}/calls")
+        cluster.enter = (*preload, f"COUNTED_BYTES={cluster.folder}/mounts", *calls)
+        cluster.up()
+        yield cluster
+    finally:
+        cluster.close()
+
+
+@pytest.fixture
+def mount(counted):
+    yield counted.mount("-o", "preserve_owner")
+    counted.end_mounts()
+
+
+def within(budget, count, what):
+    print(f"{what}: {count:.2f} of {budget}")
+    assert count <= budget, f"{what} went over the budget"
+
+
+@contextlib.contextmanager
+def python_calls(cluster, mount):
+    def switch():
+        answer = cluster.folder / "calls"
+        answer.unlink(missing_ok=True)
+        os.kill(mount.status()["pid"], signal.SIGUSR2)
+        wait_until(answer.exists, 30, "the mount has answered the signal")
+        return json.loads(answer.read_text())
+
+    calls = Counter()
+    switch()
+    yield calls
+    calls.update(switch())
+
+
+@contextlib.contextmanager
+def copies_of_stream(cluster):
+    def totals():
+        names = ("servers", "mounts")
+        return {name: int.from_bytes((cluster.folder / name).read_bytes(), sys.byteorder) for name in names}
+
+    copies, before = {}, totals()
+    yield copies
+    copies.update({name: (total - before[name]) / (STREAM_MIB * MIB) for name, total in totals().items()})
+
+
+def archive(path):
+    """Like a source tree: most files are small, and some need several writes."""
+    with tarfile.open(path, "w") as tar:
+        for number in range(FILES):
+            if number % 4 == 0:
+                folder = tarfile.TarInfo(f"folder{number // 4}")
+                folder.type, folder.mode = tarfile.DIRTYPE, 0o755
+                tar.addfile(folder)
+            file = tarfile.TarInfo(f"folder{number // 4}/file{number}")
+            file.size = 30_000 if number % 10 == 0 else 2000
+            tar.addfile(file, io.BytesIO(bytes(file.size)))
+    return path
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="the kernel asks more of the mounts of other users")
+def test_unpacking_a_file_takes_few_requests_and_calls(counted, mount, tmp_path):
+    packed = archive(tmp_path / "tree.tar")
+    (mount / "tree").mkdir()
+    with python_calls(counted, mount) as calls:
+        subprocess.run(["tar", "-xf", packed, "-C", mount / "tree"], check=True)
+        mount.sync()
+    requests = sum(count for name, count in calls.items() if name.endswith(":Decoder.decode"))
+    ours = sum(
+        count
+        for name, count in calls.items()
+        if "/cloudverge_" in name and not any(part in name for part in WAITING)
+    )
+    assert ours > requests > FILES
+    within(REQUESTS_A_FILE, requests / FILES, "FUSE requests for each file")
+    within(CALLS_A_FILE, ours / FILES, "Python calls for each file")
+
+
+def test_a_stream_is_seldom_copied(counted, mount):
+    piece = os.urandom(MIB)
+    with copies_of_stream(counted) as writing, (mount / "stream").open("wb", buffering=0) as file:
+        for _ in range(STREAM_MIB):
+            file.write(piece)
+        os.fsync(file.fileno())
+    cold = counted.remount_cold(mount)
+    with copies_of_stream(counted) as reading, (cold / "stream").open("rb", buffering=0) as file:
+        assert sum(part == piece for part in iter(lambda: file.read(MIB), b"")) == STREAM_MIB
+    assert min(*writing.values(), reading["mounts"]) > 0, "the processes do not count"
+    within(WRITE_COPIES_IN_MOUNT, writing["mounts"], "copies of a written byte in the mount")
+    within(READ_COPIES_IN_MOUNT, reading["mounts"], "copies of a read byte in the mount")
+    within(COPIES_IN_SERVERS, writing["servers"] + reading["servers"], "copies of both in all servers")
+
+
+def save(path):
+    with path.open("wb", buffering=0) as file:
+        file.write(bytes(4096))
+        os.fsync(file.fileno())
+
+
+def statements_during(cluster, work):
+    start = len(cluster.log("postgres"))
+    work()
+    records = re.split(r"\n(?=\d{4}-)", cluster.log("postgres")[start:])
+    found = (re.search(r"LOG: +(?:statement|execute [^:]*): (.*)", each, re.DOTALL) for each in records)
+    return [match[1].strip() for match in found if match]
+
+
+def test_a_save_takes_about_one_statement(counted, mount):
+    save(mount / "first")
+    counted.sql("alter system set log_statement = 'all'")
+    counted.sql("select pg_reload_conf()")
+    periodic = set(statements_during(counted, lambda: time.sleep(4)))
+    sent = statements_during(counted, lambda: [save(mount / f"file{number}") for number in range(SAVES)])
+    count = sum(text not in periodic for text in sent)
+    assert count >= SAVES
+    within(STATEMENTS_A_SAVE, count / SAVES, "SQL statements for each save")

@@ -1,0 +1,158 @@
+"""Slow lines and the user's rates. The clock jumps whenever all tasks wait, so its seconds are those of the line."""
+
+import os
+from contextlib import suppress
+from functools import partialmethod
+
+import pytest
+import trio
+import trio.testing
+
+from cloudverge_client.filedata.limits import MIB, Budgets, Limits
+from cloudverge_protocol import codec
+from cloudverge_protocol.messages import FrameType
+from tests.client.filedata.conftest import INO, asked, name_file, store
+from tests.client.filedata.fakecluster import FakeChunkserver
+
+pytestmark = pytest.mark.trio
+KIB = 1024
+PACKET_BYTES = 64 * KIB
+both = pytest.mark.parametrize("confined", [False, True], ids=["a space", "a granted folder"])
+
+
+@pytest.fixture
+def clock():
+    return trio.testing.MockClock(autojump_threshold=0.001)  # real sockets need a moment
+
+
+class Line:
+    """All connections of one direction share it."""
+
+    def __init__(self, bytes_per_s):
+        self._bytes_per_s, self._busy = bytes_per_s, trio.Lock()
+
+    async def carry(self, count):
+        async with self._busy:
+            await trio.sleep(count / self._bytes_per_s)
+
+
+def slow_uploads(monkeypatch, bytes_per_s):
+    line, receive = Line(bytes_per_s), trio.SocketStream.receive_some
+
+    async def receive_slowly(stream, _most=None):
+        packet = await receive(stream, PACKET_BYTES)
+        await line.carry(len(packet))
+        return packet
+
+    monkeypatch.setattr(trio.SocketStream, "receive_some", receive_slowly)
+
+
+def slow_downloads(monkeypatch, bytes_per_s):
+    async def answer(_server, line, stream, lock, frame, reply):
+        data = codec.encode_reply(frame.type, frame.request_id, reply[0], len(reply[1])) + bytes(reply[1])
+        async with lock:
+            with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+                for at in range(0, len(data), PACKET_BYTES):
+                    await line.carry(len(data[at : at + PACKET_BYTES]))
+                    await stream.send_all(data[at : at + PACKET_BYTES])
+
+    monkeypatch.setattr(FakeChunkserver, "_answer", partialmethod(answer, Line(bytes_per_s)))
+
+
+async def copy(mount, data, ino=INO):
+    for at in range(0, len(data), MIB):
+        await mount.names.write(ino, at, data[at : at + MIB])
+
+
+@pytest.mark.parametrize("bits_per_s", [2_000_000, 500_000])
+async def test_fsync_of_a_large_file_succeeds_on_a_slow_line_and_sends_each_byte_once(
+    clock, open_mount, monkeypatch, bits_per_s
+):
+    slow_uploads(monkeypatch, bits_per_s / 8)
+    async with open_mount() as mount:
+        data = os.urandom(12 * MIB)
+        await copy(mount, data)
+        await mount.content.upload(INO)
+        assert mount.names.durable_bytes(INO) == data
+        stored = [chunk for each in mount.cluster.chunkservers.values() for chunk in each.chunks.values()]
+        assert sum(map(len, stored)) == 2 * len(data)
+
+
+async def test_on_a_slow_line_a_copy_goes_to_the_spill_and_a_save_does_not_wait_for_it(
+    clock, open_mount, monkeypatch
+):
+    slow_uploads(monkeypatch, 2.5e6)
+    async with open_mount(Budgets(dirty_bytes=8 * MIB, disk_cache_bytes=0)) as mount:
+        await copy(mount, bytes(24 * MIB))
+        sent = mount.content.progress
+        assert sent < 4 * MIB
+        await mount.names.write(INO + 1, 0, b"a document")
+        assert mount.content.progress == sent
+
+
+async def test_with_a_full_spill_a_copy_waits_for_the_line_without_an_error(clock, open_mount, monkeypatch):
+    slow_uploads(monkeypatch, 250e3)
+    async with open_mount(Budgets(dirty_bytes=4 * MIB, spill_bytes=8 * MIB, disk_cache_bytes=0)) as mount:
+        data = os.urandom(16 * MIB)
+        await copy(mount, data)
+        await mount.content.upload(INO)
+        assert mount.names.durable_bytes(INO) == data
+
+
+@both
+async def test_a_seek_drops_the_read_ahead_of_the_old_position(clock, open_mount, monkeypatch, confined):
+    slow_downloads(monkeypatch, 2.5e6)
+    async with open_mount(confined=confined) as mount:
+        data = os.urandom(24 * MIB)
+        store(mount, data)
+        name_file(mount, (0, len(data), 0))
+        for at in [*range(0, 14 * MIB, 128 * KIB), *range(22 * MIB, 23 * MIB, 128 * KIB)]:
+            assert await mount.names.read(INO, at, 128 * KIB) == data[at : at + 128 * KIB]
+        assert max(end for start, end in asked(mount) if start < 22 * MIB) <= 16 * MIB
+
+
+@both
+async def test_two_programs_that_read_one_file_at_two_places_both_get_their_bytes(
+    clock, open_mount, monkeypatch, confined
+):
+    slow_downloads(monkeypatch, 1e6)
+
+    async def read_from(start, size):
+        for at in range(start, start + 3 * MIB, size):
+            assert await mount.names.read(INO, at, size) == data[at : at + size]
+
+    async with open_mount(confined=confined) as mount, trio.open_nursery() as nursery:
+        data = os.urandom(12 * MIB)
+        store(mount, data)
+        name_file(mount, (0, len(data), 0))
+        nursery.start_soon(read_from, 0, MIB)
+        await trio.sleep(1.5)
+        nursery.start_soon(read_from, 8 * MIB, 128 * KIB)
+
+
+async def test_uploads_keep_to_the_lowest_rate_until_it_is_lifted(clock, open_mount):
+    async with open_mount(limits=Limits(upload=16 * KIB)) as mount:
+        data, began = os.urandom(MIB), trio.current_time()
+        await copy(mount, data)
+        await mount.content.upload(INO)
+        assert trio.current_time() - began >= 63
+        assert mount.names.durable_bytes(INO) == data
+        offsets = sorted(each.offset for each in mount.cluster.appends())
+        assert max(map(int.__sub__, offsets[1:], offsets)) <= 16 * KIB
+        mount.content.set_limits(Limits())
+        before = len(offsets)
+        await copy(mount, data, INO + 1)
+        await mount.content.upload(INO + 1)
+        assert len(mount.cluster.appends()) - before < 16
+
+
+@both
+async def test_reads_keep_to_the_lowest_rate_in_single_blocks(clock, open_mount, confined):
+    async with open_mount(confined=confined, limits=Limits(download=16 * KIB)) as mount:
+        data, began = os.urandom(MIB), trio.current_time()
+        store(mount, data)
+        name_file(mount, (0, len(data), 0))
+        assert await mount.names.read(INO) == data
+        assert trio.current_time() - began >= 59
+        assert [end - start for start, end in asked(mount)] == [64 * KIB] * 16
+        assert not [kind for kind, _ in mount.cluster.metaserver.served if kind is FrameType.DAMAGE]
