@@ -50,10 +50,10 @@ def password(ann: Visitor) -> str:
 
 
 @pytest.fixture
-def synchronize(ann: Visitor, web_url: str, password: str) -> Callable[[Path], None]:
-    """Runs the client of Nextcloud once for a folder."""
+def synchronize(ann: Visitor, web_url: str, password: str) -> Callable[..., None]:
+    """Runs the client of Nextcloud once for a folder. With another password, it is another device."""
 
-    def run(folder: Path) -> None:
+    def run(folder: Path, password: str = password) -> None:
         command = [
             "nextcloudcmd",
             "--non-interactive",

@@ -4,6 +4,7 @@ Each change appends a unique line. In the end, each line must be in its file or 
 made for it are deleted.
 """
 
+import os
 import random
 import subprocess
 import time
@@ -15,6 +16,8 @@ import pytest
 from tests.fixtures.cluster import wait_until
 from tests.fixtures.needs import needs
 from tests.web.browsing import contents, mount_of
+
+EPOCH_S = 1_700_000_000
 
 
 class Writer:
@@ -50,6 +53,8 @@ class Writer:
         if path.exists():
             with path.open("a") as file:
                 file.write(self._line())
+            # The client names a conflict copy after the second of the change, and cannot make two with one name.
+            os.utime(path, (EPOCH_S + self._count,) * 2)
             self._lines.add(self._line())
 
     def _rename(self, path: Path) -> None:
@@ -67,9 +72,7 @@ class Writer:
 def test_nothing_is_lost_between_apps_and_a_mount(ann, cluster, synchronize, tmp_path, for_s, seed):
     choose, lines = random.Random(seed), set[str]()
     mount = mount_of(cluster, ann.name)
-    desktop, laptop = tmp_path / "desktop", tmp_path / "laptop"
-    desktop.mkdir()
-    laptop.mkdir()
+    desktop, laptop, synchronize = two_devices(ann, synchronize, tmp_path)
     writers = [
         Writer(folder, name, choose, lines)
         for folder, name in ((mount.path, "mount"), (desktop, "desktop"), (laptop, "laptop"))
@@ -95,6 +98,33 @@ def test_nothing_is_lost_between_apps_and_a_mount(ann, cluster, synchronize, tmp
     }
     print(f"{len(lines)} lines in {len(contents(mount.path))} files")
     assert lines <= found
+
+
+@needs("nextcloudcmd")
+def test_conflict_copies_of_two_devices_have_different_names_also_in_the_same_second(
+    ann, synchronize, tmp_path
+):
+    desktop, laptop, synchronize = two_devices(ann, synchronize, tmp_path)
+    ann.upload("notes", b"first")
+    for folder in (desktop, laptop):
+        synchronize(folder)
+        (folder / "notes").write_text(folder.name)
+        os.utime(folder / "notes", (EPOCH_S, EPOCH_S))
+    ann.upload("notes", b"browser")
+    for folder in (desktop, laptop, desktop):
+        synchronize(folder)
+    found = {data: name for name, data in contents(desktop).items()}
+    assert found[b"browser"] == "notes"
+    for device in ("desktop", "laptop"):
+        assert found[device.encode()].startswith(f"notes (conflicted copy {ann.name} on {device}")
+
+
+def two_devices(ann, synchronize, tmp_path):
+    """The folders of two apps, and a function that syncs one of them with its own sign-in."""
+    passwords = {tmp_path / name: ann.new_password(name) for name in ("desktop", "laptop")}
+    for folder in passwords:
+        folder.mkdir()
+    return *passwords, lambda folder: synchronize(folder, passwords[folder])
 
 
 def attempt(synchronize: Callable[[Path], None], folder: Path) -> None:

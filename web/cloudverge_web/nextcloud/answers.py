@@ -5,6 +5,7 @@ from typing import Any, Final
 from fastapi import APIRouter, Request
 from starlette.responses import JSONResponse, Response
 
+from cloudverge_client.account.answers import Who
 from cloudverge_client.api.files import names_in
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.thumbnails import Thumbnails, picture
@@ -26,6 +27,15 @@ def answer(version: str, data: object) -> Response:
     """An answer in the form that all routes below /ocs have."""
     meta = {"status": "ok", "statuscode": OK.get(version, 200), "message": "OK"}
     return JSONResponse({"ocs": {"meta": meta, "data": data}})
+
+
+def _display_name(who: Who, agent: str) -> str:
+    """The user's name in an app. For the desktop client, it includes the device.
+
+    That client names a conflict copy after this name and the second of the change. If another device has uploaded a copy
+    with the same name, version 3.7 overwrites the local changes.
+    """
+    return f"{who.user} on {who.device}" if " mirall/" in agent else who.user
 
 
 def make_answer_routes(thumbnails: Thumbnails) -> APIRouter:
@@ -100,9 +110,9 @@ def _add_user(router: APIRouter, thumbnails: Thumbnails) -> None:
         total_bytes = used_bytes + free_bytes
         quota = {"free": free_bytes, "used": used_bytes, "total": total_bytes, "quota": total_bytes,
                  "relative": round(100 * used_bytes / max(1, total_bytes), 2)}  # fmt: skip
-        name = visit.who.user
+        name = _display_name(visit.who, request.headers.get("user-agent", ""))
         told = {
-            "id": name,
+            "id": visit.who.user,
             "display-name": name,
             "displayname": name,
             "email": "",
