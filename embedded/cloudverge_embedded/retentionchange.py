@@ -12,7 +12,7 @@ from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.launcher import bring_up
 from cloudverge_embedded.settings import Settings, Wish
 from cloudverge_protocol.errors import Code, Unavailable
-from cloudverge_protocol.retention import DEFAULT, POLICY, may_keep_less, merged, retention_of
+from cloudverge_protocol.retention import DEFAULT, POLICY, may_keep_less, merged, retention_of, stored_form
 
 COUNT_WITHIN_S: Final = 600.0
 
@@ -23,7 +23,7 @@ def with_all_rules(root: Path, wish: Wish) -> Wish:
         return wish
     settings = Settings.load(Folder(root))
     old = settings.retention if settings else ""
-    return msgspec.structs.replace(wish, retention=merged(old or POLICY, wish.retention))
+    return msgspec.structs.replace(wish, retention=merged(old or POLICY, stored_form(wish.retention)))
 
 
 def confirm_retention(root: Path, wish: Wish) -> None:

@@ -11,6 +11,7 @@ from itertools import zip_longest
 from typing import Final, NamedTuple
 
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.typed import duration_of
 
 DAY_S: Final = 86_400
 POLICY: Final = "all=1d,hourly=7d,daily=31d,weekly=365d,trash=7d"
@@ -59,6 +60,18 @@ def retention_of(text: str) -> Retention:
         else:
             steps.append((_EVERY_S[found[1]], age_s))
     return Retention(tuple(sorted(steps, key=lambda step: step[1])), trash_s)
+
+
+def stored_form(text: str) -> str:
+    """Typed rules in the form that servers of any version read: "Trash=2 weeks" is trash=14d. Raises Refused."""
+    rules = []
+    for rule in text.split(","):
+        name, _, age = rule.partition("=")
+        age_s = None if _RULE.fullmatch(rule.replace(" ", "")) else duration_of(age)
+        if age_s is not None and not age_s % 3600:
+            rule = f"{name}={age_s / 3600:.0f}h" if age_s % DAY_S else f"{name}={age_s / DAY_S:.0f}d"
+        rules.append(rule.replace(" ", "").lower())
+    return ",".join(rules)
 
 
 def checked(text: str) -> str:

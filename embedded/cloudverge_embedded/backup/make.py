@@ -39,12 +39,13 @@ KEEP_DAYS: Final = 7.0  # the contents that a daily backup needs
 _DAY_S: Final = 24 * 3600.0
 _CONNECT_LIMIT_S: Final = 10
 _NAME_TRIES: Final = 10
-_OF_THE_WEB: Final = ("devices", "upload-links", "share-names", "tags")  # the rest of its folder is a cache
+_OF_THE_WEB: Final = ("devices", "upload-links", "share-names", "tags", "remembered")  # the rest is a cache
 _WORK_S: Final = 0.1
 _REST_S: Final = 0.2
 # The oplog is left out: after a restore, mounts read all metadata again.
 _DUMP_OPTIONS: Final = (
-    "--format=custom", "--compress=1", "--exclude-table-data=meta.oplog", "--lock-wait-timeout=60s"
+    "--format=custom", "--compress=1", "--exclude-table-data=meta.oplog", "--no-unlogged-table-data",
+    "--lock-wait-timeout=60s",
 )  # fmt: skip
 
 _BEGIN: Final = """
