@@ -72,18 +72,33 @@ class Accounts:
         except asyncpg.UniqueViolationError:
             raise Refused(Code.EXISTS, f"the name {given.user} is taken") from None
 
-    async def _create(self, given: Credentials, hashed: str, invite: str) -> SignIn:
+    async def create(self, caller: Caller, name: str, password: str) -> None:
+        """The same for an administrator, without a sign-in; raises Refused(EXISTS)."""
+        hashed = await self._passwords.hash(password)
+        await namereuse.purge_due(self._pool, name)
+        try:
+            async with transaction(self._pool) as connected:
+                await self._insert(connected, name, hashed)
+                await audit.record(connected, caller, ACCOUNTS, "user.create", name)
+        except asyncpg.UniqueViolationError:
+            raise Refused(Code.EXISTS, f"the name {name} is taken") from None
+
+    async def _insert(self, connected: "PoolConnectionProxy", name: str, hashed: str) -> UserId:
         of_user, of_space = self.user_quota, self.space_quota
+        user = UserId(await connected.fetchval(_INSERT, name, hashed, of_user.bytes, of_user.inodes))
+        await namereuse.tell_apart(connected, user)
+        await connected.execute(_FIRST_SPACE, user, name, of_space.bytes, of_space.inodes)
+        return user
+
+    async def _create(self, given: Credentials, hashed: str, invite: str) -> SignIn:
         async with transaction(self._pool) as connected:
-            user = UserId(
-                await connected.fetchval(_INSERT, given.user, hashed, of_user.bytes, of_user.inodes)
-            )
-            await namereuse.tell_apart(connected, user)
-            await connected.execute(_FIRST_SPACE, user, given.user, of_space.bytes, of_space.inodes)
+            user = await self._insert(connected, given.user, hashed)
             admin = bool(invite) and await invites.use(connected, invite, user)
             if admin:
                 await connected.execute("update users set admin = true where id = $1", user)
             actor = Actor(user, given.user, DeviceId(0), given.device)
+            if invite:
+                await invites.join_team(connected, invite, actor)
             detail = f"{given.user}, an administrator" if admin else given.user
             await audit.record(connected, actor, ACCOUNTS, "user.create", detail)
             return await signins.begin(connected, user, given.user, given.device)

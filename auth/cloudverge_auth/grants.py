@@ -14,7 +14,8 @@ import asyncpg
 import msgspec
 
 from cloudverge_auth import audit, epochs, spaces, userlookup
-from cloudverge_auth.passwords import hash_of
+from cloudverge_auth.expiry import moment_of
+from cloudverge_auth.passwords import Passwords, hash_of
 from cloudverge_auth.signins import Caller
 from cloudverge_auth.spaces import Entered
 from cloudverge_auth.tickets import MACHINE_PREFIX
@@ -61,6 +62,8 @@ class Grant(msgspec.Struct, frozen=True):
     created_at: datetime
     downloads: int
     max_downloads: int | None
+    is_folder: bool = False
+    has_password: bool = False
 
 
 async def look_to_give(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId) -> Entered:
@@ -84,7 +87,7 @@ async def give(pool: asyncpg.Pool, caller: Caller, wanted: Wanted, name: str) ->
     async with connection(pool) as connected:
         await look_to_give(connected, caller, wanted.space)  # before the answer tells whether a name exists
     if name == caller.user_name:
-        raise Refused(Code.INVALID, "you cannot grant anything to yourself")
+        raise Refused(Code.INVALID, "you have access already: name another user")
     async with userlookup.looking_up(pool, caller), transaction(pool) as connected:
         user = await userlookup.find(connected, name)
         await enter_to_give(connected, caller, wanted.space)
@@ -138,6 +141,48 @@ async def list_grants(pool: asyncpg.Pool, caller: Caller) -> list[Grant]:
     return [msgspec.convert(dict(row), Grant) for row in rows]
 
 
+class Change(msgspec.Struct, frozen=True):
+    """None keeps a value. ``until_s`` 0 and an empty ``password`` remove it."""
+
+    rw: bool | None = None
+    until_s: int | None = None
+    password: str | None = None
+    ino: int | None = None
+
+    def __repr__(self) -> str:
+        return f"Change({self.rw}, {self.until_s})"
+
+
+async def change(
+    pool: asyncpg.Pool, passwords: Passwords, caller: Caller, grant: GrantId, wanted: Change
+) -> None:
+    """Change a grant or a link that the caller has given; raises Refused(NOT_FOUND, INVALID)."""
+    until = moment_of(wanted.until_s)
+    async with connection(pool) as connected:
+        row = await connected.fetchrow(_OWN, grant, caller.user)  # before the expensive hash
+    if row is None:
+        raise Refused(Code.NOT_FOUND, "you have given no grant or link with this number")
+    is_link, space = row["kind"] == "link", SpaceId(row["space_id"])
+    if wanted.rw if is_link else wanted.password:
+        raise Refused(Code.INVALID, "a link allows only reading" if is_link else "only links have a password")
+    if wanted.ino and not is_link:
+        raise Refused(Code.INVALID, "a grant cannot change its folder: give a new one")
+    hashed = await passwords.hash(wanted.password) if wanted.password else None
+    told = [] if wanted.rw is None else ["read and write" if wanted.rw else "read only"]
+    told += [] if wanted.until_s is None else [f"until {until:%Y-%m-%d %H:%M:%S} UTC" if until else "no end"]
+    told += [] if wanted.password is None else ["a new password" if hashed else "no password"]
+    told += ["another file or folder"] if wanted.ino else []
+    async with transaction(pool) as connected:
+        await spaces.enter(connected, caller, space, *_GIVERS)
+        changes = wanted.rw, wanted.until_s is not None, until, wanted.password is not None, hashed
+        await connected.execute(_CHANGE, grant, *changes, wanted.ino)
+        if not is_link and (wanted.rw is False or until):  # tickets say more than is true now
+            await epochs.raise_space(connected, space)
+        await audit.record(
+            connected, caller, space, f"{_NOUN[row['kind']]}.change", f"{grant}: {', '.join(told)}"
+        )
+
+
 async def end(pool: asyncpg.Pool, caller: Caller, grant: GrantId) -> None:
     """Revoke a grant. Only the user who gave it and the owners of its space may do this; others get
     Refused(NOT_FOUND).
@@ -155,6 +200,12 @@ async def end(pool: asyncpg.Pool, caller: Caller, grant: GrantId) -> None:
 
 
 _NOUN: Final = {"user": "grant", "token": "token", "link": "link"}
+_OWN = "select kind, space_id from working_grants where id = $1 and given_by = $2"
+_CHANGE = """
+update grants set rw = coalesce($2, rw), until = case when $3 then $4 else until end,
+    password_hash = case when $5 then $6 else password_hash end, root = coalesce($7, root)
+where id = $1
+"""
 _FROM_ONE = """
 select count(*) from grants
 where given_by = $1 and to_user = $2 and ended_at is null and (until is null or until > clock_timestamp())
@@ -168,7 +219,8 @@ values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10) returning id
 """
 _SHOWN = """
 select g.id, g.kind, s.id as space, s.name as space_name, g.root, g.path, g.rw, coalesce(t.name, '') as to,
-    b.name as by, g.label, g.until, g.created_at, g.downloads, g.max_downloads
+    b.name as by, g.label, g.until, g.created_at, g.downloads, g.max_downloads, g.is_folder,
+    g.password_hash is not null as has_password
 """
 _LIST = f"""
 (

@@ -12,7 +12,7 @@ import asyncpg
 import msgspec
 
 from cloudverge_auth import audit
-from cloudverge_auth.audit import ACCOUNTS, OPERATOR
+from cloudverge_auth.audit import ACCOUNTS, OPERATOR, Actor
 from cloudverge_auth.passwords import hash_of
 from cloudverge_auth.signins import Caller
 from cloudverge_protocol.errors import Code, Denied, Refused
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from asyncpg.pool import PoolConnectionProxy
 
 MAX_LISTED: Final = 1000
-NOT_VALID: Final = "this invitation is not valid: it is misspelt, used, revoked or expired"
+NOT_VALID: Final = "this invitation is not valid: it is misspelt, used, revoked or expired. Ask for a new one"
 State = Literal["open", "used", "revoked", "expired"]
 
 
@@ -39,11 +39,15 @@ class Invite(msgspec.Struct, frozen=True):
     used_by: str
 
 
-async def make(pool: asyncpg.Pool, caller: Caller, admin: bool, until: datetime | None) -> tuple[int, str]:
-    """Create an invitation: its id and its secret, which is not shown again."""
+async def make(
+    pool: asyncpg.Pool, caller: Caller, admin: bool, until: datetime | None, space: int | None = None
+) -> tuple[int, str]:
+    """Create an invitation: its id and its secret, which is not shown again. Raises Refused(NOT_FOUND)."""
     secret = secrets.token_urlsafe(32)
     async with transaction(pool) as connected:
-        number = await connected.fetchval(_INSERT, hash_of(secret), admin, caller.user, until)
+        if space is not None and not await connected.fetchval(_OWNS, space, caller.user):
+            raise Refused(Code.NOT_FOUND, "you own no space with this number")
+        number = await connected.fetchval(_INSERT, hash_of(secret), admin, caller.user, until, space)
         kind = "an administrator" if admin else "a user"
         await audit.record(connected, caller, ACCOUNTS, "invite.make", f"{number}: for {kind}")
     return number, secret
@@ -52,7 +56,7 @@ async def make(pool: asyncpg.Pool, caller: Caller, admin: bool, until: datetime 
 async def take_in(pool: asyncpg.Pool, secret: str) -> bool:
     """Add the operator's invitation for an administrator; returns False if it was known already."""
     async with transaction(pool) as connected:
-        number = await connected.fetchval(_INSERT, hash_of(secret), True, None, None)
+        number = await connected.fetchval(_INSERT, hash_of(secret), True, None, None, None)
         if number is not None:
             await audit.record(
                 connected, OPERATOR, ACCOUNTS, "invite.make", f"{number}: for an administrator"
@@ -90,6 +94,15 @@ async def use(connected: "PoolConnectionProxy", secret: str, user: UserId) -> bo
     return bool(admin)
 
 
+async def join_team(connected: "PoolConnectionProxy", secret: str, actor: Actor) -> None:
+    """Make a new user an editor of the space that the invitation names, if its maker still owns that."""
+    row = await connected.fetchrow(_TEAM, hash_of(secret))
+    if row is not None and await connected.fetchval(_OWNS, row["space_id"], row["made_by"]):
+        await connected.execute(_JOIN, row["space_id"], actor.user)
+        detail = f"{actor.user_name} as editor, by invitation {row['id']}"
+        await audit.record(connected, actor, row["space_id"], "member.add", detail)
+
+
 async def claim(pool: asyncpg.Pool, caller: Caller, secret: str) -> None:
     """Make the caller an administrator; raises Denied(FORBIDDEN), or Refused(EXISTS) if the caller already is one."""
     async with transaction(pool) as connected:
@@ -101,8 +114,19 @@ async def claim(pool: asyncpg.Pool, caller: Caller, secret: str) -> None:
 
 
 _INSERT = """
-insert into invites (hash, admin, made_by, until) values ($1, $2, $3, $4) on conflict (hash) do nothing returning id
+insert into invites (hash, admin, made_by, until, space_id) values ($1, $2, $3, $4, $5)
+on conflict (hash) do nothing returning id
 """
+_TEAM = """
+select i.id, i.space_id, i.made_by from invites i join spaces s on s.id = i.space_id where i.hash = $1
+for no key update of s
+"""
+_OWNS = """
+select true from members m join spaces s on s.id = m.space_id and s.deleted_at is null
+join users u on u.id = m.user_id and u.disabled_at is null
+where m.space_id = $1 and m.user_id = $2 and m.role = 'owner'
+"""
+_JOIN = "insert into members (space_id, user_id, role) values ($1, $2, 'editor')"
 _LIST = """
 select i.id, i.admin, coalesce(m.name, '') as by, i.created_at, i.until, coalesce(u.name, '') as used_by,
     case when i.used_at is not null then 'used' when i.revoked_at is not null then 'revoked'

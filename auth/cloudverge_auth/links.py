@@ -1,6 +1,7 @@
-"""Public links: with the secret (and the password, if there is one), any visitor may download one file.
+"""Public links: with the secret (and the password, if there is one), any visitor may download a file, or a folder's.
 
-The metaserver serves them, and asks auth for every request, with the join token. Attempts at a password are limited
+The metaserver serves files, and the web server folders. Both ask auth for every request, with the join token.
+ Attempts at a password are limited
 per link and address. A correct password is remembered for some minutes, as a keyed hash, because a video player sends
 many requests. One statement counts each download, so there are never more than permitted.
 """
@@ -41,35 +42,43 @@ class Asked(msgspec.Struct, frozen=True):
 
 
 class Opened(msgspec.Struct, frozen=True):
-    """The file behind a link."""
+    """The file or folder behind a link."""
 
     id: GrantId
     space: SpaceId
     ino: InodeId
     name: str
     until: datetime | None
+    is_folder: bool = False
+    is_limited: bool = False
 
 
 class Links:
     """Creates and opens links."""
 
     def __init__(self, pool: asyncpg.Pool, passwords: Passwords) -> None:
-        self._pool, self._passwords = pool, passwords
+        self._pool, self.passwords = pool, passwords
         self._key = secrets.token_bytes(32)
         self._right: TTLCache[bytes, bool] = TTLCache(REMEMBERED_MAX, REMEMBERED_S)
         self._checks: dict[tuple[str, str, str], asyncio.Task[bool]] = {}  # parallel requests share one
 
     async def make(
-        self, caller: Caller, wanted: Wanted, password: str, max_downloads: int | None
+        self,
+        caller: Caller,
+        wanted: Wanted,
+        password: str,
+        max_downloads: int | None,
+        *,
+        is_folder: bool = False,
     ) -> tuple[GrantId, str]:
-        """Create a link to the file ``wanted.root``: its id and its secret, which is not shown again."""
+        """Create a link to ``wanted.root``: its id and its secret, which is not shown again."""
         async with connection(self._pool) as connected:
             await grants.look_to_give(connected, caller, wanted.space)  # before the expensive hash
-        hashed = await self._passwords.hash(password) if password else None
+        hashed = await self.passwords.hash(password) if password else None
         secret = secrets.token_urlsafe(32)
         async with transaction(self._pool) as connected:
             await grants.enter_to_give(connected, caller, wanted.space)
-            what = (wanted.root, wanted.path, wanted.until, hash_of(secret), hashed, max_downloads)
+            what = (wanted.root, wanted.path, wanted.until, hash_of(secret), hashed, max_downloads, is_folder)
             link = GrantId(await connected.fetchval(_INSERT, wanted.space, caller.user, *what))
             detail = f"{link}: {wanted.path}, {_described(wanted, hashed is not None, max_downloads)}"
             await audit.record(connected, caller, wanted.space, "link.make", detail)
@@ -81,10 +90,13 @@ class Links:
         async with connection(self._pool) as connected:
             await connected.execute(_FOLLOW, space, old, new)
 
-    async def open(self, asked: Asked) -> Opened:
-        """The file behind the link; raises Refused(NOT_FOUND, BUSY), Denied(FORBIDDEN)."""
+    async def open(self, asked: Asked, *, may_be_used_up: bool = False) -> Opened:
+        """What is behind the link; raises Refused(NOT_FOUND, BUSY), Denied(FORBIDDEN).
+
+        ``may_be_used_up``: for the last download, which has been counted and goes on.
+        """
         async with connection(self._pool) as connected:
-            row = await connected.fetchrow(_FIND, hash_of(asked.secret))
+            row = await connected.fetchrow(_FIND, hash_of(asked.secret), may_be_used_up)
         if row is None:
             raise _absent()
         if row["password_hash"] is not None:
@@ -94,7 +106,9 @@ class Links:
                 if await connected.fetchval(_COUNT, row["id"]) is None:
                     raise _absent()
         name = row["path"].rpartition("/")[2]
-        return Opened(row["id"], row["space_id"], row["root"], name, row["until"])
+        return Opened(
+            row["id"], row["space_id"], row["root"], name, row["until"], row["is_folder"], row["is_limited"]
+        )
 
     async def _check(self, link: int, known: str, asked: Asked) -> None:
         if not asked.password:
@@ -113,7 +127,7 @@ class Links:
         await loginrate.charge(self._pool, charges)
         mark = blake2b(f"{known}\0{asked.password}".encode(), key=self._key).digest()
         if mark not in self._right:
-            if not await self._passwords.check(known, asked.password):
+            if not await self.passwords.check(known, asked.password):
                 return False
             self._right[mark] = True
         await loginrate.give_back(self._pool, charges)
@@ -131,16 +145,18 @@ def _described(wanted: Wanted, has_password: bool, max_downloads: int | None) ->
 
 
 _INSERT: Final = """
-insert into grants (kind, space_id, given_by, root, path, until, secret_hash, password_hash, max_downloads)
-values ('link', $1, $2, $3, $4, $5, $6, $7, $8) returning id
+insert into grants (kind, space_id, given_by, root, path, until, secret_hash, password_hash, max_downloads, is_folder)
+values ('link', $1, $2, $3, $4, $5, $6, $7, $8, $9) returning id
 """
 _FIND: Final = """
-select id, space_id, root, path, until, password_hash from working_grants
-where kind = 'link' and secret_hash = $1 and (max_downloads is null or downloads < max_downloads)
+select id, space_id, root, path, until, password_hash, is_folder, max_downloads is not null as is_limited
+from working_grants
+where kind = 'link' and secret_hash = $1 and ($2 or max_downloads is null or downloads < max_downloads)
 """
+# A folder that takes the place of an empty one was never shared.
 _FOLLOW: Final = """
 update grants g set root = k.new from unnest($2::bigint[], $3::bigint[]) k(old, new)
-where g.space_id = $1 and g.kind = 'link' and g.ended_at is null and g.root = k.old
+where g.space_id = $1 and g.kind = 'link' and not g.is_folder and g.ended_at is null and g.root = k.old
 """
 _COUNT: Final = """
 update grants set downloads = downloads + 1

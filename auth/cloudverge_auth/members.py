@@ -149,8 +149,8 @@ async def _leave_owners(
     if heir is None or seen.kind == "personal":
         raise Refused(
             Code.NOT_PERMITTED,
-            f"{found.name} is the last owner of {seen.name}: first make another member an owner, who must accept with "
-            f"cv member accept {seen.id}",
+            f"{found.name} is the last owner of {seen.name}: first make another member an owner, who must accept that "
+            f"on the team's page, or with cv member accept {seen.id}",
         )
     if seen.owner_id == found.user:
         await connected.execute("update spaces set owner_id = $2 where id = $1", seen.id, heir["id"])

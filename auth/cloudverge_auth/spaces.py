@@ -18,6 +18,7 @@ from cloudverge_auth.signins import Caller
 from cloudverge_auth.tokens import INVALID_MESSAGE, Role
 from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
 from cloudverge_protocol.ids import ID_MAX, SpaceId, UserId
+from cloudverge_protocol.typed import folded
 from cloudverge_wire.database import connection, transaction
 
 if TYPE_CHECKING:
@@ -89,6 +90,8 @@ def choose_space(spaces: list[Space], wanted: int | str) -> Space:
         matching = [space for space in spaces if space.name == wanted]
         number = _as_id(wanted)
         matching += [space for space in spaces if space.id == number]
+        similar = [space for space in spaces if folded(space.name) == folded(str(wanted).strip())]
+        matching += similar if len(similar) == 1 else []
     if not matching:
         raise absent() if wanted else Refused(Code.NOT_FOUND, "you have no space")
     return matching[0]

@@ -51,6 +51,7 @@ class _Row(msgspec.Struct, frozen=True):
     path: str = ""
     label: str = ""
     until: datetime | None = None
+    since: datetime | None = None
 
 
 async def for_member(pool: asyncpg.Pool, caller: Caller, wanted: int | str) -> Right:
@@ -84,6 +85,14 @@ async def for_machine(pool: asyncpg.Pool, token: str) -> Right:
     return right_of(row)
 
 
+async def for_visitors(pool: asyncpg.Pool, link: GrantId) -> Right:
+    """The right to read the folder of a link; raises Refused(NOT_FOUND)."""
+    row = await _fetch(pool, _VISITORS, link)
+    if row is None:
+        raise Refused(Code.NOT_FOUND, "this link does not exist or has ended")
+    return right_of(row)
+
+
 async def _fetch(pool: asyncpg.Pool, query: str, *arguments: int | bytes) -> _Row | None:
     async with connection(pool) as connected:
         row = await connected.fetchrow(query, *arguments)
@@ -109,6 +118,7 @@ def right_of(row: _Row) -> Right:
         grant=row.grant,
         root=row.root,
         until=seconds_of(row.until),
+        since=row.since.timestamp() if row.since else 0.0,
     )
     label = f"{row.path} of {row.owner}'s {row.space_name}" if row.grant else row.space_name
     return Right(identity, label)
@@ -129,11 +139,16 @@ from alive a join members m on m.user_id = a.user_id and m.space_id = $2 {_OF_SP
 """  # noqa: S608 (all parts are of this package)
 _GRANTEE = f"""
 with alive as ({ALIVE})
-select a.user_id, a.account, a.device, a.device_name, {_GRANT}, {_SPACE}
+select a.user_id, a.account, a.device, a.device_name, g.created_at as since, {_GRANT}, {_SPACE}
 from alive a join working_grants g on g.kind = 'user' and g.to_user = a.user_id and g.id = $2 {_OF_SPACE}
 """  # noqa: S608
 _MACHINE = f"""
 select u.id as user_id, u.name || u.suffix as account, 0 as device, g.label as device_name, {_GRANT}, {_SPACE}
 from working_grants g join users u on u.id = g.given_by {_OF_SPACE}
 where g.kind = 'token' and g.secret_hash = $1
+"""  # noqa: S608
+_VISITORS = f"""
+select u.id as user_id, u.name || u.suffix as account, 0 as device, 'public link' as device_name, {_GRANT}, {_SPACE}
+from working_grants g join users u on u.id = g.given_by {_OF_SPACE}
+where g.id = $1 and g.is_folder
 """  # noqa: S608

@@ -89,6 +89,7 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     root: InodeId = ROOT_INODE
     until: int = 0  # Unix seconds at which the right itself ends; 0: never
     exp: int = 0
+    since: float = 0.0  # Unix seconds at which a user got the grant; 0: no such grant
 
     @property
     def user(self) -> UserId:
@@ -109,6 +110,11 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     def sees_past(self) -> bool:
         """Whether the holder may see deleted and replaced contents. Others get only the bytes that files have now."""
         return self.may_write and not self.is_confined
+
+    @property
+    def sees_own_past(self) -> bool:
+        """Whether the holder is a guest who may see the states that lay in the granted folder since the grant."""
+        return self.may_write and self.is_confined and self.since > 0
 
 
 class ChunkTicket(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -37,7 +37,10 @@ async def find(connected: "PoolConnectionProxy", name: str) -> UserId:
     """
     user = await connected.fetchval(_FIND, name)
     if user is None:
-        raise Refused(Code.NOT_FOUND, "there is no user with this name")
+        raise Refused(
+            Code.NOT_FOUND,
+            "there is no user with this name: check the spelling, or ask an administrator to invite them",
+        )
     return UserId(user)
 
 

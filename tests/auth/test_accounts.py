@@ -85,7 +85,7 @@ async def test_the_error_about_a_bad_user_name_contains_no_regular_expression(au
     answer = await auth.post("/v1/signup", user="Ann Lee", password=PASSWORD)
     assert (
         answer.json()["message"]
-        == "user must have 1 to 64 characters, of a-z, 0-9, dot, hyphen and underscore"
+        == "user must have 1 to 64 characters, of a-z, 0-9, dot, hyphen and underscore, or be an e-mail address"
     )
 
 

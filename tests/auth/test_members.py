@@ -257,7 +257,10 @@ async def test_requests_with_unknown_user_names_are_rate_limited(auth, people):
         await ann.ask("POST", f"/v1/spaces/{space}/members", user=f"guess{n}", role="reader")
         for n in range(31)
     ]
-    assert answers[0].json() == {"code": "NOT_FOUND", "message": "there is no user with this name"}
+    assert answers[0].json() == {
+        "code": "NOT_FOUND",
+        "message": "there is no user with this name: check the spelling, or ask an administrator to invite them",
+    }
     assert [answer.status_code for answer in answers] == [404] * 30 + [429]
     assert int(answers[-1].headers["retry-after"]) > 0
     grant = {"space": space, "root": 1, "path": "x", "to": "bob"}

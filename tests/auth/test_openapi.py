@@ -102,5 +102,5 @@ def test_the_document_contains_every_route_with_its_kind_of_token(auth):
             assert operation["description"]
     assert {path for path in document["paths"] if is_for_servers(path)} == {
         "/v1/revocations", "/v1/links/open", "/v1/invites/open", "/v1/nodes", "/v1/nodes/certificate",
-        "/v1/spaces/{space}/purged", "/v1/spaces/{space}/replaced", "/v1/log/check", "/metrics",
+        "/v1/spaces/{space}/purged", "/v1/spaces/{space}/replaced", "/v1/log/check", "/v1/links/ticket", "/metrics",
     }  # fmt: skip

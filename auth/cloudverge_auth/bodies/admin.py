@@ -5,7 +5,7 @@ from typing import Literal
 
 from pydantic import BaseModel
 
-from cloudverge_auth.bodies.fields import Body, Password, Quota, Until
+from cloudverge_auth.bodies.fields import Body, Id, Password, Quota, Until, UserName
 from cloudverge_auth.settings import SignUp
 
 
@@ -72,10 +72,18 @@ class SpaceChange(Body):
 
 
 class NewInvite(Body):
-    """The kind of a new invitation, and when it expires."""
+    """The kind of a new invitation, and when it expires. ``space``: one of your own, which the user joins."""
 
     admin: bool = False
     until: Until | None = None
+    space: Id | None = None
+
+
+class NewUser(Body):
+    """An account that an administrator creates."""
+
+    user: UserName
+    password: Password
 
 
 class InviteMade(BaseModel):

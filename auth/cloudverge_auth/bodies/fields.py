@@ -17,9 +17,10 @@ from pydantic import (
 )
 
 from cloudverge_protocol.ids import ID_MAX
+from cloudverge_protocol.typed import USER_NAME, USER_NAME_CHARS, USER_NAME_RULE
 
 LAST_SECOND = 253_402_300_799  # of the year 9999
-NAME_PATTERN = r"^[a-z0-9._-]{1,64}$"
+NAME_PATTERN = f"^({USER_NAME})$"
 
 
 def _not_dots(name: str) -> str:
@@ -40,9 +41,11 @@ def _explained(rule: str) -> WrapValidator:
     return WrapValidator(check)
 
 
-_USER_NAME_RULE = _explained("must have 1 to 64 characters, of a-z, 0-9, dot, hyphen and underscore")
+_USER_NAME_RULE = _explained(USER_NAME_RULE)
 
-UserName = Annotated[str, Field(pattern=NAME_PATTERN), AfterValidator(_not_dots), _USER_NAME_RULE]
+UserName = Annotated[
+    str, Field(pattern=NAME_PATTERN, max_length=USER_NAME_CHARS), AfterValidator(_not_dots), _USER_NAME_RULE
+]
 SpaceName = Annotated[
     str, Field(pattern=r"^[^\x00-\x1f\x7f-\x9f/]+$", min_length=1, max_length=64), AfterValidator(_not_dots)
 ]
@@ -57,7 +60,9 @@ Quota = Annotated[int, Field(ge=0, le=ID_MAX)]
 Until = Annotated[int, Field(ge=0, le=LAST_SECOND, description="Unix seconds; 0: no end")]
 
 PathId = Annotated[int, Path(ge=1, le=ID_MAX)]
-PathUser = Annotated[str, Path(pattern=NAME_PATTERN), AfterValidator(_not_dots), _USER_NAME_RULE]
+PathUser = Annotated[
+    str, Path(pattern=NAME_PATTERN, max_length=USER_NAME_CHARS), AfterValidator(_not_dots), _USER_NAME_RULE
+]
 Before = Annotated[
     int, Query(ge=0, le=ID_MAX, description="only entries with lower numbers; 0: from the newest")
 ]

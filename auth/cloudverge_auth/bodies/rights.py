@@ -69,7 +69,7 @@ class GrantMade(BaseModel):
 
 
 class NewLink(Body):
-    """A public link to a file."""
+    """A public link to a file, or to a folder."""
 
     space: Id
     ino: Id
@@ -77,10 +77,23 @@ class NewLink(Body):
     until: Until | None = None
     password: Secret | None = None
     max_downloads: Id | None = None
+    is_folder: bool = False
+
+
+class GrantChange(Body):
+    """Changes of a grant or a link. An empty password, or an end of 0, removes it.
+
+    ``ino``: another file or folder for a link, such as the restored copy of its own.
+    """
+
+    rw: bool | None = None
+    until: Until | None = None
+    password: Secret | None = None
+    ino: Id | None = None
 
 
 class LinkMade(BaseModel):
-    """``url`` contains the secret. It is shown only once."""
+    """``url`` contains the secret. It is shown only once. That of a folder has no host if auth knows no web page."""
 
     id: int
     url: str
@@ -104,6 +117,8 @@ class GrantOut(BaseModel):
     created_at: datetime
     downloads: int
     max_downloads: int
+    is_folder: bool = False
+    has_password: bool = False
 
 
 class OpenLink(Body):
@@ -116,10 +131,12 @@ class OpenLink(Body):
 
 
 class LinkOpened(BaseModel):
-    """The file behind a link; ``until`` in Unix seconds, 0: no end."""
+    """The file or folder behind a link; ``until`` in Unix seconds, 0: no end. ``is_limited``: in its downloads."""
 
     id: int
     space: int
     ino: int
     name: str
     until: int
+    is_folder: bool = False
+    is_limited: bool = False

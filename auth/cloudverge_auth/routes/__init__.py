@@ -21,7 +21,7 @@ PUBLIC: Final = (
 )
 ADMIN: Final = "/v1/admin/"
 _FOR_SERVERS: Final = re.compile(
-    r"/metrics|/v1/(revocations|links/open|invites/open|log/check|nodes(/certificate)?|spaces/[^/]+/(purged|replaced))",
+    r"/metrics|/v1/(revocations|links/(open|ticket)|invites/open|log/check|nodes(/certificate)?|spaces/[^/]+/(purged|replaced))",
     re.DOTALL,
 )
 

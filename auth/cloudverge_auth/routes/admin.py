@@ -73,6 +73,14 @@ def _add_users(router: APIRouter, services: Services) -> None:
         """All users."""
         return [_user(each) for each in await admin.list_users(services.pool)]
 
+    @router.post("/users", status_code=201, responses=refusals(409))
+    async def create_user(request: Request, body: bodies.NewUser) -> Fine:
+        """Create an account with its first space, whatever the rule for sign-ups is."""
+        await services.accounts.create(
+            caller_of_request(request), body.user, body.password.get_secret_value()
+        )
+        return Fine()
+
     @router.patch("/users/{user}", responses=refusals(404, 409))
     async def change_user(request: Request, user: PathUser, body: bodies.UserChange) -> bodies.UserOut:
         """Disable or enable a user, change whether the user is an administrator, set the quota."""
@@ -118,12 +126,13 @@ def _add_deletion(router: APIRouter, services: Services) -> None:
 
 
 def _add_invites(router: APIRouter, services: Services) -> None:
-    @router.post("/invites", status_code=201)
+    @router.post("/invites", status_code=201, responses=refusals(404))
     async def invite(request: Request, body: bodies.NewInvite | None = None) -> bodies.InviteMade:
         """Make a one-time invitation."""
         wanted = body or bodies.NewInvite()
         until = moment_of(wanted.until)
-        number, secret = await invites.make(services.pool, caller_of_request(request), wanted.admin, until)
+        caller = caller_of_request(request)
+        number, secret = await invites.make(services.pool, caller, wanted.admin, until, wanted.space)
         return bodies.InviteMade(id=number, invite=secret)
 
     @router.get("/invites")

@@ -49,12 +49,15 @@ def _shown(grant: Grant) -> bodies.GrantOut:
         created_at=grant.created_at,
         downloads=grant.downloads,
         max_downloads=grant.max_downloads or 0,
+        is_folder=grant.is_folder,
+        has_password=grant.has_password,
     )
 
 
 def make_right_routes(services: Services) -> APIRouter:
     """The routes for signed-in users."""
     router = APIRouter(responses=refusals(401))
+    _add_links(router, services)
 
     @router.post("/v1/tickets", responses=refusals(404))
     async def ticket(request: Request, body: bodies.TicketFor) -> bodies.Ticket:
@@ -89,13 +92,28 @@ def make_right_routes(services: Services) -> APIRouter:
         await grants.end(services.pool, caller_of_request(request), GrantId(grant))
         return Fine()
 
+    return router
+
+
+def _add_links(router: APIRouter, services: Services) -> None:
     @router.post("/v1/links", status_code=201, responses=refusals(403, 404, 507))
     async def make_link(request: Request, body: bodies.NewLink) -> bodies.LinkMade:
-        """Create a public link to a file."""
+        """Create a public link. The metaserver serves those to files, and the web server those to folders."""
         caller, until = caller_of_request(request), moment_of(body.until)
         wanted = Wanted(SpaceId(body.space), InodeId(body.ino), body.path, False, until)
         password = body.password.get_secret_value() if body.password else ""
-        number, secret = await services.links.make(caller, wanted, password, body.max_downloads)
-        return bodies.LinkMade(id=number, url=f"{services.links_url}/l/{secret}")
+        number, secret = await services.links.make(
+            caller, wanted, password, body.max_downloads, is_folder=body.is_folder
+        )
+        start = f"{services.web_url}/s" if body.is_folder else f"{services.links_url}/l"
+        return bodies.LinkMade(id=number, url=f"{start}/{secret}")
 
-    return router
+    @router.patch("/v1/grants/{grant}", responses=refusals(403, 404))
+    async def change(request: Request, grant: PathId, body: bodies.GrantChange) -> Fine:
+        """Change the right, the end or the password of a grant or a link that you have given."""
+        password = None if body.password is None else body.password.get_secret_value()
+        wanted = grants.Change(body.rw, body.until, password, body.ino)
+        await grants.change(
+            services.pool, services.links.passwords, caller_of_request(request), GrantId(grant), wanted
+        )
+        return Fine()

@@ -6,13 +6,14 @@ All except the enrolment need the join token. ``app`` has checked it.
 from fastapi import APIRouter, Response
 from prometheus_client import CONTENT_TYPE_LATEST
 
-from cloudverge_auth import audit, enrolment, epochs, invites
+from cloudverge_auth import audit, enrolment, epochs, invites, tickets
 from cloudverge_auth.bodies import servers as bodies
 from cloudverge_auth.bodies.fields import Fine, PathId
-from cloudverge_auth.bodies.rights import LinkOpened, OpenLink
+from cloudverge_auth.bodies.rights import LinkOpened, OpenLink, Ticket
 from cloudverge_auth.expiry import seconds_of
 from cloudverge_auth.links import Asked
 from cloudverge_auth.routes.requests import refusals
+from cloudverge_auth.routes.rights import signed_ticket
 from cloudverge_auth.services import Services
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_wire.jointoken import new_node_token
@@ -22,6 +23,7 @@ from cloudverge_wire.openapi import text
 def make_server_routes(services: Services) -> APIRouter:
     """The routes that need the join token."""
     router = APIRouter(responses=refusals(401))
+    _add_links(router, services)
 
     @router.get("/v1/revocations")
     async def revocations() -> bodies.Revocations:
@@ -45,19 +47,6 @@ def make_server_routes(services: Services) -> APIRouter:
         await services.links.follow(SpaceId(space), ((file.old, file.new) for file in body.files))
         return Fine()
 
-    @router.post("/v1/links/open", responses=refusals(403, 404, 429))
-    async def open_link(body: OpenLink) -> LinkOpened:
-        """The file behind a link, for a visitor."""
-        secret, password = body.secret.get_secret_value(), body.password.get_secret_value()
-        opened = await services.links.open(Asked(secret, password, body.address, body.count))
-        return LinkOpened(
-            id=opened.id,
-            space=opened.space,
-            ino=opened.ino,
-            name=opened.name,
-            until=seconds_of(opened.until),
-        )
-
     @router.post("/v1/invites/open")
     async def is_open(body: bodies.AnInvite) -> bodies.InviteState:
         """Whether an invitation is valid."""
@@ -65,6 +54,33 @@ def make_server_routes(services: Services) -> APIRouter:
         return bodies.InviteState(open=kind is not None)
 
     return router
+
+
+def _add_links(router: APIRouter, services: Services) -> None:
+    def asked(body: OpenLink) -> Asked:
+        return Asked(
+            body.secret.get_secret_value(), body.password.get_secret_value(), body.address, body.count
+        )
+
+    @router.post("/v1/links/open", responses=refusals(403, 404, 429))
+    async def open_link(body: OpenLink) -> LinkOpened:
+        """The file or folder behind a link, for a visitor."""
+        opened = await services.links.open(asked(body))
+        return LinkOpened(
+            id=opened.id,
+            space=opened.space,
+            ino=opened.ino,
+            name=opened.name,
+            until=seconds_of(opened.until),
+            is_folder=opened.is_folder,
+            is_limited=opened.is_limited,
+        )
+
+    @router.post("/v1/links/ticket", responses=refusals(403, 404, 429))
+    async def link_ticket(body: OpenLink) -> Ticket:
+        """An identity ticket with which the web server reads the folder of a link. Visitors never get it."""
+        opened = await services.links.open(asked(body), may_be_used_up=True)
+        return signed_ticket(services, await tickets.for_visitors(services.pool, opened.id))
 
 
 def make_operator_routes(services: Services) -> APIRouter:
