@@ -39,12 +39,14 @@ from cloudverge_metaserver.database.continuity import MARK_EVERY_S, Continuity
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.restored import RAISE_COUNTERS
 from cloudverge_metaserver.leasing.requests import Leasing
+from cloudverge_metaserver.namespace import nameindex
 from cloudverge_metaserver.namespace.changedby import DeviceChanges
+from cloudverge_metaserver.namespace.finding import Finding
+from cloudverge_metaserver.namespace.nameindex import NameIndex
 from cloudverge_metaserver.namespace.past import History
 from cloudverge_metaserver.namespace.paths import Paths
 from cloudverge_metaserver.namespace.read import Reading
 from cloudverge_metaserver.namespace.versions import PastFiles
-from cloudverge_metaserver.publiclinks.cookie import LinkCookies
 from cloudverge_metaserver.publiclinks.filereader import Contents
 from cloudverge_metaserver.publiclinks.gateway import LinkGateway
 from cloudverge_metaserver.settings import MetaSettings
@@ -73,6 +75,7 @@ from cloudverge_wire.frameserver import serve_frames
 from cloudverge_wire.httpserve import serve_http
 from cloudverge_wire.jointoken import read_join_token
 from cloudverge_wire.limits import Callers, Shares
+from cloudverge_wire.linkcookie import LinkCookies
 from cloudverge_wire.listen import bracketed, client_tls, server_tls
 from cloudverge_wire.marks import MarkFile
 from cloudverge_wire.metrics import RequestMeter
@@ -198,7 +201,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         routes.add(FrameType.PURGE, Purging(database, leasing.logged).purge)
         contents = Contents(database, links, desk, suspicions.suspect)
         gateway = _gateway(settings, authority, contents, signing, revocations, audit)
-        people = ForPeople(gateway, Paths(database), audit, health)
+        people = ForPeople(gateway, Paths(database), audit, health, Finding(database, NameIndex(database)))
         purge = Job("purge", Purger(database, authority, lambda: revocations.deleted).run, 5.0)
         revocations.on_deleted = purge.kick
         jobs = _jobs(settings, cluster, links, sealer, audit)
@@ -307,6 +310,7 @@ def _jobs(settings: MetaSettings, cluster: Cluster, links: Links, sealer: Sealer
             copies,
             Job("inventory", Inventory(database, links, desk).run, inventory.EVERY_S, database),
             Job("audit", audit.auditor.run, 1.0),
+            Job("names", NameIndex(database).run, nameindex.EVERY_S),
             Job("lost chunks", LostChunks(database, servers, links, desk).run, 3600.0, database),
             Job("prune", Pruner(database).run, 3600.0),
         )

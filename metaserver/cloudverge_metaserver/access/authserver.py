@@ -46,6 +46,7 @@ class OpenedLink(msgspec.Struct, frozen=True):
     ino: InodeId
     name: str = ""
     until: float | None = None
+    is_limited: bool = True  # in its downloads
 
 
 class Authority:

@@ -20,6 +20,7 @@ from cloudverge_protocol.ids import ID_MAX, ROOT_INODE, Incarnation, InodeId, Se
 from cloudverge_protocol.operations import (
     RENAME_EXCHANGE,
     ChunkDone,
+    CloneRange,
     Create,
     Link,
     Operation,
@@ -143,6 +144,7 @@ class Confinement:
     # the number of inner names of each known inode; the root: 1
     names: dict[InodeId, int] = field(default_factory=dict)
     own: set[InodeId] = field(default_factory=set)  # open here without a name
+    past: set[InodeId] = field(default_factory=set)  # that may be copied, see ``guestpast``
 
     def check(self, op: Operation) -> None:
         """Refuse an operation on anything outside."""
@@ -151,7 +153,11 @@ class Confinement:
         named = (
             [op.parent] if isinstance(op, Create) else inodes_named(op)
         )  # the new inode does not exist yet
-        if not all(map(self._holds, named)) or (isinstance(op, Create) and op.like):
+        if isinstance(op, CloneRange) and op.src in self.past:
+            named = [op.dst]
+        if isinstance(op, Create) and op.like and op.like not in self.past:
+            raise not_here()
+        if not all(map(self._holds, named)):
             raise not_here()
 
     def _holds(self, ino: InodeId) -> bool:

@@ -13,6 +13,7 @@ from cloudverge_metaserver.api.bodies import Bytes64, PlacesOut, ServersOut, Sta
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.audit.reader import LIMIT_MAX, Asked, AuditLog, LogOut
 from cloudverge_metaserver.chunks.servers import ServerRow
+from cloudverge_metaserver.namespace.finding import TIME_MAX_S, Finding, ListedOut, SizesOut
 from cloudverge_metaserver.namespace.paths import PathOut, Paths
 from cloudverge_metaserver.upkeep.backups import complete_backups, is_on_one_disk
 from cloudverge_metaserver.upkeep.filehealth import FileHealth, HealthOut
@@ -21,6 +22,7 @@ from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_wire.openapi import problems
 
 INOS_PATTERN: Final = r"^[0-9]{1,18}(,[0-9]{1,18}){0,499}$"
+ENDINGS_PATTERN: Final = r"^([a-z0-9]{1,10}(,[a-z0-9]{1,10}){0,199})?$"
 COUNTED_WITHIN_S: Final = 1.5  # the first count of a large cluster takes longer than mounts wait
 _REFUSALS: Final = problems(401, 500, 503, 504)
 
@@ -93,13 +95,6 @@ def _add_space(router: APIRouter, paths: Paths, log: AuditLog) -> None:
         """Where inodes lie now; ``inos``: up to 500 numbers, with commas between them."""
         return PlacesOut(paths=await paths.places(_person(request), [int(ino) for ino in inos.split(",")]))
 
-    @router.get("/v1/search", responses=_REFUSALS | problems(400, 403))
-    async def search(
-        request: Request, name: Annotated[str, Query(min_length=1, max_length=255)]
-    ) -> PlacesOut:
-        """Files and folders whose name contains this text, up to 500."""
-        return PlacesOut(paths=await paths.search(_person(request), _raw(request, "name")))
-
     @router.get("/v1/log", responses=_REFUSALS | problems(400, 403, 404))
     async def show_log(
         request: Request,
@@ -109,6 +104,48 @@ def _add_space(router: APIRouter, paths: Paths, log: AuditLog) -> None:
         limit: Annotated[int, Query(ge=1, le=LIMIT_MAX)] = 100,
     ) -> LogOut:
         return await log.page(_person(request), Asked(InodeId(ino), below, before, limit))
+
+
+def make_finding_routes(finding: Finding) -> APIRouter:
+    """The lists for the page and for apps."""
+    router = APIRouter(tags=["people"], responses=_REFUSALS | problems(400, 403))
+
+    @router.get("/v1/search")
+    async def search(
+        request: Request, name: Annotated[str, Query(min_length=1, max_length=255)]
+    ) -> ListedOut:
+        """Up to 500 files and folders whose name contains each word, regardless of case and accents."""
+        return await finding.search(_person(request), _raw(request, "name"))
+
+    @router.get("/v1/newest")
+    async def newest(
+        request: Request,
+        limit: Annotated[int, Query(ge=1, le=LIMIT_MAX)] = 100,
+        after: Annotated[int, Query(ge=0, le=TIME_MAX_S)] = 0,
+        before: Annotated[int, Query(ge=0, le=TIME_MAX_S)] = TIME_MAX_S,
+        endings: Annotated[str, Query(pattern=ENDINGS_PATTERN)] = "",
+    ) -> ListedOut:
+        """The files that were changed last between two times in Unix seconds; ``endings``: such as jpg,png."""
+        return await finding.newest(
+            _person(request), limit, after, before, endings.split(",") if endings else []
+        )
+
+    @router.get("/v1/page", responses=problems(404))
+    async def page(
+        request: Request,
+        ino: Bytes64 = ROOT_INODE,
+        offset: Bytes64 = 0,
+        limit: Annotated[int, Query(ge=1, le=LIMIT_MAX)] = 100,
+    ) -> ListedOut:
+        """A part of a folder: its folders, then the rest, each in the order of the bytes of their names."""
+        return await finding.page(_person(request), ino, offset, limit)
+
+    @router.get("/v1/sizes")
+    async def sizes(request: Request, inos: Annotated[str, Query(pattern=INOS_PATTERN)]) -> SizesOut:
+        """The bytes below folders; ``inos``: up to 500 numbers, with commas between them."""
+        return await finding.sizes(_person(request), [int(ino) for ino in inos.split(",")])
+
+    return router
 
 
 def _person(request: Request) -> Identity:

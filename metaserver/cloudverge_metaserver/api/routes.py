@@ -16,10 +16,11 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.api.frameport import caller_of
 from cloudverge_metaserver.api.operatorroutes import CHECK, METRICS, MOUNTS, REPAIRS, make_operator_routes
-from cloudverge_metaserver.api.peopleroutes import make_people_routes
+from cloudverge_metaserver.api.peopleroutes import make_finding_routes, make_people_routes
 from cloudverge_metaserver.api.publicroutes import LINK, LINK_FILE, make_public_routes
 from cloudverge_metaserver.api.serverroutes import JOINED, REGISTER, StorageNode, make_server_routes
 from cloudverge_metaserver.audit.reader import AuditLog
+from cloudverge_metaserver.namespace.finding import Finding
 from cloudverge_metaserver.namespace.paths import Paths
 from cloudverge_metaserver.publiclinks.gateway import LinkGateway, absent_page
 from cloudverge_metaserver.upkeep.filehealth import FileHealth
@@ -47,6 +48,7 @@ class ForPeople:
     paths: Paths
     log: AuditLog
     health: FileHealth
+    finding: Finding
 
 
 def _may_pass(path: str, claims: object) -> bool:
@@ -118,6 +120,7 @@ def make_api(cluster: Cluster, people: ForPeople) -> FastAPI:
     api.include_router(make_server_routes(cluster))
     api.include_router(make_operator_routes(cluster))
     api.include_router(make_people_routes(cluster, people.paths, people.log, people.health))
+    api.include_router(make_finding_routes(people.finding))
     describe(
         api,
         public=(*PUBLIC, LINK, LINK_FILE),

@@ -12,17 +12,20 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from cloudverge_auth.tokens import Identity
+from cloudverge_metaserver.access.guestpast import visible_past
 from cloudverge_metaserver.access.subtree import readable
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.rows import chunk_places
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.past import enter
 from cloudverge_metaserver.database.rows import Connection, unpack_extents
 from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.extents import clip
 from cloudverge_protocol.ids import FILE_BYTES_MAX, ChunkId, InodeId, SpaceId, region_of
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.messages import Place, RangeTicket, Span
+from cloudverge_protocol.moments import moment_of, present
 
 SPANS_MAX: Final = 256
 RANGES_MAX: Final = 4_096  # of one request
@@ -63,6 +66,11 @@ class RangeTickets:
             extents = await _extents(
                 connection, identity.space, [span for span in wanted if span.ino in found]
             )
+            past = await visible_past(connection, identity, (span.ino for span in wanted))
+            extents += await _past_extents(
+                connection, identity.space, [each for each in wanted if each.ino in past]
+            )
+            del extents[RANGES_MAX:]
             chunks = list(dict.fromkeys(extent.chunk for extent in extents))
             located = await chunk_places(connection, identity.space, chunks)
         runs = runs_of(extents)
@@ -108,6 +116,16 @@ async def _extents(connection: Connection, space: SpaceId, spans: Sequence[Span]
             if len(found) >= RANGES_MAX:
                 return found[:RANGES_MAX]
     return found
+
+
+async def _past_extents(connection: Connection, space: SpaceId, spans: Sequence[Span]) -> list[Extent]:
+    """The same for the spans in the moment of the first one. The mount asks for the others again."""
+    moment = moment_of(spans[0].ino) if spans else 0
+    rows = await enter(connection, space, moment) if moment else None
+    own = [
+        Span(present(span.ino), span.offset, span.length) for span in spans if moment_of(span.ino) == moment
+    ]
+    return [] if rows is None else await _extents(rows, space, own)
 
 
 def runs_of(extents: Iterable[Extent]) -> dict[ChunkId, list[Range]]:

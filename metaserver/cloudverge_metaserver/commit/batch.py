@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import Admitted, admit, check_writer, is_limited, sharer_of
+from cloudverge_metaserver.access.guestpast import visible_past
 from cloudverge_metaserver.access.subtree import Confinement, Openers, confinement_of
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.chunks.durability import count_receipts
@@ -151,6 +152,8 @@ async def _commit(
         confinement = None
         if identity.is_confined:
             confinement = await confinement_of(connection, identity, admitted.session, ops)
+            sources = (op.like if type(op) is Create else getattr(op, "src", 0) for op in ops)
+            confinement.past = await visible_past(connection, identity, sources)
         try:
             await _load(connection, kept, ops)
         except TooMuch as error:

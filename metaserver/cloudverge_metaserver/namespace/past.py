@@ -1,7 +1,7 @@
 """Earlier states of a space: the moments that are kept, and inode numbers of the past.
 
 ``cloudverge_protocol/moments`` explains these numbers, and ``database/past`` reads the rows. Only owners and editors of
-the whole space may see the past. All others get the same answers as for files that do not exist.
+the whole space may see the moments. All others get the same answers as for files that do not exist.
 """
 
 from collections.abc import Iterable

@@ -41,11 +41,6 @@ _WALK: Final = """
     cross join lateral (select mode, size from meta.inodes where space = $1 and ino = w.ino offset 0) i
     order by w.depth
 """
-# Bytes that are not ASCII are compared as they are; upper and lower case are the same only for ASCII letters.
-_SEARCH: Final = """
-    select ino from meta.dentries
-    where space = $1 and position(lower(encode($2, 'escape')) in lower(encode(name, 'escape'))) > 0 limit $3
-"""
 FOUND_MAX: Final = 500
 _EPOCH: Final = "select membership_epoch from meta.spaces where space = $1"
 
@@ -84,13 +79,6 @@ class Paths:
         async with self._database.snapshot() as connection:
             await check_epoch(connection, identity)
             return await _paths_of(connection, identity, wanted)
-
-    async def search(self, identity: Identity, text: str) -> dict[int, str]:
-        """The paths of up to FOUND_MAX files and folders whose name contains ``text``."""
-        async with self._database.snapshot() as connection:
-            await check_epoch(connection, identity)
-            rows = await connection.fetch(_SEARCH, identity.space, os.fsencode(text), FOUND_MAX)
-            return await _paths_of(connection, identity, [row["ino"] for row in rows])
 
     async def find(self, identity: Identity, path: str) -> PathOut:
         """The file or folder at ``path``; raises Refused(NOT_FOUND)."""

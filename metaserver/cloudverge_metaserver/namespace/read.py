@@ -14,6 +14,7 @@ from cloudverge_metaserver.access.subtree import check_root, inside, readable
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
+from cloudverge_metaserver.namespace.guestreading import load_of, past_tree, with_past_rows
 from cloudverge_metaserver.namespace.listings import no_folder, tree, tree_at
 from cloudverge_metaserver.namespace.past import load_parts, names_past
 from cloudverge_metaserver.namespace.singlerows import load, load_moments
@@ -40,6 +41,8 @@ class Reading:
         async with self._database.snapshot() as connection:
             if 0 < moment <= DELETED and identity.sees_past:
                 return await tree_at(connection, message, moment)
+            if 0 < moment <= DELETED and identity.sees_own_past:
+                return await past_tree(connection, identity, message)
             if identity.is_confined:
                 message = await _within(connection, identity, message, scope)
             reply = await tree(connection, message)
@@ -62,8 +65,11 @@ class Reading:
             if not identity.is_confined:
                 return await load(connection, message)
             scope = Scope(identity.root)
-            message = await _load_within(connection, identity, _load_inward(message, scope))
-            return _load_outward(await load(connection, message), scope)
+            within = await _load_within(connection, identity, _load_inward(message, scope))
+            reply = _load_outward(await load(connection, within), scope)
+            if names_past(message) and identity.sees_own_past:
+                return await with_past_rows(connection, identity, message, reply)
+            return reply
 
 
 async def _within(connection: Connection, identity: Identity, message: Tree, scope: Scope) -> Tree:
@@ -94,14 +100,7 @@ async def _load_within(connection: Connection, identity: Identity, message: Load
         *(parent for parent, _ in message.dentries),
         *(ino for ino, _ in message.regions),
     }
-    found = await readable(connection, identity, named)
-    return replace(
-        message,
-        inodes=tuple(ino for ino in message.inodes if ino in found),
-        dentries=tuple(key for key in message.dentries if key[0] in found),
-        regions=tuple(key for key in message.regions if key[0] in found),
-        xattrs=tuple(ino for ino in message.xattrs if ino in found),
-    )
+    return load_of(message, await readable(connection, identity, named))
 
 
 def _load_outward(reply: LoadReply, scope: Scope) -> LoadReply:

@@ -1,4 +1,5 @@
-"""VERSIONS and TRASH: the kept versions of a file, and what was deleted. For callers who may see the past.
+"""VERSIONS and TRASH: the kept versions of a file, and what was deleted. For callers who may see the past, and
+for guests as far as ``guestpast`` allows.
 
 A row of the past is read in a moment in which it was true, or in the trash. The oplog tells who made a version, as far
 back as it goes.
@@ -9,18 +10,22 @@ from itertools import groupby, pairwise
 from typing import Final
 
 import asyncpg
+from msgspec.structs import replace
 
 from cloudverge_auth.tokens import Identity
-from cloudverge_metaserver.access.admission import check_past
+from cloudverge_metaserver.access.admission import check_past, check_space
+from cloudverge_metaserver.access.guestpast import deleted_inside, visible_past
+from cloudverge_metaserver.access.subtree import inside
+from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.database.authors import Authors, authors_of
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.places import places_of
-from cloudverge_metaserver.database.rows import INODE, INODE_FIELDS
+from cloudverge_metaserver.database.places import names_above
+from cloudverge_metaserver.database.rows import INODE, INODE_FIELDS, Connection
 from cloudverge_metaserver.namespace.past import inode_then
-from cloudverge_protocol.ids import ID_MAX
+from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Deleted, Trash, TrashReply, Version, Versions, VersionsReply
-from cloudverge_protocol.moments import DELETED, present
+from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.retention import retention_of
 
 ROWS_MAX: Final = 5_000
@@ -119,22 +124,31 @@ class PastFiles:
 
     async def versions(self, identity: Identity, message: Versions) -> VersionsReply:
         """The kept versions of a name; raises Refused(NOT_FOUND) if the caller may not see them."""
-        check_past(identity, message.space)
+        _check(identity, message.space)
+        parent = Scope(identity.root).inward(message.parent)
         async with self._database.snapshot() as connection:
-            rows = await connection.fetch(_VERSIONS, message.space, message.parent, message.name)
+            rows = await connection.fetch(_VERSIONS, message.space, parent, message.name)
             authors = await authors_of(connection, message.space, identity.name)
             kept = [row for row in rows if row["is_now"] or row["deleted"] or row["number"]]
+            if identity.is_confined:
+                kept = await _versions_inside(connection, identity, parent, kept)
             alike = {one["ino"] for one, other in pairwise(kept) if _contents(one) == _contents(other)}
             changes = {row[0]: row[1] for row in await connection.fetch(_CHANGES, message.space, list(alike))}
 
         def state(row: asyncpg.Record) -> tuple[int, ...]:
             return *_contents(row), bisect_right(changes.get(row["ino"], ()), row["version"])
 
-        return VersionsReply(tuple(_version(list(same), authors) for _, same in groupby(kept, state)))
+        versions = (_version(list(same), authors) for _, same in groupby(kept, state))
+        return VersionsReply(
+            tuple(_for_guest(each, identity) if identity.is_confined else each for each in versions)
+        )
 
     async def trash(self, identity: Identity, message: Trash) -> TrashReply:
         """The deleted files and folders; raises Refused(NOT_FOUND) if the caller may not see them."""
-        check_past(identity, message.space)
+        _check(identity, message.space)
+        scope = Scope(identity.root)
+        if message.links and identity.is_confined:  # these files may lie outside
+            return TrashReply((), True)
         async with self._database.snapshot() as connection:
             if message.links:
                 rows = await connection.fetch(_LINKS, message.space, present(message.folder))
@@ -142,23 +156,70 @@ class PastFiles:
                     (), len(rows) < LINKS_MAX, links=tuple((row[0], row[1], row[2]) for row in rows)
                 )
             query = _IN_FOLDER if message.folder else _EVERYWHERE
-            rows = await connection.fetch(query, message.space, message.folder)
+            rows = await connection.fetch(query, message.space, scope.inward(message.folder))
+            is_complete = len(rows) < TRASH_MAX
             authors = await authors_of(connection, message.space, identity.name)
             kept_s = retention_of(await connection.fetchval(_POLICY, message.space) or self._policy).trash_s
-            places = await places_of(connection, message.space, list({row["folder"] for row in rows}))
+            if identity.is_confined:
+                rows = await _trash_inside(connection, identity, rows)
+            folders = await names_above(
+                connection, message.space, list({row["folder"] for row in rows}), scope.root
+            )
         deleted = tuple(
             Deleted(
-                row["folder"],
+                scope.outward(row["folder"]),
                 row["name"],
                 inode_then(Inode(*row[:_COLUMNS]), DELETED),
                 row["ended_s"],
                 row["ended_s"] + kept_s,
                 row["user_name"] or "",
-                authors.label(row["user_name"] or "", row["device_name"] or ""),
+                ""
+                if identity.is_confined
+                else authors.label(row["user_name"] or "", row["device_name"] or ""),
             )
             for row in rows
         )
-        return TrashReply(deleted, len(rows) < TRASH_MAX, places)
+        places = tuple((scope.outward(ino), b"/".join(names)) for ino, names in folders.items())
+        return TrashReply(deleted, is_complete, places)
+
+
+def _check(identity: Identity, space: SpaceId) -> None:
+    (check_space if identity.sees_own_past else check_past)(identity, space)
+
+
+async def _trash_inside(
+    connection: Connection, identity: Identity, rows: list[asyncpg.Record]
+) -> list[asyncpg.Record]:
+    """What was deleted inside since the grant, from folders that are still inside."""
+    folders = await inside(connection, identity.space, identity.root, (row["folder"] for row in rows))
+    rows = [row for row in rows if row["folder"] in folders]
+    deleted = await deleted_inside(connection, identity, (row["ino"] for row in rows))
+    return [row for row in rows if (row["ino"], row["folder"]) in deleted]
+
+
+async def _versions_inside(
+    connection: Connection, identity: Identity, parent: InodeId, rows: list[asyncpg.Record]
+) -> list[asyncpg.Record]:
+    """The versions that lay in this folder while that was inside, since the grant."""
+    is_inside = bool(await inside(connection, identity.space, identity.root, [parent]))
+    deleted = await deleted_inside(connection, identity, (row["ino"] for row in rows if row["deleted"]))
+    earlier = [row for row in rows if not (row["is_now"] or row["deleted"])]
+    asked = (at_moment(ino, row["number"]) for row in earlier for ino in (row["ino"], parent))
+    seen = await visible_past(connection, identity, asked)
+
+    def is_visible(row: asyncpg.Record) -> bool:
+        if row["is_now"] or row["deleted"]:
+            return is_inside if row["is_now"] else (row["ino"], parent) in deleted
+        return {at_moment(row["ino"], row["number"]), at_moment(parent, row["number"])} <= seen
+
+    return list(filter(is_visible, rows))
+
+
+def _for_guest(version: Version, identity: Identity) -> Version:
+    inode = version.inode if moment_of(version.inode.ino) else Scope(identity.root).inode(version.inode)
+    return replace(
+        version, inode=inode, user=version.user if version.at_s >= identity.since else "", device=""
+    )
 
 
 def _contents(row: asyncpg.Record) -> tuple[int, ...]:

@@ -22,13 +22,13 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from cloudverge_metaserver.access.authserver import Authority, OpenedLink
-from cloudverge_metaserver.publiclinks.cookie import LIFE_S, LinkCookies
 from cloudverge_metaserver.publiclinks.filereader import Contents
 from cloudverge_metaserver.publiclinks.pages import (
     ABSENT,
     HEADERS,
     disposition,
     file_page,
+    is_picture,
     password_page,
     shown_name,
     trouble_page,
@@ -39,6 +39,7 @@ from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_wire.httperrors import status_of
 from cloudverge_wire.httpranges import Part, etag_of, part_of
+from cloudverge_wire.linkcookie import LIFE_S, LinkCookies
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
@@ -83,7 +84,7 @@ class LinkGateway:
             if error.code == Code.FORBIDDEN:
                 return _html(200, password_page(secret))
             return _trouble(error)
-        return _html(200, file_page(secret, shown_name(link.name), inode.size))
+        return _html(200, file_page(secret, shown_name(link.name), inode.size, is_shown=_is_shown(link)))
 
     async def unlock(self, request: Request, secret: str) -> Response:
         """Check the password from the form. If it is correct, return to the page."""
@@ -131,7 +132,8 @@ class LinkGateway:
         told = _about(link, inode, etag, part)
         if request.method == "HEAD" or part.status not in (200, 206):
             return Response(status_code=part.status, headers=told)
-        if part.start == 0 or not self._has_begun(link, request):
+        is_look = "shown" in request.query_params and _is_shown(link)
+        if not is_look and (part.start == 0 or not self._has_begun(link, request)):
             await self._open(request, secret, self._password(request, secret), count=True)
         self._note_begun(link, request)
         pieces = self._contents.read(link.space, inode, part.start, part.end)
@@ -181,6 +183,11 @@ class LinkGateway:
     def _password(self, request: Request, secret: str) -> str:
         by_header = _password_of_header(request.headers.get("authorization", ""))
         return by_header or self._cookies.password_in(request.cookies.get(COOKIE, ""), secret, time.time())
+
+
+def _is_shown(link: OpenedLink) -> bool:
+    """Whether the page has the picture itself. That counts as no download, so it would defeat a limit."""
+    return is_picture(link.name) and not link.is_limited
 
 
 def _address_of(request: Request) -> str:

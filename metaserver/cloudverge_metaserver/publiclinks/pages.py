@@ -18,6 +18,7 @@ _STYLE: Final = (
     "border-radius:.3rem;background:#0b57a4;color:#fff;text-decoration:none}"
     "a:focus,button:focus,input:focus{outline:3px solid #e08a00;outline-offset:2px}"
     "input{font:inherit;padding:.4rem;border:2px solid #555;border-radius:.3rem}label{display:block}"
+    "img{max-width:100%}"
     "@media(prefers-color-scheme:dark){body{color:#eee;background:#181818}}"
 )
 _HASH: Final = base64.b64encode(hashlib.sha256(_STYLE.encode()).digest()).decode()
@@ -25,7 +26,7 @@ _UNITS: Final = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
 HEADERS: Final = {
     "Content-Security-Policy": (
-        f"default-src 'none'; style-src 'sha256-{_HASH}'; form-action 'self'; base-uri 'none'; "
+        f"default-src 'none'; style-src 'sha256-{_HASH}'; img-src 'self'; form-action 'self'; base-uri 'none'; "
         "frame-ancestors 'none'"
     ),
     "Referrer-Policy": "no-referrer",
@@ -46,12 +47,18 @@ def _page(title: str, body: str) -> bytes:
     ).encode(errors="replace")
 
 
-def file_page(secret: str, name: str, size_bytes: int) -> bytes:
-    """The page of a link: the file's name and size, and the download button."""
+def is_picture(name: str) -> bool:
+    """Whether all browsers show this file as a picture, and run nothing in it."""
+    return name.lower().endswith((".jpg", ".jpeg", ".png", ".gif", ".webp", ".avif"))
+
+
+def file_page(secret: str, name: str, size_bytes: int, *, is_shown: bool = False) -> bytes:
+    """The page of a link: the file's name and size, and the download button. ``is_shown``: with the picture."""
+    picture = f'\n<img src="/l/{quote(secret)}/file?shown" alt="{escape(name)}">' if is_shown else ""
     return _page(
         name,
         f"<h1>{escape(name)}</h1>\n<p>{escape(size_text(size_bytes))}</p>\n"
-        f'<p><a href="/l/{quote(secret)}/file" download>Download</a></p>',
+        f'<p><a href="/l/{quote(secret)}/file" download>Download</a></p>{picture}',
     )
 
 

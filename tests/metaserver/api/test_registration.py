@@ -82,7 +82,9 @@ async def http(world) -> AsyncIterator[httpx.AsyncClient]:
         consistency=Mock(),
         certify=_certify,
     )
-    nobody: Any = SimpleNamespace(gateway=None, revocations=None, paths=None, log=None, health=None)
+    nobody: Any = SimpleNamespace(
+        gateway=None, revocations=None, paths=None, log=None, health=None, finding=None
+    )
     transport = httpx.ASGITransport(make_app(cluster, nobody))
     headers = {"authorization": f"Bearer {JOIN_TOKEN}"}
     async with httpx.AsyncClient(transport=transport, base_url="http://meta", headers=headers) as client:

@@ -1,0 +1,74 @@
+"""Decides which earlier states a guest may see and restore: those that lay in the granted folder since the grant.
+
+The history has gaps between its moments. Where it cannot prove that a state lay inside, the guest does not see it.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from cloudverge_auth.tokens import Identity
+from cloudverge_metaserver.access.subtree import inside
+from cloudverge_metaserver.database.past import enter
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
+
+MOMENTS_MAX: Final = 200  # in one request; each takes a few statements
+
+# The state began after the grant, or it was the present one then.
+_IS_SINCE: Final = """
+    select m.at >= to_timestamp($3) or m.seq = (select seq from meta.spaces where space = $1) or exists (
+        select from meta.oplog where space = $1 and seq = m.seq + 1 and at >= to_timestamp($3)
+    ) from meta.moments m where space = $1 and number = $2
+"""
+# The name with which a file was deleted, and then the folders above it as they were just before. A name that is older
+# than the file's last state was a hard link: the file may have changed elsewhere afterwards.
+_DELETED_INSIDE: Final = """
+    with recursive up(ino, folder, at, seq) as (
+        select k.ino, d.parent, d.parent, d.until - 1 from unnest($2::bigint[]) k(ino)
+        cross join lateral (
+            select version from meta.past_inodes where space = $1 and ino = k.ino and deleted
+            order by until desc limit 1
+        ) i
+        cross join lateral (select * from meta.past_dentries where space + 0 = $1 and ino + 0 = k.ino offset 0) d
+        where d.deleted and d.until > i.version and d.ended_at >= to_timestamp($4)
+        union
+        select u.ino, u.folder, d.parent, u.seq from up u cross join lateral (
+            (select parent, version, u.seq + 1 as until from meta.dentries
+                where space + 0 = $1 and ino + 0 = u.at offset 0)
+            union all
+            (select parent, version, until from meta.past_dentries where space + 0 = $1 and ino + 0 = u.at offset 0)
+        ) d where u.at <> $3 and d.version <= u.seq and d.until > u.seq
+    )
+    select ino, folder from up where at = $3
+"""
+
+
+async def deleted_inside(
+    connection: Connection, identity: Identity, inos: Iterable[int]
+) -> set[tuple[InodeId, InodeId]]:
+    """Those of these files that were deleted inside since the grant, each with the folder that had it."""
+    wanted = list(set(map(present, inos)))
+    if not wanted or not identity.sees_own_past:
+        return set()
+    rows = await connection.fetch(_DELETED_INSIDE, identity.space, wanted, identity.root, identity.since)
+    return {(row[0], row[1]) for row in rows}
+
+
+async def visible_past(connection: Connection, identity: Identity, inos: Iterable[int]) -> set[InodeId]:
+    """Those of these inodes of the past that the guest may see. Needs a transaction, and changes its moment."""
+    by_moment: dict[int, list[InodeId]] = {}
+    for ino in inos if identity.sees_own_past else ():
+        if 0 < moment_of(ino) <= DELETED:
+            by_moment.setdefault(moment_of(ino), []).append(present(ino))
+    found: set[InodeId] = set()
+    for moment, wanted in list(by_moment.items())[:MOMENTS_MAX]:
+        seen: set[InodeId] = set()
+        if moment == DELETED:
+            seen = {ino for ino, _ in await deleted_inside(connection, identity, wanted)}
+        elif await connection.fetchval(_IS_SINCE, identity.space, moment, identity.since) and (
+            rows := await enter(connection, identity.space, moment)
+        ):
+            seen = await inside(rows, identity.space, identity.root, wanted)
+        found.update(at_moment(ino, moment) for ino in seen)
+    return found

@@ -1,0 +1,211 @@
+"""Lists for the page and for apps: files by words or by time, a part of a large folder, and the sizes of folders.
+
+All are of the committed namespace, and of what lies below the caller's root.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+import asyncpg
+import pydantic
+
+from cloudverge_auth.tokens import Identity
+from cloudverge_metaserver.access.subtree import inside
+from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.places import names_above
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_metaserver.namespace.nameindex import NameIndex, folded_name, grams_of
+from cloudverge_metaserver.namespace.paths import (
+    FOUND_MAX,
+    check_epoch,
+    name_text,
+    no_path,
+    real_ino,
+    shown_ino,
+)
+from cloudverge_protocol.ids import ROOT_INODE
+from cloudverge_protocol.typed import words_of
+
+CANDIDATES_MAX: Final = 50_000  # in the whole space, among which those of a shared folder are looked for
+WALKED_MAX: Final = 100_000  # names, for the sizes of one request
+WALKED_MIN: Final = 500  # for each folder
+TIME_MAX_S: Final = 9_000_000_000  # its nanoseconds fit into 64 bits
+
+_COLUMNS: Final = "d.parent, d.name, i.ino, i.mode, i.size, i.mtime_ns, i.ctime_ns"
+_INODE: Final = "cross join lateral (select * from meta.inodes where space = $1 and ino = d.ino offset 0) i"
+_HAS_WORDS: Final = "not exists (select from unnest($2::bytea[]) w where position(w in {}) = 0)"
+_INDEXED: Final = f"""
+    select {_COLUMNS} from meta.name_index n cross join lateral (
+        select * from meta.dentries where space = $1 and parent = n.parent and name = n.name offset 0
+    ) d {_INODE} where {{}} and {_HAS_WORDS.format("n.folded")} limit $3
+"""  # noqa: S608  # our own texts
+_BY_GRAMS: Final = _INDEXED.format("n.space + 0 = $1 and n.grams @> $4::bigint[]")
+_BY_SHORT_WORDS: Final = _INDEXED.format("n.space = $1")
+# While the index is built. Upper and lower case are the same only for ASCII letters.
+_UNINDEXED: Final = f"""
+    select {_COLUMNS} from meta.dentries d {_INODE} where d.space = $1 and not exists (
+        select from unnest($2::bytea[]) w
+        where position(lower(encode(w, 'escape')) in lower(encode(d.name, 'escape'))) = 0
+    ) limit $3
+"""  # noqa: S608
+_NEWEST: Final = f"""
+    select {_COLUMNS} from (
+        select * from meta.inodes where space = $1 and mode & 61440 = 32768 and mtime_ns >= $2 and mtime_ns < $3
+        order by mtime_ns desc offset 0
+    ) i cross join lateral (
+        select * from meta.dentries
+        where space + 0 = $1 and ino + 0 = i.ino and lower(encode(name, 'escape')) ~ $4 offset 0
+    ) d limit $5
+"""  # noqa: S608
+_SUBFOLDERS: Final = (
+    "select nlink - 2 from meta.inodes where space = $1 and ino = $2 and mode & 61440 = 16384"
+)
+_PAGE: Final = f"""
+    select {_COLUMNS} from (
+        select * from meta.dentries where space = $1 and parent = $2 and (kind = 16384) = $3
+        order by name offset $4 limit $5
+    ) d {_INODE} order by d.name
+"""  # noqa: S608
+_SIZES: Final = f"""
+    select k.ino, (
+        with recursive below(ino, kind) as (
+            select k.ino, 16384
+            union all
+            select d.ino, d.kind from below b cross join lateral (
+                select ino, kind from meta.dentries where space = $1 and parent = b.ino offset 0
+            ) d where b.kind = 16384
+        )
+        select least(coalesce(sum(i.size), 0), 1e18)::bigint from (select * from below limit $3) d {_INODE}
+        where d.kind = 32768
+    ) from unnest($2::bigint[]) k(ino)
+"""  # noqa: S608
+
+
+class ListedFile(pydantic.BaseModel):
+    """A file or folder. ``path_hex``: the bytes of its path, or in a folder's list those of its name."""
+
+    ino: int
+    path_hex: str
+    mode: int
+    size: int
+    mtime_ns: int
+    ctime_ns: int
+
+
+class ListedOut(pydantic.BaseModel):
+    """``is_complete``: no other file matches. ``paths``: those of ``files`` as text, by inode."""
+
+    files: list[ListedFile]
+    is_complete: bool
+    paths: dict[int, str]
+
+
+class SizesOut(pydantic.BaseModel):
+    """The bytes below folders, by inode. Of a very large folder, only a part is counted."""
+
+    sizes: dict[int, int]
+
+
+class Finding:
+    """The handlers."""
+
+    def __init__(self, database: Database, index: NameIndex) -> None:
+        self._database, self._index = database, index
+
+    async def search(self, identity: Identity, text: str) -> ListedOut:
+        """Up to FOUND_MAX files and folders whose name contains each word of ``text``."""
+        space, most = identity.space, _candidates(identity, FOUND_MAX)
+        words = [each.encode(errors="surrogateescape") for each in words_of(text)]
+        words = words or [folded_name(text.encode(errors="surrogateescape"))]
+        async with self._database.connection() as connection:
+            await check_epoch(connection, identity)
+        is_indexed = await self._index.catch_up(space)
+        async with self._database.snapshot() as connection:
+            rows = []
+            if not is_indexed:
+                typed = text.encode(errors="surrogateescape").split()
+                rows = await connection.fetch(_UNINDEXED, space, typed or words, most)
+            if grams := grams_of(space, words):
+                await connection.execute(
+                    "set local enable_bitmapscan = on"
+                )  # the only way to read this index
+                rows += await connection.fetch(_BY_GRAMS, space, words, most, grams)
+                await connection.execute("set local enable_bitmapscan = off")
+            else:
+                rows += await connection.fetch(_BY_SHORT_WORDS, space, words, most)
+            return await _placed(connection, identity, rows, FOUND_MAX, is_indexed and len(rows) < most)
+
+    async def newest(
+        self, identity: Identity, limit: int, after_s: int, before_s: int, endings: Sequence[str]
+    ) -> ListedOut:
+        """The files that were changed last, from ``after_s`` until before ``before_s``. Reads all inodes of a space."""
+        pattern, most = rf"\.({'|'.join(endings)})$" if endings else "", _candidates(identity, limit)
+        async with self._database.snapshot() as connection:
+            await check_epoch(connection, identity)
+            rows = await connection.fetch(
+                _NEWEST, identity.space, after_s * 10**9, before_s * 10**9, pattern, most
+            )
+            return await _placed(connection, identity, rows, limit, len(rows) < most)
+
+    async def page(self, identity: Identity, ino: int, offset: int, limit: int) -> ListedOut:
+        """A part of a folder: its folders, then the rest, each in the order of the bytes of their names."""
+        space, folder, rows = identity.space, real_ino(identity, ino), []
+        async with self._database.snapshot() as connection:
+            await check_epoch(connection, identity)
+            folders = await connection.fetchval(_SUBFOLDERS, space, folder)
+            if folders is None or not await inside(connection, space, identity.root, [folder]):
+                raise no_path()
+            if offset < folders:
+                rows = await connection.fetch(
+                    _PAGE, space, folder, True, offset, min(limit, folders - offset)
+                )
+            rows += await connection.fetch(
+                _PAGE, space, folder, False, max(0, offset - folders), limit - len(rows)
+            )
+        return ListedOut(
+            files=[_file(row, row["name"]) for row in rows], is_complete=len(rows) < limit, paths={}
+        )
+
+    async def sizes(self, identity: Identity, inos: Sequence[int]) -> SizesOut:
+        """The bytes of the files below each of these folders."""
+        async with self._database.snapshot() as connection:
+            await check_epoch(connection, identity)
+            found = await inside(
+                connection, identity.space, identity.root, (real_ino(identity, each) for each in inos)
+            )
+            most = max(WALKED_MIN, WALKED_MAX // max(1, len(found)))
+            rows = await connection.fetch(_SIZES, identity.space, list(found), most)
+        return SizesOut(sizes={shown_ino(identity, ino): size for ino, size in rows})
+
+
+def _candidates(identity: Identity, wanted: int) -> int:
+    return wanted + 1 if identity.root == ROOT_INODE else CANDIDATES_MAX
+
+
+async def _placed(
+    connection: Connection, identity: Identity, rows: list[asyncpg.Record], limit: int, is_complete: bool
+) -> ListedOut:
+    """The first rows that lie below the caller's root, with their paths."""
+    folders: dict[int, list[bytes] | None] = {}
+    found: dict[bytes, asyncpg.Record] = {}
+    for start in range(0, len(rows), FOUND_MAX):
+        part = rows[start : start + FOUND_MAX]
+        if new := list({row["parent"] for row in part} - folders.keys()):
+            above = await names_above(connection, identity.space, new, identity.root)
+            folders |= {ino: above.get(ino) for ino in new}
+        for row in part:
+            if (names := folders[row["parent"]]) is not None:
+                found[b"/".join((*names, row["name"]))] = row
+        if len(found) > limit:
+            break
+    first = list(found.items())[:limit]
+    return ListedOut(
+        files=[_file(row, path) for path, row in first],
+        is_complete=is_complete and len(found) <= limit,
+        paths={row["ino"]: name_text(path) for path, row in first},
+    )
+
+
+def _file(row: asyncpg.Record, path: bytes) -> ListedFile:
+    values = {key: row[key] for key in ("ino", "mode", "size", "mtime_ns", "ctime_ns")}
+    return ListedFile(path_hex=path.hex(), **values)

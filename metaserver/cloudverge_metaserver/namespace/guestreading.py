@@ -1,0 +1,90 @@
+"""TREE and LOAD of the past for guests. ``guestpast`` decides, and all else looks as if it did not exist.
+
+Inodes of the past keep their real numbers for guests, because none of them stands for the root.
+"""
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from cloudverge_auth.tokens import Identity
+from cloudverge_metaserver.access.guestpast import deleted_inside, visible_past
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_metaserver.namespace.listings import no_folder, tree_at
+from cloudverge_metaserver.namespace.past import load_parts
+from cloudverge_metaserver.namespace.singlerows import load_moments
+from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.inodes import Dentry
+from cloudverge_protocol.messages import Load, LoadReply, Tree, TreeReply
+from cloudverge_protocol.moments import DELETED, moment_of, present
+
+
+async def past_tree(connection: Connection, identity: Identity, message: Tree) -> TreeReply:
+    """A page of one folder of the past; raises Refused(NOT_FOUND)."""
+    if not await visible_past(connection, identity, [message.ino]):
+        raise no_folder()
+    page = replace(message, deep=False, more=())
+    while True:
+        reply = await tree_at(connection, page, moment_of(message.ino))
+        folder = reply.folders[0]
+        dentries = await _shown(connection, identity, folder.dentries)
+        if dentries or folder.complete:
+            break
+        page = replace(page, cursor=folder.dentries[-1].dentry)
+    seen = {message.ino, *(each.ino for each in dentries)}
+    return TreeReply(
+        reply.seq,
+        (replace(folder, after=message.cursor, dentries=dentries),),
+        tuple(each for each in reply.inodes if each.ino in seen),
+        tuple(each for each in reply.extents if each[0] in seen),
+        tuple(each for each in reply.with_xattrs if each in seen),
+        tuple(each for each in reply.many_extents if each in seen),
+    )
+
+
+async def with_past_rows(
+    connection: Connection, identity: Identity, message: Load, reply: LoadReply
+) -> LoadReply:
+    """``reply``, which has the rows of the present, and those of the past."""
+    keys = (*message.dentries, *message.regions)
+    seen = await visible_past(
+        connection, identity, (*message.inodes, *message.xattrs, *(key[0] for key in keys))
+    )
+    past = await load_moments(connection, load_parts(load_of(message, seen)))
+    dentries = await _shown(connection, identity, past.dentries)
+    seen.update(each.ino for each in dentries)
+    return LoadReply(
+        reply.seq,
+        (*reply.inodes, *(each for each in past.inodes if each.ino in seen)),
+        (*reply.dentries, *dentries),
+        (*reply.regions, *(each for each in past.regions if each[0] in seen)),
+        (*reply.xattrs, *past.xattrs),
+    )
+
+
+def load_of(message: Load, inos: set[InodeId]) -> Load:
+    """The part of a request that is about these inodes."""
+    return replace(
+        message,
+        inodes=tuple(ino for ino in message.inodes if ino in inos),
+        dentries=tuple(key for key in message.dentries if key[0] in inos),
+        regions=tuple(key for key in message.regions if key[0] in inos),
+        xattrs=tuple(ino for ino in message.xattrs if ino in inos),
+    )
+
+
+async def _shown(
+    connection: Connection, identity: Identity, dentries: Iterable[Dentry]
+) -> tuple[Dentry, ...]:
+    """The names in visible folders. In the trash, a folder also has what it lost before the grant, or elsewhere."""
+    dentries = tuple(dentries)
+    deleted = await deleted_inside(connection, identity, (each.ino for each in dentries if _is_deleted(each)))
+    return tuple(
+        each
+        for each in dentries
+        if not _is_deleted(each) or (present(each.ino), present(each.parent)) in deleted
+    )
+
+
+def _is_deleted(dentry: Dentry) -> bool:
+    return moment_of(dentry.ino) == DELETED
