@@ -4,7 +4,7 @@ Reading order:
 
 - mounting: commandline, cvmount, cvumount, occupants, mounthelper, autostart, systemdunits;
 - status: status, verdict (chooses the first line of ``cv status``), conflicts, doctor, terminal;
-- what stays on this device: pins; earlier states: past; the page in a browser: web, thumbnails;
+- what stays on this device: pins; earlier states: past; search; the page in a browser: web, thumbnails;
 - accounts and rights: signin, devices, spaces, sharing, explain, admin;
 - their shared parts: flags, inmount, paths, grantedpaths, prompts, trust, tables.
 """

@@ -14,8 +14,10 @@ from cloudverge_cli.commands.tables import say, show, show_json
 from cloudverge_client.account.answers import Deletion, Invite, UserAccount
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import Body, People
+from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.units import parse_count, parse_size, parse_when, quota_in_words, show_when
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.typed import user_of
 
 GENERATED_BYTES: Final = 12  # of a generated password: 16 characters
 
@@ -23,7 +25,7 @@ admin = typer.Typer(
     help="Administer a cluster: users, quotas, invitations, who may sign up.", no_args_is_help=True
 )
 users = typer.Typer(
-    help="List, delete and restore users; change their rights and passwords.", no_args_is_help=True
+    help="List, create, delete and restore users; change their rights and passwords.", no_args_is_help=True
 )
 quotas = typer.Typer(help="Set the quota of a user or a space.", no_args_is_help=True)
 invites = typer.Typer(help="Make, list and revoke invitations.", no_args_is_help=True)
@@ -31,7 +33,7 @@ admin.add_typer(users, name="user")
 admin.add_typer(quotas, name="quota")
 admin.add_typer(invites, name="invite")
 
-Account = Annotated[str, typer.Argument(metavar="NAME", help="The user's name.")]
+Account = Annotated[str, typer.Argument(metavar="NAME", help="The user's name.", callback=user_of)]
 Bytes = Annotated[
     str,
     typer.Option("--bytes", metavar="SIZE", help="A size such as 500M or 10G, or none.", show_default=False),
@@ -168,6 +170,24 @@ def _standing_of(account: UserAccount) -> str:
     return ", ".join(told + (["disabled"] if account.disabled else []))
 
 
+@users.command("create")
+def create_user(
+    name: Account,
+    password_stdin: PasswordStdin = False,
+    server: Server = "",
+    cluster: Cluster = None,
+    user: User = "",
+) -> None:
+    """Create an account with a password that you choose, also while sign-ups are closed."""
+    password = prompts.password(f"password for {name}", from_stdin=password_stdin, twice=True)
+
+    async def ask(people: People) -> None:
+        await people.create_user(name, password)
+        typer.echo(f"{name} is created, and can sign in with this password")
+
+    run(wish_of(server, cluster, user), ask)
+
+
 @users.command("disable")
 def disable(name: Account, server: Server = "", cluster: Cluster = None, user: User = "") -> None:
     """Sign a user out everywhere and refuse new sign-ins. The user's grants and links end, too."""
@@ -294,7 +314,8 @@ def quota_of_user(
     user: User = "",
 ) -> None:
     """Set a limit for all spaces that a user owns together."""
-    _change(name, _quota(size, files), f"the quota of {name} is set", server, cluster, user)
+    changes = _quota(size, files)
+    _change(name, changes, f"the quota of {name} is set: {_understood(changes)}", server, cluster, user)
 
 
 @quotas.command("space")
@@ -311,9 +332,15 @@ def quota_of_space(
 
     async def ask(people: People) -> None:
         await people.change_space(number, changes)
-        typer.echo(f"the quota of space {number} is set")
+        typer.echo(f"the quota of space {number} is set: {_understood(changes)}")
 
     run(wish_of(server, cluster, user), ask)
+
+
+def _understood(changes: Body) -> str:
+    size, count = changes.get("quota_bytes"), changes.get("quota_inodes")
+    told = [size_in_words(size) if size else "any size"] if isinstance(size, int) else []
+    return ", ".join(told + ([f"{count or 'any number of'} files"] if count is not None else []))
 
 
 def _quota(size: str, files: str) -> Body:
@@ -333,14 +360,18 @@ def create_invite(
     as_json: AsJson = False,
 ) -> None:
     """Make a one-time invitation; it is shown once."""
-    body: Body = {"admin": for_admin} | ({"until": parse_when(until, time.time())} if until else {})
+    end_s = parse_when(until, time.time()) if until else 0
+    body: Body = {"admin": for_admin} | ({"until": end_s} if end_s else {})
 
     async def ask(people: People) -> None:
         made = await people.invite(body)
         if as_json:
             show_json(made)
         else:
-            say(f"invitation {made.id}, shown this once; cv signup asks for it, or takes --invite-file")
+            end = f" until {show_when(end_s)}" if end_s else ""
+            say(f"invitation {made.id}{end}, shown this once; cv signup asks for it, or takes --invite-file")
+            if page := await people.web_url():
+                say(f"for a browser: {page}/sign-up?invite={made.invite}")
             typer.echo(made.invite)
 
     run(wish_of(server, cluster, user), ask)

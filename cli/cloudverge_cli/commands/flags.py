@@ -31,7 +31,7 @@ Until = Annotated[
     typer.Option(
         "--until",
         metavar="WHEN",
-        help="When it ends, such as 7d, 12h, 2027-01-01 or 2027-01-01T18:00.",
+        help="When it ends, such as 7d, 12h, tomorrow or 2027-01-01 18:00.",
         show_default=False,
     ),
 ]

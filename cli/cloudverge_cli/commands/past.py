@@ -5,12 +5,13 @@ The running mount does the work (``process/pastrequests``), so PATH must be in a
 
 import contextlib
 import os
+import re
 import shlex
 import sys
 import time
 from itertools import pairwise
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import typer
 
@@ -28,10 +29,13 @@ from cloudverge_client.words.units import parse_past, show_state, show_when
 from cloudverge_mount.kernel.mounttable import resolve
 from cloudverge_mount.process.runningmounts import all_mounts
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.retention import stored_form
 
 SHOWN = 20
 MILLISECOND_S = 0.001
 SKEW_S = 5.0  # listed times are by the clock of the servers, which may be ahead
+
+_WHOLE_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d[ T_]\d\d[:-]\d\d|\d{9}")  # as the lists have them
 
 AnyPath = Annotated[
     Path, typer.Argument(metavar="PATH", help="A path in a mount. It need not exist any more.")
@@ -42,14 +46,18 @@ Folder = Annotated[Path, typer.Argument(metavar="PATH", help="A folder in a moun
 def _state(text: str, key: str) -> dict[str, object]:
     """The arguments for WHEN. Times are in the zone of this command. Only the mount knows names, which come first."""
     try:
-        return {"name": text, key: parse_past(text, time.time(), SKEW_S)}
+        at_s = parse_past(text, time.time(), SKEW_S)
     except Refused as error:
         return {"name": text, "no_time": error.message}
+    if not _WHOLE_TIME.match(text):
+        say(f"{text} is {show_when(at_s)}")
+    return {"name": text, key: at_s}
 
 
 def _times(path: Path, versions: list[dict[str, Any]]) -> dict[float, str]:
     """For the beginning of each version, a time that ``--at`` takes for it."""
-    taken = {each["name"] for each in ask_about(path, "snapshot")["snapshots"]}
+    is_guest = located(path)[0].grant is not None
+    taken = set() if is_guest else {each["name"] for each in ask_about(path, "snapshot")["snapshots"]}
     times = sorted({row[key] for row in versions for key in ("at", "deleted_at") if row[key]})
     return {at_s: show_state(at_s, end_s, taken) for at_s, end_s in pairwise([*times, time.time()])}
 
@@ -320,7 +328,7 @@ def retention(
     weekly and monthly. trash=7d keeps deleted files for 7 days, whatever the other rules say. Rules that you do
     not name stay as they are.
     """
-    place = path or _only_mount()
+    place, policy = path or _only_mount(), stored_form(policy)
     if policy:
         plan = ask_about(place, "retention", policy=policy, dry_run=True)
         if plan.get("lost_states") or plan.get("lost_trash"):

@@ -1,12 +1,19 @@
 """Asks the user for secrets and confirmations. Secrets come from a terminal, stdin or a file, never from argv."""
 
+import contextlib
 import getpass
+import io
 import sys
+from collections.abc import Awaitable, Callable
 from pathlib import Path
+from typing import Final
 
 from cloudverge_client.account.credentials import SECRET_BYTES_MAX
 from cloudverge_client.account.credentials import secret_in as secret_in
-from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.errors import Code, Denied, Refused
+from cloudverge_protocol.typed import encoding_of
+
+MARK: Final = "\ufeff"
 
 
 def at_terminal() -> bool:
@@ -44,8 +51,32 @@ def password(what: str, *, from_stdin: bool, twice: bool = False) -> str:
 
 
 def line_of_stdin(what: str) -> str:
-    """One line of standard input. Raises Refused."""
-    return _not_empty(sys.stdin.readline(SECRET_BYTES_MAX).rstrip("\r\n"), what)
+    """One line of standard input, which may be a file in UTF-16. Raises Refused."""
+    stdin = sys.stdin
+    if isinstance(stdin, io.TextIOWrapper) and isinstance(stdin.buffer, io.BufferedReader):
+        with contextlib.suppress(io.UnsupportedOperation):  # a line was read already, and has decided
+            stdin.reconfigure(encoding=stdin.encoding, errors=stdin.errors)
+            if (encoding := encoding_of(stdin.buffer.peek(4))) != "utf-8-sig":
+                stdin.reconfigure(encoding=encoding)
+    try:
+        line = stdin.readline(SECRET_BYTES_MAX).rstrip("\r\n")
+    except UnicodeError:
+        raise Refused(Code.INVALID, f"the {what} is not text: save it in UTF-8") from None
+    return (_AfterMark if line.startswith(MARK) else str)(_not_empty(line.removeprefix(MARK), what))
+
+
+class _AfterMark(str):
+    """A line that began with a byte order mark."""
+
+
+async def with_either(password: str, use: Callable[[str], Awaitable[None]]) -> None:
+    """Use an existing password. Releases took the byte order mark of a file for a part of it."""
+    try:
+        await use(password)
+    except Denied:
+        if not isinstance(password, _AfterMark):
+            raise
+        await use(MARK + password)
 
 
 def invitation(file: Path | None, *, needed: bool = False) -> str:

@@ -16,9 +16,11 @@ from cloudverge_cli.commands.terminal import clean
 from cloudverge_client.account.answers import Grant
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import Body, People
+from cloudverge_client.words.reach import UPLOADS
 from cloudverge_client.words.units import parse_when, show_when
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.jsontext import readable
+from cloudverge_protocol.typed import user_of
 
 PathText = Annotated[str, typer.Argument(metavar="PATH", help="A path in a mount, or SPACE:PATH.")]
 
@@ -79,7 +81,7 @@ def grant(
         with _SecretFile(token_file) as file:
             made = await people.grant(body | ({"to": to} if to else {"label": token}))
             file.write(made.token or "")
-        what = f"grant {made.id}: {to or token} may {'change' if rw else 'read'} {found.path}{_until(end)}"
+        what = f"grant {made.id}: {user_of(to) or token} may {'change' if rw else 'read'} {found.path}{_until(end)}"
         if as_json:
             show_json({"id": made.id} | ({"token": made.token} if token and token_file is None else {}))
         elif token and token_file is None:
@@ -87,8 +89,16 @@ def grant(
             typer.echo(made.token)
         else:
             typer.echo(clean(what))
+        await _tell_of_earlier(people, made.id, (user_of(to), found.space, found.thing.ino))
 
     run(wish_for(located, wish_of(server, cluster, user)), give)
+
+
+async def _tell_of_earlier(people: People, made: int, wanted: tuple[str, int, int]) -> None:
+    """Grants add up, so a new one with fewer rights takes nothing away."""
+    for each in await people.grants() if wanted[0] else ():
+        if each.id != made and (each.to, each.space, each.root) == wanted:
+            say(f"grant {each.id} to {each.to} for this folder still holds: end it with cv revoke {each.id}")
 
 
 def link(
@@ -107,7 +117,7 @@ def link(
     user: User = "",
     as_json: AsJson = False,
 ) -> None:
-    """Make a public link to a file. Everybody who has the link can download the file."""
+    """Make a public link to a file or folder. Everybody who has the link can download it."""
     end = _end_of(until)
     located = locate_here(path)
     refuse_in_grant(located)
@@ -117,8 +127,12 @@ def link(
 
     async def make(people: People) -> None:
         found = await find(people, located)
-        if found.thing.kind != "file":
-            raise Refused(Code.IS_DIR, f"{found.path} is not a file: to share a folder, use cv grant")
+        if found.thing.kind not in ("file", "folder"):
+            raise Refused(Code.INVALID, f"{found.path} is a {found.thing.kind}: name a file or a folder")
+        if found.thing.kind == "folder" and not await people.web_url():
+            raise Refused(
+                Code.IS_DIR, "a link to a folder needs the web page, which this cluster lacks: use cv grant"
+            )
         made = await people.link(_link_body(found, end, secret, max_downloads))
         if as_json:
             show_json(made)
@@ -131,6 +145,8 @@ def link(
 
 def _link_body(found: Found, end: dict[str, int], secret: str, max_downloads: int | None) -> Body:
     body: Body = {"space": found.space, "ino": found.thing.ino, "path": readable(found.path), **end}
+    if found.thing.kind == "folder":
+        body["is_folder"] = True
     if secret:
         body["password"] = secret
     if max_downloads is not None:
@@ -146,7 +162,7 @@ def grants(server: Server = "", cluster: Cluster = None, user: User = "", as_jso
             "ID": lambda each: each.id,
             "": lambda each: each.direction,
             "PATH": _path_of,
-            "TO": lambda each: each.to or f"machine {each.label}",
+            "TO": lambda each: each.to or (UPLOADS if each.label == UPLOADS else f"machine {each.label}"),
             "RIGHT": lambda each: "read and write" if each.rw else "read",
             "BY": lambda each: each.by,
             "UNTIL": _end_in_words,
@@ -180,7 +196,7 @@ def links(server: Server = "", cluster: Cluster = None, user: User = "", as_json
             "UNTIL": _end_in_words,
         }
         found = await placed(people, [each for each in await people.grants() if each.kind == "link"])
-        show(found, columns, as_json=as_json, none="there are no links; cv link FILE makes one")
+        show(found, columns, as_json=as_json, none="there are no links; cv link PATH makes one")
 
     run(wish_of(server, cluster, user), ask)
 

@@ -3,7 +3,7 @@
 import contextlib
 import socket
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated
 
@@ -14,7 +14,7 @@ from cloudverge_cli.commands import prompts
 from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, User, Yes, wish_of
 from cloudverge_cli.commands.prompts import approve
 from cloudverge_cli.commands.tables import say, show, show_json
-from cloudverge_cli.commands.trust import trusted_ca
+from cloudverge_cli.commands.trust import auth_behind, trusted_ca
 from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.account.choice import Wish, same_form
 from cloudverge_client.account.client import chosen, run
@@ -31,7 +31,7 @@ from cloudverge_client.account.profiles import Profiles
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.account.tokens import SignIn
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
-from cloudverge_protocol.errors import Code, Denied, Refused
+from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
 
 Address = Annotated[
     str,
@@ -113,7 +113,9 @@ def login(
     async def sign_in_(sign_in: SignIn) -> None:
         if password_stdin or not await _with_made_up_password(sign_in):
             what = f"password of {sign_in.user}"
-            await sign_in.with_password(prompts.password(what, from_stdin=password_stdin))
+            await prompts.with_either(
+                prompts.password(what, from_stdin=password_stdin), sign_in.with_password
+            )
 
     typer.echo(f"signed in at {_enter(wish_of(server, cluster, user), ca, fingerprint, device, sign_in_)}")
 
@@ -122,7 +124,7 @@ def _server_in(address: str, server: str, cluster: Path | None) -> str:
     """The URL that the argument or --server names."""
     if address and (server or cluster):
         raise Refused(Code.INVALID, f"{address} already names the cluster: leave out --server and --cluster")
-    return f"https://{address}" if address and "://" not in address else address or server
+    return same_form(address or server)
 
 
 async def _with_made_up_password(sign_in: SignIn) -> bool:
@@ -147,6 +149,14 @@ def _enter(
     profiles = Profiles()
 
     async def enter() -> str:
+        try:
+            return await enter_at(wish)
+        except Unavailable:  # people know the address of the page
+            if not wish.server or (auth := await auth_behind(wish.server)) == wish.server:
+                raise
+        return await enter_at(replace(wish, server=auth))
+
+    async def enter_at(wish: Wish) -> str:
         user, place = await _place(wish, ca, fingerprint, profiles)
         endpoints = place.endpoints
         async with AuthClient(endpoints.auth_url, endpoints.tls()) as auth:
@@ -239,9 +249,8 @@ def passwd(
         kept = await people.sign_in.kept()
         made_up = kept.password if kept else ""
         old = made_up or prompts.password("old password", from_stdin=password_stdin)
-        await people.change_password(
-            old, prompts.password("new password", from_stdin=password_stdin, twice=True)
-        )
+        new = prompts.password("new password", from_stdin=password_stdin, twice=True)
+        await prompts.with_either(old, lambda known: people.change_password(known, new))
         if made_up:
             await people.sign_in.forget_password()
         typer.echo("your password is changed, and your other devices are signed out")

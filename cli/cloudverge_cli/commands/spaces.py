@@ -1,6 +1,7 @@
 """``cv space`` and ``cv member``: spaces, their members and the roles of the members."""
 
 import enum
+import shlex
 from typing import Annotated
 
 import typer
@@ -13,6 +14,7 @@ from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.words.units import quota_in_words, show_when
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.typed import user_of
 
 
 class Role(enum.StrEnum):
@@ -24,7 +26,7 @@ class Role(enum.StrEnum):
 
 
 SpaceName = Annotated[str, typer.Argument(metavar="SPACE", help="Its name or number.")]
-MemberName = Annotated[str, typer.Argument(metavar="USER", help="The user's name.")]
+MemberName = Annotated[str, typer.Argument(metavar="USER", help="The user's name.", callback=user_of)]
 RoleName = Annotated[Role, typer.Argument(metavar="ROLE", help="owner, editor or reader.")]
 
 space = typer.Typer(
@@ -50,7 +52,9 @@ def create_space(
         if as_json:
             show_json(made)
         else:
-            typer.echo(f"space {made.name} is number {made.id}: cvmount --space {made.name} DIR mounts it")
+            typer.echo(
+                f"space {made.name} is number {made.id}: cvmount --space {shlex.quote(made.name)} DIR mounts it"
+            )
 
     run(wish_of(server, cluster, user), ask)
 

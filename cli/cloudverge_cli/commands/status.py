@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from cloudverge_cli.commands.cvumount import synced
-from cloudverge_cli.commands.inmount import through_link
+from cloudverge_cli.commands.inmount import located, through_link
 from cloudverge_cli.commands.terminal import clean
 from cloudverge_cli.commands.verdict import name_of, problems_of, verdict
 from cloudverge_client.words.pendingwork import pending_in_words, pinned_in_words, size_in_words
@@ -32,11 +32,15 @@ def status(
         bool, typer.Option("--verbose", "-v", help="Show the lease, the cache and the servers, too.")
     ] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
+    path: Annotated[
+        Path | None, typer.Argument(metavar="PATH", readable=False, help="Only the mount with this path.")
+    ] = None,
 ) -> None:
     """Show whether all is well, and your mounts."""
     while True:
-        mounts = [each for record in all_mounts() for each in _with_its_shares(status_of(record))]
-        left = unmounted()
+        records = [located(path)[0]] if path else all_mounts()
+        mounts = [each for record in records for each in _with_its_shares(status_of(record))]
+        left = [] if path else unmounted()
         lines = [each.in_words() for each in left]
         found = verdict(mounts, lines)
         if watch and not as_json:

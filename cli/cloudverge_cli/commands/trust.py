@@ -7,22 +7,25 @@ A one address has a certificate that the system trusts. That vouches for the CA,
 """
 
 import hashlib
-import re
 import ssl
 from collections.abc import Callable
 from typing import Final
+from urllib.parse import urlsplit
 
 import httpx
 
 from cloudverge_cli.commands.prompts import confirm
 from cloudverge_client.account.authserver import AuthClient
+from cloudverge_client.account.jsonhttp import JsonHttp
 from cloudverge_client.account.oneaddress import introduction_of
 from cloudverge_client.servers.route import address_in
 from cloudverge_client.servers.tlserrors import Untrusted
+from cloudverge_protocol import typed
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault, Refused, Unavailable
 
 GROUP: Final = 4
 HEX_DIGITS: Final = 64
+ASKED_WITHIN_S: Final = 3.0
 
 
 def fingerprint_of(pem: str) -> str:
@@ -37,8 +40,8 @@ def fingerprint_of(pem: str) -> str:
 
 
 def same_fingerprint(one: str, other: str) -> bool:
-    """Whether two fingerprints are equal, ignoring spaces, colons and capitals."""
-    mine, yours = (re.sub(r"[^0-9a-f]", "", text.lower()) for text in (one, other))
+    """Whether two fingerprints are equal, ignoring spaces, colons, capitals and labels."""
+    mine, yours = map(typed.fingerprint_of, (one, other))
     return mine == yours and len(mine) == HEX_DIGITS
 
 
@@ -72,6 +75,21 @@ async def trusted_ca(
             "or cv login --fingerprint HEX",
         )
     return pem
+
+
+async def auth_behind(url: str) -> str:
+    """The address of auth, if ``url`` is that of the cluster's web page; else ``url``.
+
+    The answer is not verified, so it names only another port of the same host.
+    """
+    parts = urlsplit(url)
+    try:
+        async with JsonHttp("page", url, _without_verification()) as page:
+            port = await page.ask("GET", "/sign-in-port", int, timeout_s=ASKED_WITHIN_S)
+    except CloudVergeError:
+        return url
+    host = parts.netloc.removesuffix(f":{parts.port}")
+    return f"{parts.scheme}://{host}:{port}" if 0 < port < 1 << 16 else url
 
 
 async def _authority_at(url: str, transport: httpx.AsyncBaseTransport | None) -> tuple[str, bool]:

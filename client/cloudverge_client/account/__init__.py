@@ -3,5 +3,6 @@
 Reading order:
 
 - for a mount or a program: credentials, clusteraddress, authserver, identity, target;
-- for commands: choice, profiles, keyring, jsonhttp, oneaddress, tokens, client, serverapi, answers.
+- for commands: choice, profiles, keyring, jsonhttp, oneaddress, tokens, client, serverapi, metaroutes,
+  answers, everywhere.
 """

@@ -96,6 +96,8 @@ class Grant(msgspec.Struct, frozen=True):
     downloads: int | None = None
     max_downloads: int | None = None
     deleted: bool = False  # the shared file or folder does not exist any more
+    is_folder: bool = False  # of a link
+    has_password: bool = False
 
 
 class ShareName(msgspec.Struct, frozen=True):
@@ -203,6 +205,35 @@ class Places(msgspec.Struct, frozen=True):
     """Paths by inode."""
 
     paths: dict[int, str]
+
+
+class ListedFile(msgspec.Struct, frozen=True):
+    """A committed file or folder. ``path_hex``: the bytes of its path, or in a folder's list those of its name."""
+
+    ino: int
+    path_hex: str
+    mode: int
+    size: int
+    mtime_ns: int
+    ctime_ns: int
+
+    @property
+    def names(self) -> tuple[bytes, ...]:
+        """The parts of the path."""
+        return tuple(bytes.fromhex(self.path_hex).split(b"/"))
+
+
+class Listed(msgspec.Struct, frozen=True):
+    """The answer to a search. ``is_complete``: no other file matches."""
+
+    files: list[ListedFile]
+    is_complete: bool = True
+
+
+class Sizes(msgspec.Struct, frozen=True):
+    """The bytes below folders, by inode."""
+
+    sizes: dict[int, int]
 
 
 class UserAccount(msgspec.Struct, frozen=True):

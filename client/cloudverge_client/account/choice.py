@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cloudverge_client.account.credentials import Credentials
+from cloudverge_protocol import typed
 from cloudverge_protocol.errors import Code, Refused
 
 
@@ -19,6 +20,9 @@ class Wish:
     server: str = ""
     cluster: Path | None = None
     user: str = ""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "user", typed.user_of(self.user))
 
 
 @dataclass(frozen=True)
@@ -58,9 +62,7 @@ def choose(
 
 def same_form(url: str) -> str:
     """The normal form of a server's URL, to store and to compare."""
-    scheme, separator, rest = url.partition("://")
-    host, slash, path = rest.partition("/")
-    return f"{scheme.lower()}{separator}{host.lower()}{slash}{path}".rstrip("/")
+    return typed.address_of(url)
 
 
 def _of(profile: Credentials) -> Choice:

@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 import platformdirs
 
 from cloudverge_client.servers.route import Route, RoutedTls, address_in
+from cloudverge_protocol import typed
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
 
 DATA_DIR_VARIABLE = "CLOUDVERGE_DATA_DIR"
@@ -46,6 +47,11 @@ class Endpoints:
         return ssl.create_default_context() if self.auth_url.startswith("https:") else None
 
 
+def pem_in(file: Path) -> str:
+    """The certificates in a file. OpenSSL takes only ASCII, also in comments. Raises OSError, ValueError."""
+    return typed.text_of(file.read_bytes()).encode("ascii", "ignore").decode()
+
+
 def trusting(ca: Path | None, pem: str = "", route: Route | None = None) -> ssl.SSLContext:
     """TLS settings that accept only servers with a certificate of this authority."""
     context = (ssl.SSLContext if route is None else RoutedTls)(ssl.PROTOCOL_TLS_CLIENT)
@@ -53,9 +59,10 @@ def trusting(ca: Path | None, pem: str = "", route: Route | None = None) -> ssl.
         context.route = route
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
-        context.load_verify_locations(cafile=ca, cadata=pem or None)
-    except OSError as error:  # includes ssl.SSLError
-        why = "it is not a PEM certificate" if isinstance(error, ssl.SSLError) else error.strerror
+        context.load_verify_locations(cadata=(pem_in(ca) if ca else "") + pem or "none")
+    except (OSError, ValueError, TypeError) as error:
+        is_unreadable = isinstance(error, OSError) and not isinstance(error, ssl.SSLError)
+        why = getattr(error, "strerror", "") if is_unreadable else "it is not a PEM certificate"
         raise Refused(
             Code.INVALID, f"the CA certificate {ca or 'that was pinned'} cannot be used: {why}"
         ) from None

@@ -19,10 +19,10 @@ from typing import BinaryIO
 import msgspec
 from msgspec.structs import replace
 
-from cloudverge_protocol import jsontext
+from cloudverge_protocol import jsontext, typed
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused, Unavailable
 
-USER_NAME = re.compile(r"[a-z0-9._-]{1,64}")
+USER_NAME = re.compile(f"(?:{typed.USER_NAME})")
 CLUSTER_ID = re.compile(r"[0-9a-f]{8,64}")
 SECRET_BYTES_MAX = 4096
 
@@ -153,8 +153,8 @@ def _file_of_owner(folder: Path, cluster: str) -> CredentialFile:
 
 def file_name(cluster: str, user: str) -> str:
     """The file name for a user in a cluster. Raises ProtocolFault, Refused."""
-    if not USER_NAME.fullmatch(user):
-        raise Refused(Code.INVALID, f"{user!r} cannot be a user's name: a-z, 0-9 and ._- are allowed")
+    if not typed.is_user(user):
+        raise Refused(Code.INVALID, f"{user!r} cannot be a user's name: it {typed.USER_NAME_RULE}")
     return f"{_safe(cluster)}-{user}.json"
 
 
@@ -171,7 +171,7 @@ def secret_in(file: Path, what: str, *, private: bool = False) -> str:
         if private and file.is_file() and file.stat().st_mode & 0o077:
             raise Refused(Code.NOT_PERMITTED, f"other users can read {file}: run chmod 600 {file} first")
         with file.open("rb") as opened:
-            text = opened.read(SECRET_BYTES_MAX).decode()
+            text = typed.text_of(opened.read(4 * SECRET_BYTES_MAX))
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not a text file"
         raise Refused(Code.INVALID, f"cannot read the {what} in {file}: {reason}") from None

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from cloudverge_client.account.authserver import AuthClient, Ticket
 from cloudverge_client.account.choice import Wish, same_form
 from cloudverge_client.account.client import chosen
-from cloudverge_client.account.clusteraddress import Endpoints, load_cluster, remote, routed
+from cloudverge_client.account.clusteraddress import Endpoints, load_cluster, pem_in, remote, routed
 from cloudverge_client.account.credentials import Credentials, secret_in
 from cloudverge_client.account.identity import Identity, MachineIdentity, TicketKeeper
 from cloudverge_client.account.profiles import Profiles
@@ -125,5 +125,5 @@ def _as_kept(target: Target, cluster: str, user: str) -> Credentials:
     if target.server_url is None:
         return new
     return replace(
-        new, server=same_form(target.server_url), ca=target.ca.read_text() if target.ca else target.ca_pem
+        new, server=same_form(target.server_url), ca=pem_in(target.ca) if target.ca else target.ca_pem
     )

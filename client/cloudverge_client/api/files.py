@@ -246,7 +246,10 @@ class Files:
         try:
             return await self.fs.mkdir(parent.ino, checked_name(name), FOLDER_MODE, caller_in(parent))
         except Refused as error:
-            if error.code != Code.EXISTS or not may_exist:
+            if error.code != Code.EXISTS:
+                raise
+            if not may_exist:
+                error.message = _in_use(name)
                 raise
         return await self.find_folder_in(parent, name)
 
@@ -273,9 +276,7 @@ class Files:
             await self.fs.core.change(attempt)
         except Refused as error:
             if error.code == Code.EXISTS:
-                error.message = (
-                    f"there is already a file or folder called {os.fsdecode(name)}: choose another name"
-                )
+                error.message = _in_use(name)
             raise
 
     async def delete(self, path: Path, check: Check = unconditional) -> None:
@@ -294,7 +295,7 @@ class Files:
 
         if await self.fs.core.change(delete_file):
             return
-        if self.space.session.confined:  # guests do not see the trash, but the members do
+        if self.space.session.confined:  # guests have no folder for the trash
             await self.remove(parent, path[-1], trashed=True)
         else:
             await self.fs.rename(parent.ino, path[-1], FILES, path[-1], 0)
@@ -362,3 +363,7 @@ class Files:
 def caller_in(inode: Inode) -> Caller:
     """The user in the place of a program: the owner of this file or folder."""
     return Caller(inode.uid, inode.gid, 0, 0o022)
+
+
+def _in_use(name: bytes) -> str:
+    return f"there is already a file or folder called {os.fsdecode(name)}: choose another name"

@@ -13,7 +13,8 @@ class Past:
     """All methods raise CloudVergeError."""
 
     def __init__(self, space: OpenSpace) -> None:
-        self._requests = PastRequests(space.vfs, space.meta).handlers
+        self._past = PastRequests(space.vfs, space.meta)
+        self._requests = self._past.handlers
 
     async def versions(self, path: str) -> list[Item]:
         """The kept versions of a file, the newest first."""
@@ -28,6 +29,10 @@ class Past:
     async def restore(self, path: str, item: int) -> None:
         """Bring a listed version or deleted item back to its path; with 0, what was lost there last."""
         await self._requests["restore"]({"path": path, "item": item})
+
+    async def undelete(self, items: Sequence[tuple[str, int]]) -> list[str]:
+        """Bring items of the trash back to their paths. Returns the paths that newer files have: those stay."""
+        return await self._past.undelete(items)
 
     async def purge(self, items: Sequence[int]) -> None:
         """Delete these items of the trash for good. Named snapshots keep them."""

@@ -35,6 +35,17 @@ def name_taken(name: bytes) -> Refused:
     return Refused(Code.STALE, f"{os.fsdecode(name)} already exists")
 
 
+def free_name(files: Files, folder: int, name: bytes) -> bytes:
+    """This name, or the first one like "photo (2).jpg" that no file has. An attempt for ``Core.change``."""
+    stem, dot, ending = name.rpartition(b".")
+    stem, end = (stem, dot + ending) if stem else (name, b"")
+    for number in range(2, NAMES_TRIED):
+        if files.held(folder, name) is None:
+            return name
+        name = b"%s (%d)%s" % (cut(stem, 200), number, cut(end, 40))
+    raise Refused(Code.EXISTS, f"there are too many files called {os.fsdecode(name)}")
+
+
 class NewFile:
     """``size``: the number of bytes that the file has."""
 
@@ -123,7 +134,7 @@ class NewFile:
         await self.store()
 
         def attempt() -> Inode:
-            free = name if may_replace else self._free_name(name)
+            free = name if may_replace else free_name(files, folder, name)
             old = files.held(folder, free)
             check()
             if replaced is not None and (old is None or etag_of(old) != etag_of(replaced)):
@@ -152,16 +163,6 @@ class NewFile:
             overwrite(files.fs.core, old, new, new.mtime_ns if mtime_ns is None else mtime_ns)
         stored, self.tag, _ = files.state((old or new).ino)  # now: the next upload may replace it soon
         return stored
-
-    def _free_name(self, name: bytes) -> bytes:
-        """This name, or the first one like "photo (2).jpg" that no file has."""
-        stem, dot, ending = name.rpartition(b".")
-        stem, end = (stem, dot + ending) if stem else (name, b"")
-        for number in range(2, NAMES_TRIED):
-            if self._files.held(self._folder.ino, name) is None:
-                return name
-            name = b"%s (%d)%s" % (cut(stem, 200), number, cut(end, 40))
-        raise Refused(Code.EXISTS, f"there are too many files called {os.fsdecode(name)}")
 
     async def close(self) -> None:
         """Close the file. Without a name, it is deleted."""

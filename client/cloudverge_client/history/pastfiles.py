@@ -120,6 +120,8 @@ class PastFiles:
 
     async def called(self, path: Sequence[bytes], name: bytes) -> Moment | None:
         """The moment with this name in ``.snapshots``; of several snapshots, the nearest one above ``path``."""
+        if self._core.rights.confined:
+            return None
         named = (await self._meta.snapshot(Snapshot(self._space))).snapshots
         folders = [each.folder for each in named if each.name == name]
         near = [folder for folder in await self._way(path) if folder in folders][-1:]
@@ -142,6 +144,8 @@ class PastFiles:
         return found[0] if found else None
 
     async def _moments(self, folder: InodeId) -> tuple[Moment, ...]:
+        if self._core.rights.confined:  # guests have only versions and the trash
+            return ()
         return (await self._meta.moments(Moments(self._space, folder))).moments
 
     async def _way(self, path: Sequence[bytes], root: int = ROOT_INODE) -> list[InodeId]:

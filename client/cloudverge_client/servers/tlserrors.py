@@ -69,7 +69,8 @@ def _bad_handshake(error: ssl.SSLError, where: str) -> Untrusted:
     reason = error.reason or ""
     if reason in _PLAIN_TEXT:
         return _untrusted(
-            f"{where} speaks plain text where TLS is expected: turn TLS on there (cv up --tls). Nothing was sent"
+            f"{where} speaks plain text where TLS is expected: turn TLS on there (cv up --tls), or begin an address"
+            " on this machine with http://. Nothing was sent"
         )
     return _untrusted(f"TLS with {where} failed: {reason or error}")
 

@@ -33,6 +33,7 @@ from cloudverge_protocol.rules.checks import check_name
 PURGED_AT_ONCE: Final = 100  # files and folders, so that each request ends in time
 SHOWN_MAX: Final = 1_000  # steps of an undo that are listed
 LEFT_MAX: Final = 20  # paths in the message of an incomplete restore
+FOR_GUESTS: Final = ("history", "restore", "trash")  # who may change their folder
 _TOLD: Final = {"rewrite": "replace", "link": "restore"}
 
 Answer = dict[str, Any]
@@ -47,7 +48,7 @@ async def _for_a_guest(handler: Callable[[Answer], Awaitable[Answer]], request: 
             raise
         raise Refused(
             Code.NOT_FOUND,
-            "only the owners and editors of a whole space see its earlier states: ask one of them",
+            "only the owners and editors of a whole space can do this with its earlier states: ask one of them",
         ) from None
 
 
@@ -68,7 +69,10 @@ class PastRequests:
             "purge": self._purge,
         }
         if vfs.core.rights.confined:
-            self.handlers = {name: partial(_for_a_guest, each) for name, each in self.handlers.items()}
+            own = () if vfs.core.rights.read_only else FOR_GUESTS
+            self.handlers |= {
+                name: partial(_for_a_guest, each) for name, each in self.handlers.items() if name not in own
+            }
 
     def _restoring(self, manner: Manner = PLAIN) -> Restoring:
         return Restoring(self._core, self._vfs.names, self._vfs.listing, manner)
@@ -154,6 +158,20 @@ class PastRequests:
             "name": request["name"] if moment else "",
             "stayed": restoring.stayed[:SHOWN_MAX],
         }
+
+    async def undelete(self, items: Sequence[tuple[str, int]]) -> list[str]:
+        """Bring items of the trash back to their paths, and replace nothing. Returns the paths that are in use."""
+        await self._vfs.sync()
+        restoring, jobs = self._restoring(Manner(replaces=False, relinks=True)), []
+        try:
+            for path, item in items:
+                if names := _names(path):
+                    jobs.append(Job(item, await self._folder(restoring, names[:-1]), names[-1], shown(names)))
+            left = await restoring.run(jobs)
+        finally:
+            restoring.finish()
+        await self._commit(restoring, "restore", left)
+        return restoring.stayed
 
     async def _called(self, request: Answer, time_key: str) -> Moment | None:
         name = request.get("name")
@@ -253,7 +271,7 @@ class PastRequests:
                 continue
             if past is not None:
                 past = await self._files.now((name,), past.ino)
-            elif 0 < moment < DELETED:
+            elif 0 < moment < DELETED and not self._core.rights.confined:
                 past = await self._files.now(path[:depth], at_moment(ROOT_INODE, moment))
             past = past or await self._files.last(path[:depth])
             if past is None or not past.is_dir:

@@ -19,7 +19,7 @@ def parse_limits(texts: Mapping[str, str]) -> dict[str, int]:
 
 def _parse(name: str, text: str) -> int:
     word = text.strip().lower()
-    if word == "default" or (word == "none" and name in RATES):
+    if word == "default" or (word in ("none", "unlimited") and name in RATES):
         return 0
     try:
         size = parse_size(word.removesuffix("/s") if name in RATES else word)

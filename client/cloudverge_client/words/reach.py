@@ -1,8 +1,8 @@
 """The users who can reach a path, and the rule for each: the answers of ``cv who`` and ``cv why``. Pure.
 
 ``chain`` contains the inode numbers from the root of the space to the path. A grant reaches all paths whose chain
-contains the granted folder. A link reaches only its file. This module explains rights, and grants none: the servers
-decide.
+contains the granted folder. A link to a file reaches only that. This module explains rights, and grants none: the
+servers decide.
 """
 
 from collections.abc import Sequence
@@ -13,6 +13,7 @@ from cloudverge_client.account.answers import Grant, Member
 from cloudverge_client.words.units import seconds_of, show_when
 
 WRITERS: Final = ("owner", "editor")
+UPLOADS: Final = "link for uploads"  # the label of the machine token behind such a link
 
 
 @dataclass(frozen=True)
@@ -81,7 +82,7 @@ def why_not(grant: Grant, members: Sequence[Member], chain: Sequence[int], now_s
     giver = next((member for member in members if member.user == grant.by), None)
     if members and (giver is None or giver.role not in WRITERS):
         return f"{grant.by}, who made it, is no longer an owner or editor"
-    if grant.kind == "link":
+    if grant.kind == "link" and not grant.is_folder:
         return "" if chain and chain[-1] == grant.root else f"it is for another file, {grant.path}"
     return "" if grant.root in chain else f"it is for {grant.path or '/'}, which does not contain this path"
 
@@ -93,7 +94,9 @@ def _by_membership(member: Member) -> Reach:
 def _by_grant(grant: Grant) -> Reach:
     who = {
         "user": grant.to or "",
-        "token": f"machine {grant.label or grant.id}",
+        "token": f"everybody with the {UPLOADS}"
+        if grant.label == UPLOADS
+        else f"machine {grant.label or grant.id}",
         "link": "everybody with the link",
     }.get(grant.kind, grant.kind)
     end = f" until {show_when(grant.until)}" if grant.until else ""

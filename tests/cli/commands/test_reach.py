@@ -106,7 +106,7 @@ def test_a_date_is_its_first_instant_here_and_an_offset_counts():
 
 
 @pytest.mark.parametrize(
-    "text", ["", "soon", "7", "d", "-7d", "7x", "2030-13-01", "0d", "2020-01-01", "99999999d", "7d7d"]
+    "text", ["", "soon", "7", "d", "-7d", "7x", "2030-13-01", "0d", "2020-01-01", "99999999d", "7d7"]
 )
 def test_invalid_and_past_times_are_refused(text):
     with pytest.raises(Refused):

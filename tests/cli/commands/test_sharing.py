@@ -61,7 +61,7 @@ def test_a_token_file_is_removed_if_no_token_was_made(cv, enter, people, tmp_pat
     [
         (["ann:photos"], "name who gets access"),
         (["ann:photos", "--to", "bob", "--token", "x"], "name who gets access"),
-        (["ann:photos", "--to", "bob", "--until", "yesterday"], "is not a time"),
+        (["ann:photos", "--to", "bob", "--until", "someday"], "is not a time"),
         (["ann:photos", "--to", "bob", "--until", "2020-01-01"], "has already passed"),
         (["ann:photos/cat.jpg", "--to", "bob"], "is not a folder"),
         (["ann:video", "--to", "bob"], "there is no file or folder video in"),

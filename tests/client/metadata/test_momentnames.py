@@ -6,7 +6,6 @@ import pytest
 
 from cloudverge_client.metadata.momentnames import distinct, moment_called, names_of
 from cloudverge_client.words.units import parse_past, show_state, show_when
-from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.inodes import root_inode
 from cloudverge_protocol.messages import Moment
 
@@ -63,5 +62,4 @@ def test_versions_have_different_times_although_the_clock_was_set_back():
 
 
 def test_the_minutes_of_a_folder_name_are_not_read_as_an_offset():
-    with pytest.raises(Refused, match="not a time"):
-        parse_past("2026-10-20_14-15", WINTER)
+    assert parse_past("2026-10-20_14-15", WINTER) == parse_past("2026-10-20 14:15", WINTER)

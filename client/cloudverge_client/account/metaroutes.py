@@ -1,0 +1,110 @@
+"""The HTTP routes of the metaserver for the holder of an identity ticket, with one method for each."""
+
+from collections.abc import Sequence
+from types import TracebackType
+from typing import Any, Final, Self, TypeVar
+
+from cloudverge_client.account import answers as a
+from cloudverge_client.account.authserver import Ticket
+from cloudverge_client.account.clusteraddress import Endpoints
+from cloudverge_client.account.jsonhttp import TIMEOUT_S, JsonHttp
+from cloudverge_protocol.errors import Code, Unavailable
+
+PLACES_AT_ONCE: Final = 500
+HEALTH_WITHIN_S: Final = 300.0  # damaged copies are read completely
+
+T = TypeVar("T")
+
+
+class MetaRoutes:
+    """The client. As an async context manager, it closes its connections."""
+
+    def __init__(self, endpoints: Endpoints) -> None:
+        self._endpoints = endpoints
+        self._metaservers: dict[str, JsonHttp] = {}
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        for server in self._metaservers.values():
+            await server.aclose()
+
+    @property
+    def where(self) -> str:
+        """The address of the server, for messages."""
+        return self._endpoints.auth_url
+
+    async def thing(self, ticket: Ticket, path: str, *, departed: bool = False) -> a.Thing:
+        """The committed file or folder at ``path`` below the ticket's root; ``departed``: also one that is gone."""
+        asked = {"path": path} | ({"departed": "true"} if departed else {})
+        return await self._ask_meta(ticket, "/v1/path", a.Thing, asked)
+
+    async def health(self, ticket: Ticket, path: str) -> a.Health:
+        """The copies of the file at ``path``, or the files below it that lack some."""
+        return await self._ask_meta(ticket, "/v1/health", a.Health, {"path": path}, HEALTH_WITHIN_S)
+
+    async def places(self, ticket: Ticket, inos: Sequence[int]) -> dict[int, str]:
+        """The current paths of these inodes below the ticket's root, without deleted ones."""
+        found: dict[int, str] = {}
+        for at in range(0, len(inos), PLACES_AT_ONCE):
+            asked = {"inos": ",".join(map(str, inos[at : at + PLACES_AT_ONCE]))}
+            found |= (await self._ask_meta(ticket, "/v1/places", a.Places, asked)).paths
+        return found
+
+    async def search(self, ticket: Ticket, name: str) -> dict[int, str]:
+        """The paths of files and folders whose name contains each word of this text, by inode."""
+        return (await self._ask_meta(ticket, "/v1/search", a.Places, {"name": name})).paths
+
+    async def matches(self, ticket: Ticket, name: str) -> a.Listed:
+        """The same with their sizes and times."""
+        return await self._ask_meta(ticket, "/v1/search", a.Listed, {"name": name})
+
+    async def newest(
+        self, ticket: Ticket, limit: int, after_s: int, before_s: int, endings: Sequence[str] = ()
+    ) -> a.Listed:
+        """The files that were changed last between two times; with ``endings``, only those with such a name."""
+        asked = {"limit": limit, "after": after_s, "before": before_s, "endings": ",".join(endings)}
+        return await self._ask_meta(ticket, "/v1/newest", a.Listed, {k: str(v) for k, v in asked.items()})
+
+    async def page(self, ticket: Ticket, folder: int, offset: int, limit: int) -> a.Listed:
+        """A part of a folder: its folders, then its files, each in the order of the bytes of their names."""
+        asked = {"ino": str(folder), "offset": str(offset), "limit": str(limit)}
+        return await self._ask_meta(ticket, "/v1/page", a.Listed, asked)
+
+    async def sizes(self, ticket: Ticket, folders: Sequence[int]) -> dict[int, int]:
+        """The bytes below each of these folders. For very large ones, it is less than they have."""
+        found: dict[int, int] = {}
+        for at in range(0, len(folders), PLACES_AT_ONCE):
+            asked = {"inos": ",".join(map(str, folders[at : at + PLACES_AT_ONCE]))}
+            found |= (await self._ask_meta(ticket, "/v1/sizes", a.Sizes, asked)).sizes
+        return found
+
+    async def cluster(self, ticket: Ticket) -> dict[str, Any]:
+        """The storage servers, and the state of all copies."""
+        return await self._ask_meta(ticket, "/v1/status", dict[str, Any], {})
+
+    async def files_log(
+        self, ticket: Ticket, ino: int, *, below: bool, before: int | None = None, limit: int | None = None
+    ) -> a.Log:
+        """The changes to an inode, or also to all below it."""
+        asked = {"ino": ino, "below": "true" if below else "false", "before": before, "limit": limit}
+        given = {name: str(value) for name, value in asked.items() if value is not None}
+        return await self._ask_meta(ticket, "/v1/log", a.Log, given)
+
+    async def _ask_meta(
+        self, ticket: Ticket, path: str, reply: type[T], params: dict[str, str], timeout_s: float = TIMEOUT_S
+    ) -> T:
+        # the folder of a cluster on this machine has the newest address, because the ports change
+        url = self._endpoints.metaserver_url or ticket.metaserver_url
+        if not url:
+            raise Unavailable(Code.UNAVAILABLE, f"{self.where} does not know where the metaserver is")
+        server = self._metaservers.get(url)
+        if server is None:
+            server = self._metaservers[url] = JsonHttp("metaserver", url, self._endpoints.tls())
+        return await server.ask("GET", path, reply, params=params, token=ticket.ticket, timeout_s=timeout_s)

@@ -1,0 +1,132 @@
+"""Moves and copies files and folders, also to another space. Nothing is replaced: a name in use gets a number.
+
+Between spaces, a move is a copy. The source goes to the trash only when the copy is stored, and only if it has not
+changed meanwhile. A copy that fails is removed.
+"""
+
+import os
+import stat
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import trio
+
+from cloudverge_client.api.files import Files, Path, caller_in, text_of
+from cloudverge_client.api.upload import WRITE_BYTES, NewFile, free_name
+from cloudverge_client.operations.filesystem import SetattrRequest
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.ids import ROOT_INODE
+from cloudverge_protocol.inodes import Inode
+
+ENTRIES_MAX: Final = 200_000  # of one folder that goes to another space
+CLEAN_UP_S: Final = 60.0
+
+
+class Destination(NamedTuple):
+    """A folder. ``root``: the number that the top folder of ``files`` has for the members of its space."""
+
+    files: Files
+    path: Path
+    root: int = ROOT_INODE
+
+
+async def transfer(source: Files, path: Path, to: Destination, *, is_move: bool) -> bytes:
+    """Move or copy the file or folder at ``path``; returns its new name. Call ``store`` in both spaces afterwards."""
+    target, inode = to.files, await source.find(path)
+    folder, is_same = await target.find_folder(to.path), source is target
+    if is_same and is_move and path[:-1] == to.path:
+        return path[-1]
+    if is_same and is_move and to.path[: len(path)] == path:
+        raise _into_itself(path)
+    name = await target.fs.core.change(free_name, target, folder.ino, path[-1])
+    if is_same:
+        await (source.move(path, folder, name) if is_move else source.copy(inode, folder, name))
+        return name
+    if is_move:
+        await source.hold((await source.find(path[:-1])).ino, path[-1])  # fails for a reader, before the copy
+    entries = await _entries(source, path, inode)
+    if source.session.space == target.session.space:  # a shared folder, and another way to it
+        way = {to.root, *(each.ino for each in await target.chain(to.path))}
+        if way & {each.ino for each in entries.values()}:
+            raise _into_itself(path)
+    await _copy(source, entries, target, folder, name)
+    if is_move:
+        if _states(await _entries(source, path, await source.find(path))) != _states(entries):
+            raise Refused(
+                Code.STALE, f"{text_of(path)} was changed while it was copied, so it stays here, too"
+            )
+        await source.delete(path)
+    return name
+
+
+def _into_itself(path: Path) -> Refused:
+    return Refused(Code.INVALID, f"{text_of(path)} cannot go into itself: choose another folder")
+
+
+async def _entries(files: Files, path: Path, top: Inode) -> dict[Path, Inode]:
+    """``top`` and all below it by their paths from there, each folder before its contents."""
+    found: list[tuple[Path, Inode]] = [((), top)]
+    for below, inode in found:  # the list grows
+        if inode.is_dir:
+            found += [((*below, name), child) for name, child in await files.children(inode)]
+        elif not (inode.is_file or stat.S_ISLNK(inode.mode)):
+            raise Refused(
+                Code.NOT_SUPPORTED, f"{text_of((*path, *below))} is a special file: move it with a mount"
+            )
+        if len(found) > ENTRIES_MAX:
+            raise Refused(Code.TOO_BIG, f"{text_of(path)} has over {ENTRIES_MAX} files: take it in parts")
+    return dict(found)
+
+
+def _states(entries: dict[Path, Inode]) -> Collection[object]:
+    return {(path, each.ino, each.size, each.mtime_ns, each.ctime_ns) for path, each in entries.items()}
+
+
+async def _copy(source: Files, entries: dict[Path, Inode], target: Files, folder: Inode, name: bytes) -> None:
+    made: dict[Path, Inode] = {}
+    try:
+        for below, inode in entries.items():
+            parent, own = (made[below[:-1]], below[-1]) if below else (folder, name)
+            made[below] = await _copy_one(source, inode, target, parent, own)
+        for below, inode in entries.items():  # last, because new names change the time of their folder
+            await _copy_attributes(source, inode, target, made[below])
+        await target.store(made[()])
+    except BaseException:
+        with trio.move_on_after(CLEAN_UP_S, shield=True), suppress(CloudVergeError):
+            if made:  # others may have put files there: the trash keeps them
+                await target.remove(folder, name, trashed=True)
+        raise
+
+
+async def _copy_one(source: Files, inode: Inode, target: Files, parent: Inode, name: bytes) -> Inode:
+    if inode.is_dir:
+        return await target.make_folder(parent, name)
+    if not inode.is_file:
+        return await target.fs.symlink(
+            parent.ino, name, await source.fs.readlink(inode.ino), caller_in(parent)
+        )
+    new = await NewFile.begin(target, parent)
+    try:
+        async with source.opened(inode) as fh:
+            row, _, contents = await source.current(inode.ino)
+            while new.received < row.size:
+                data = b"".join(await source.read_unchanged(fh, contents, new.received, WRITE_BYTES))
+                if not data:
+                    raise Refused(
+                        Code.STALE, f"{os.fsdecode(name)} was changed while it was copied: try again"
+                    )
+                await new.write(data)
+        return await new.finish(name, row.mtime_ns, must_be_new=True)
+    finally:
+        await new.close()
+
+
+async def _copy_attributes(source: Files, inode: Inode, target: Files, made: Inode) -> None:
+    """The mode, the time, and the attributes of users. Owners and access control lists belong to their space."""
+    if inode.is_dir or inode.is_file:
+        for key in await source.fs.listxattr(inode.ino):
+            if key.startswith(b"user."):
+                await target.fs.setxattr(made.ino, key, await source.fs.getxattr(inode.ino, key), 0)
+        wanted = SetattrRequest(mode=inode.mode & 0o777, mtime_ns=inode.mtime_ns)
+        await target.fs.setattr(made.ino, wanted, caller_in(made))
