@@ -2,6 +2,7 @@
 
 import base64
 import html
+import io
 import json
 import re
 import secrets
@@ -14,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import httpx
+from PIL import Image
 
 from cloudverge_client.account.credentials import Credentials, file_in_cluster_folder
 from tests.fixtures.accounts import PASSWORD
@@ -21,32 +23,34 @@ from tests.fixtures.cluster import Cluster, Mount, wait_until
 
 
 @contextmanager
-def web_server(cluster: Cluster) -> Iterator[str]:
-    """A web server for this cluster; gives its URL."""
-    with tempfile.TemporaryDirectory(prefix="cv-web-", dir="/tmp") as folder:
-        home = Path(folder)
+def web_server(
+    cluster: Cluster, *options: object, kept: Path | None = None, kill: bool = False
+) -> Iterator[str]:
+    """A web server for this cluster; gives its URL. ``kept``: its data folder. ``kill``: it ends with SIGKILL."""
+    with tempfile.TemporaryDirectory(prefix="cv-web-", dir="/tmp") as home:
+        home, folder = Path(home), kept or home
         log, ready = home / "web.log", home / "ready"
         with log.open("w") as output:
             process = subprocess.Popen(
                 [sys.executable, "-m", "cloudverge_web", "--data-dir", folder, "--ready-file", ready,
                  "--auth-url", cluster.report["auth_url"],
-                 "--join-token-file", cluster.home / "secrets" / "join-token"],
+                 "--join-token-file", cluster.home / "secrets" / "join-token", *map(str, options)],
                 stderr=output,
             )  # fmt: skip
         try:
             wait_until(ready.exists, 30, "the web server is ready")
             yield json.loads(ready.read_text())["http"]
         finally:
-            process.terminate()
+            process.kill() if kill else process.terminate()
             process.wait(20)
             print(log.read_text()[-3000:])
 
 
-def mount_of(cluster: Cluster, user: str) -> Mount:
+def mount_of(cluster: Cluster, user: str, *words: str) -> Mount:
     """Mount the space of a user who has signed up on the page."""
     known = Credentials(cluster.report["cluster"], user, password=PASSWORD)
     file_in_cluster_folder(cluster.home, known.cluster, user).save(known)
-    return cluster.mount(user=user)
+    return cluster.mount(*words, user=user)
 
 
 class Visitor(httpx.Client):
@@ -89,6 +93,29 @@ class Visitor(httpx.Client):
         """Share a folder with a user."""
         assert self.do("share", path, to=to, **fields).status_code == 200
 
+    def link(self, path: str, **fields: str) -> str:
+        """The address of a new public link."""
+        return re.search(r'<a href="([^"]*/[ls]/[^"]*)"', self.do("link", path, **fields).text)[1]
+
+    def enter(self, name: str) -> "Visitor":
+        """Go on in the space or shared folder with this name in the sidebar."""
+        wanted = re.compile(rf'href="(/files/g?\d+)"[^>]*><svg[^>]*><use[^>]*></svg><span>{re.escape(name)}<')
+        wait_until(lambda: wanted.search(self.get("/teams").text), 15, f"{name} is in the sidebar")
+        self.home = wanted.search(self.get("/teams").text)[1]
+        return self
+
+    def trash(self) -> dict[str, str]:
+        """The keys of the deleted items, by their paths."""
+        page = self.get(f"/trash/{self.space}").text
+        return {
+            path: key
+            for key, path in re.findall(r'name="item" value="([^"]*)" aria-label="Select ([^"]*)"', page)
+        }
+
+    def versions(self, path: str) -> list[str]:
+        """The numbers of the earlier versions of a file, the newest first."""
+        return re.findall(r'item=(\d+)" download', self.get(f"{self.home}/{path}").text)
+
     def listed(self, path: str = "") -> list[str]:
         """The names on the page of a folder."""
         answer = self.get(f"{self.home}/{path}".rstrip("/"))
@@ -109,6 +136,13 @@ def tus_headers(path: str, length: int, **told: str) -> dict[str, str]:
         f"{key} {base64.b64encode(value.encode()).decode()}" for key, value in ({"path": path} | told).items()
     )
     return {"tus-resumable": "1.0.0", "upload-length": str(length), "upload-metadata": values}
+
+
+def picture(kind: str = "JPEG", size: tuple[int, int] = (600, 400), colour: object = "teal") -> bytes:
+    """A file with a plain picture."""
+    written = io.BytesIO()
+    Image.new("RGB", size, colour).save(written, kind)
+    return written.getvalue()
 
 
 def contents(folder: Path) -> dict[str, bytes]:

@@ -20,8 +20,9 @@ async def test_changes_of_other_devices_do_not_hide_a_new_link(link):
     files = SimpleNamespace(find=folder, session=session)
     visit = object.__new__(Visit)
     visit.who, visit.device = SimpleNamespace(user="ann", admin=False), SimpleNamespace(people=None)
+    visit.named_places = AsyncMock(return_value={})
     visit.files, visit.places = AsyncMock(return_value=files), AsyncMock(return_value=[])  # type: ignore[method-assign]
-    request = SimpleNamespace(state=SimpleNamespace(visit=visit), query_params={})
+    request = SimpleNamespace(state=SimpleNamespace(visit=visit), query_params={}, method="POST")
     answer = await Browser(Pages()).show(request, Place(0, 1), (b"a",), link=link, has_details=True)
     assert link.encode() in answer.body
     assert (b"data-watch" in answer.body) == (not link)

@@ -87,7 +87,7 @@ async def test_an_app_that_repeats_its_request_begins_one_upload():
     visit.places = AsyncMock(return_value=[(Place(1), None)])  # type: ignore[method-assign]
     chunks, request = (
         Chunks(None, SimpleNamespace(use=use)),
-        SimpleNamespace(state=SimpleNamespace(visit=visit)),
+        SimpleNamespace(state=SimpleNamespace(visit=visit), headers={}),
     )
 
     async def begin() -> None:

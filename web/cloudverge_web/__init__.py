@@ -3,9 +3,10 @@
 Reading order:
 
 1. ``devices`` (the signed-in browsers and apps), ``spaces`` (the open spaces), ``visits`` (what runs before each route)
-2. ``statefile``, ``cutoffs``, ``download``, ``zipstream``, ``thumbnails`` and ``thumbnailer`` (a program of its own)
-3. ``views`` (pure: how files are shown), ``pages/``, ``templates/``, ``static/``, ``tus`` (uploads of the page), and
-   ``uploadlinks``
+2. ``statefile``, ``cutoffs``, ``remembered``, ``locks``, ``download``,
+   ``zipstream``, ``thumbnails`` and ``thumbnailer`` (a program of its own)
+3. ``views`` (pure: how files are shown), ``pages/``, ``templates/``, ``static/``, ``tus`` (uploads of the page) with
+   ``uploadcopies``, ``uploadlinks`` and ``folderlinks``
 4. ``sharenames``, ``dav/`` (WebDAV), ``nextcloud/`` (the protocol of apps)
 5. ``app``, ``connections``, ``front/`` (the one address) and ``__main__``
 """

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple, Self
+from urllib.parse import urlsplit
 
 import structlog
 import trio
@@ -16,16 +17,20 @@ from starlette.types import ASGIApp
 
 from cloudverge_client.account.authserver import AuthClient, Ticket
 from cloudverge_client.account.clusteraddress import Endpoints, remote
+from cloudverge_client.account.metaroutes import MetaRoutes
 from cloudverge_client.api.hosting import memory, patiently, sole_error
 from cloudverge_protocol.errors import CloudVergeError, file_error
 from cloudverge_web.app import App, make_app
 from cloudverge_web.connections import Listener
 from cloudverge_web.cutoffs import Cutoffs
 from cloudverge_web.devices import Devices
+from cloudverge_web.folderlinks import FolderLinks
 from cloudverge_web.front.gate import Forwarded, Front, open_gate
+from cloudverge_web.remembered import Remembered
 from cloudverge_web.sharenames import ShareNames
 from cloudverge_web.spaces import Spaces
 from cloudverge_web.thumbnails import Thumbnails
+from cloudverge_web.uploadcopies import UploadCopies
 from cloudverge_web.uploadlinks import UploadLinks
 from cloudverge_wire.arguments import ServerSettings, parse, settings_config
 from cloudverge_wire.jointoken import read_join_token
@@ -126,10 +131,15 @@ async def serve(settings: WebSettings) -> None:
         spaces = Spaces(settings.data_dir / "spaces", cluster, locate, devices.of_user, cutoffs)
         await nursery.start(spaces.run)
         nursery.start_soon(memory.trim_now_and_then)
-        upload_links = UploadLinks(settings.data_dir / "upload-links", auth, cluster)
-        thumbnails = Thumbnails(settings.data_dir / "thumbnails")
-        names, is_secure = ShareNames(settings.data_dir / "share-names"), bool(settings.tls or settings.url)
-        app = make_app(devices, spaces, upload_links, thumbnails, is_secure=is_secure, share_names=names)
+        folder = settings.data_dir
+        thumbnails = Thumbnails(folder / "thumbnails")
+        app = make_app(
+            devices, spaces, UploadLinks(folder / "upload-links", auth, cluster), thumbnails,
+            is_secure=bool(settings.tls or settings.url), share_names=ShareNames(folder / "share-names"),
+            remembered=Remembered(folder / "remembered"), upload_copies=UploadCopies(folder / "uploads"),
+            folder_links=FolderLinks(auth, MetaRoutes(base), cluster, proof),
+            auth_port=urlsplit(settings.auth_url).port or 443,
+        )  # fmt: skip
         nursery.start_soon(_expire, app)
         async with _at_one_address(app.serve, settings, ports, cluster, proof) as (served, stopping):
             await _serve_until_signal(Forwarded(served, settings.proxies), ports, settings, stopping)

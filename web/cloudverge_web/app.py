@@ -1,11 +1,13 @@
 """The application: all routes behind ``Doors``, and errors as pages or plain text."""
 
+import re
 from collections.abc import Awaitable, Callable
 from importlib import resources
 from typing import NamedTuple
 
 import structlog
-from fastapi import FastAPI, Request
+import trio
+from fastapi import APIRouter, FastAPI, Request
 from fastapi.exceptions import RequestValidationError
 from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.exceptions import HTTPException
@@ -18,25 +20,37 @@ from cloudverge_protocol.jsontext import readable
 from cloudverge_web.dav.server import Dav
 from cloudverge_web.devices import Devices
 from cloudverge_web.download import status_for
-from cloudverge_web.nextcloud.answers import make_answer_routes
+from cloudverge_web.folderlinks import FolderLinks
+from cloudverge_web.locks import AllLocks
+from cloudverge_web.nextcloud.answers import make_answer_routes, make_sign_out_routes
 from cloudverge_web.nextcloud.chunks import Chunks
+from cloudverge_web.nextcloud.finding import make_finding_routes
 from cloudverge_web.nextcloud.past import make_past_routes
+from cloudverge_web.nextcloud.shares import make_share_routes
 from cloudverge_web.nextcloud.signin import make_signin_routes
+from cloudverge_web.pages.account import make_account_routes
 from cloudverge_web.pages.admin import make_admin_routes
 from cloudverge_web.pages.browse import Browser, make_browse_routes
 from cloudverge_web.pages.changes import make_change_routes
 from cloudverge_web.pages.devices import make_device_routes
 from cloudverge_web.pages.entry import make_entry_routes
+from cloudverge_web.pages.linkpage import LinkPages
+from cloudverge_web.pages.moving import make_moving_routes
 from cloudverge_web.pages.past import make_trash_routes
 from cloudverge_web.pages.rendering import PACKAGE, Pages
+from cloudverge_web.pages.search import make_search_routes
+from cloudverge_web.pages.selections import Selections
 from cloudverge_web.pages.sharing import make_log_routes
 from cloudverge_web.pages.uploadlinkpage import make_upload_link_routes
+from cloudverge_web.remembered import Remembered
 from cloudverge_web.sharenames import ShareNames
 from cloudverge_web.spaces import Spaces
 from cloudverge_web.thumbnails import Thumbnails
 from cloudverge_web.tus import Uploads, make_upload_routes
+from cloudverge_web.uploadcopies import UploadCopies
 from cloudverge_web.uploadlinks import UploadLinks
 from cloudverge_web.visits import Doors
+from cloudverge_wire.limits import Turns
 
 
 class AnyPath(PathConvertor):
@@ -76,42 +90,73 @@ def make_app(
     *,
     is_secure: bool,
     share_names: ShareNames | None = None,
+    remembered: Remembered | None = None,
+    upload_copies: UploadCopies | None = None,
+    folder_links: FolderLinks | None = None,
+    auth_port: int = 0,
 ) -> App:
     """The application. ``is_secure``: browsers reach it by HTTPS."""
-    pages = Pages()
-    browser, uploads = Browser(pages), Uploads()
+    pages, uploads, locks = Pages(), Uploads(upload_copies), AllLocks()
     api = FastAPI(openapi_url=None, redirect_slashes=False)
     for router in (
-        make_entry_routes(pages, devices, is_secure=is_secure),
-        make_browse_routes(browser, thumbnails),
-        make_change_routes(browser, upload_links),
-        make_trash_routes(pages),
-        make_log_routes(pages),
-        make_device_routes(pages, devices),
-        make_admin_routes(pages),
+        make_entry_routes(pages, devices, is_secure=is_secure, auth_port=auth_port),
+        *_page_routes(pages, devices, upload_links, thumbnails),
         make_upload_routes(uploads, spaces),
         make_upload_link_routes(pages, upload_links, spaces, uploads),
-        make_answer_routes(thumbnails),
-        make_signin_routes(pages, devices),
-        make_past_routes(),
     ):
         api.include_router(router)
-    for_apps = Dav(is_for_apps=True)
-    chunks = Chunks(for_apps, spaces)
-    api.mount("/dav", Dav())
-    api.mount("/remote.php/webdav", for_apps)
-    api.mount("/remote.php/dav/files/{user}", for_apps)
-    api.mount("/remote.php/dav/uploads/{user}", chunks)
+    chunks = _add_apps(api, pages, devices, spaces, thumbnails)
+    if folder_links is not None:
+        api.mount("/s", LinkPages(pages, folder_links, spaces, thumbnails, is_secure=is_secure))
     api.mount("/static", Static(directory=str(resources.files(PACKAGE).joinpath("static"))))
     answer_errors(api, pages)
 
     async def expire() -> None:
+        locks.sweep()
         await uploads.expire()
         await chunks.expire()
         await devices.sweep()
         await spaces.sweep()
 
-    return App(Doors(api, devices, spaces, share_names), expire)
+    return App(Doors(api, devices, spaces, share_names, remembered, locks), expire)
+
+
+def _page_routes(
+    pages: Pages, devices: Devices, upload_links: UploadLinks, thumbnails: Thumbnails
+) -> list[APIRouter]:
+    browser, selections = Browser(pages), Selections()
+    return [
+        make_browse_routes(browser, thumbnails),
+        make_change_routes(browser, upload_links, selections),
+        make_moving_routes(pages, selections),
+        make_search_routes(pages),
+        make_trash_routes(pages),
+        make_log_routes(pages),
+        make_device_routes(pages, devices),
+        make_account_routes(pages),
+        make_admin_routes(pages),
+    ]
+
+
+def _add_apps(api: FastAPI, pages: Pages, devices: Devices, spaces: Spaces, thumbnails: Thumbnails) -> Chunks:
+    """Add WebDAV and the protocol of Nextcloud."""
+    for router in (
+        make_answer_routes(thumbnails),
+        make_signin_routes(pages, devices),
+        make_sign_out_routes(devices),
+        make_past_routes(),
+        make_share_routes(),
+        make_finding_routes(),
+    ):
+        api.include_router(router)
+    locking = Turns(1, trio.Semaphore)
+    for_apps = Dav(is_for_apps=True, locking=locking)
+    chunks = Chunks(for_apps, spaces)
+    api.mount("/dav", Dav(locking=locking))
+    api.mount("/remote.php/webdav", for_apps)
+    api.mount("/remote.php/dav/files/{user}", for_apps)
+    api.mount("/remote.php/dav/uploads/{user}", chunks)
+    return chunks
 
 
 def answer_errors(api: FastAPI, pages: Pages) -> None:
@@ -136,7 +181,8 @@ def answer_errors(api: FastAPI, pages: Pages) -> None:
         return answer(request, Refused(Code.INVALID, "this address is not complete"))
 
     async def bug(request: Request, error: Exception) -> Response:
-        log.error("a request failed", method=request.method, path=request.url.path, exc_info=error)
+        path = re.sub("^/(s|add)/[^/]+", r"/\1/SECRET", request.url.path)
+        log.error("a request failed", method=request.method, path=path, exc_info=error)
         return answer(
             request,
             Unavailable(

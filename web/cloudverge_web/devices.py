@@ -28,6 +28,7 @@ from cloudverge_client.account.credentials import CredentialFile, Credentials
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.account.tokens import SignIn
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
+from cloudverge_protocol.typed import user_of
 
 CONFIRM_S: Final = 2.0
 TRUST_S: Final = 60.0  # while auth does not answer; tickets of mounts are valid for as long
@@ -48,6 +49,11 @@ class Place(NamedTuple):
     def __str__(self) -> str:
         return f"g{self.grant}" if self.grant else str(self.space)
 
+    @classmethod
+    def of(cls, found: Space | Grant) -> "Place":
+        """The place of a member or of a guest."""
+        return cls(found.id) if isinstance(found, Space) else cls(0, found.id)
+
     @property
     def number(self) -> int:
         """A small number for apps, which differs for each place of a user."""
@@ -66,7 +72,9 @@ class Device:
         self.key, self.people = key, people
         self.used_s = 0.0
         self.places: Sequence[tuple[Place, Space | Grant]] = ()  # the spaces of the user, at ``listed_s``
+        self.given: Sequence[Grant] = ()  # the grants and links in these spaces
         self.listed_s = float("-inf")
+        self.is_auth_away = False
         self._who: Who | None = None
         self._confirmed_s = float("-inf")
         self._asking = trio.Lock()
@@ -92,8 +100,9 @@ class Device:
         asked_s = trio.current_time()
         try:
             self._who = await self.people.whoami()
-            self._confirmed_s = asked_s
+            self._confirmed_s, self.is_auth_away = asked_s, False
         except Unavailable:
+            self.is_auth_away = True
             if self._who is None or self._is_older_than(TRUST_S):
                 raise
 
@@ -114,6 +123,7 @@ class Devices:
         self, user: str, password: str, name: str, address: str, invite: str | None = None
     ) -> str:
         """Sign in a new device; returns its secret. With ``invite``, even an empty one, create the account first."""
+        user = user_of(user)
         body: dict[str, object] = {"user": user, "password": password, "device": name}
         path = "/v1/login" if invite is None else "/v1/signup"
         proven = {"x-join-token": self._proof, "x-client-address": address} if self._proof else None

@@ -24,6 +24,7 @@ from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.jsontext import readable
+from cloudverge_web.locks import Locked
 from cloudverge_wire import httpranges
 from cloudverge_wire.httperrors import status_of
 
@@ -69,6 +70,8 @@ def refusal(error: CloudVergeError) -> Response:
 
 def status_for(error: CloudVergeError) -> int:
     """The HTTP status of an error. STALE means that a condition of the request has failed."""
+    if isinstance(error, Locked):
+        return 423
     return 412 if error.code == Code.STALE else status_of(error.code)
 
 

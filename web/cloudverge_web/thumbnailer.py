@@ -3,29 +3,46 @@
 The process gets no secrets, cannot write files, and its memory is limited. It can still read the files of the web
 server's user.
 
-Each picture on stdin begins with its length in four bytes, and the size of a thumbnail in PNG in two bytes. 0 stands
-for the usual one in WebP. Each answer on stdout begins with its length. It is empty if there is no thumbnail.
+Each picture on stdin begins with its length in four bytes, the size of a thumbnail in PNG in two, and that of one in
+WebP in two more. The first size that is not 0 counts. Each answer on stdout begins with its length. It is empty
+if there is no thumbnail.
 """
 
+import contextlib
 import io
 import resource
 import struct
 import sys
 from typing import Final
 
+import pi_heif
+import pypdfium2
 from PIL import Image, ImageOps
 
 SIZE: Final = 320
 MEMORY_BYTES: Final = 1024 * 1024 * 1024
 PIXELS_MAX: Final = 120_000_000
-FORMATS: Final = ("JPEG", "PNG", "WEBP", "GIF", "BMP", "TIFF")
+FORMATS: Final = ("JPEG", "PNG", "WEBP", "GIF", "BMP", "TIFF", "HEIF", "AVIF")
+HEADER: Final = struct.Struct("<LHH")
 
 
-def small(data: bytes, png_size: int) -> bytes:
+def _opened(data: bytes, side: int) -> Image.Image:
+    """A picture, or the first page of a PDF file."""
+    if not data.startswith(b"%PDF"):
+        pi_heif.register_heif_opener()
+        Image.init()
+        return Image.open(io.BytesIO(data), formats=[each for each in FORMATS if each in Image.OPEN])
+    with contextlib.closing(pypdfium2.PdfDocument(data)) as document:
+        page = document[0]
+        image: Image.Image = page.render(scale=side / max(page.get_size())).to_pil().copy()
+        return image
+
+
+def small(data: bytes, png_size: int, size: int = SIZE) -> bytes:
     """The picture in WebP or PNG; empty if it cannot be read."""
-    sides = (png_size or SIZE,) * 2
+    sides = (png_size or size,) * 2
     try:
-        with Image.open(io.BytesIO(data), formats=FORMATS) as image:
+        with _opened(data, sides[0]) as image:
             if image.width * image.height > PIXELS_MAX:
                 return b""
             image.draft("RGB", sides)
@@ -45,9 +62,9 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, MEMORY_BYTES))
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
     pictures, answers = sys.stdin.buffer, sys.stdout.buffer
-    while header := pictures.read(struct.calcsize("<LH")):
-        length, png_size = struct.unpack("<LH", header)
-        made = small(pictures.read(length), png_size)
+    while header := pictures.read(HEADER.size):
+        length, png_size, size = HEADER.unpack(header)
+        made = small(pictures.read(length), png_size, size)
         answers.write(struct.pack("<L", len(made)) + made)
         answers.flush()
 

@@ -26,7 +26,9 @@ READERS: Final = 3
 LIMIT_S: Final = 10.0
 KEPT_BYTES: Final = 1024 * 1024 * 1024
 LOOK_EVERY: Final = 500  # new ones, before old ones are deleted
-TYPES: Final = ("image/jpeg", "image/png", "image/webp", "image/gif", "image/bmp", "image/tiff")
+TYPES: Final = ("image/jpeg", "image/png", "image/webp", "image/gif", "image/bmp", "image/tiff", "image/heic",
+                "image/heif", "image/avif", "application/pdf")  # fmt: skip
+SIZES: Final = (320, 1024, 2048)  # of the longer side
 
 _log = structlog.get_logger()
 
@@ -56,22 +58,29 @@ class Thumbnails:
         self._readers = trio.Semaphore(READERS)  # whose pictures are in memory
         self._process: trio.Process | None = None
 
-    async def get(self, files: Files, path: Sequence[bytes], inode: Inode, png_size: int = 0) -> bytes:
-        """The thumbnail of a file, in WebP, or with ``png_size`` in PNG; empty if there is none."""
-        found = await self._webp(files, path, inode)
+    async def get(
+        self, files: Files, path: Sequence[bytes], inode: Inode, png_size: int = 0, size: int = 0
+    ) -> bytes:
+        """The thumbnail of a file, in WebP, or with ``png_size`` in PNG; empty if there is none.
+
+        ``size``: the longer side that is wanted. It is rounded up to one of ``SIZES``.
+        """
+        found = await self._webp(
+            files, path, inode, next((each for each in SIZES if each >= size), SIZES[-1])
+        )
         return (await self.make(found, png_size) or b"") if found and png_size else found
 
-    async def _webp(self, files: Files, path: Sequence[bytes], inode: Inode) -> bytes:
+    async def _webp(self, files: Files, path: Sequence[bytes], inode: Inode, size: int) -> bytes:
         if not path or not has_thumbnail(path[-1], inode):
             return b""
         key = hashlib.sha256(f"{files.session.space}/{etag_of(inode)}".encode()).hexdigest()
-        kept = self._folder / key[:2] / key
+        kept = self._folder / key[:2] / (key if size == SIZES[0] else f"{key}-{size}")
         try:
             return await trio.to_thread.run_sync(kept.read_bytes)
         except FileNotFoundError:
             pass
         async with self._readers:
-            made = await self.make(await _read(files, inode))
+            made = await self.make(await _read(files, inode), size=size)
         if made is None:
             return b""
         await trio.to_thread.run_sync(_write, kept, made)
@@ -80,13 +89,13 @@ class Thumbnails:
             await trio.to_thread.run_sync(_sweep, self._folder)
         return made
 
-    async def make(self, picture: bytes, png_size: int = 0) -> bytes | None:
+    async def make(self, picture: bytes, png_size: int = 0, size: int = SIZES[0]) -> bytes | None:
         """The thumbnail of a picture; empty if there is none, and None if that is not known now."""
         async with self._turn:
             made = None
             try:
                 with trio.move_on_after(LIMIT_S):
-                    made = await self._ask(picture, png_size)
+                    made = await self._ask(picture, png_size, size)
             except (trio.BrokenResourceError, trio.ClosedResourceError, EOFError):
                 _log.info("the program for thumbnails has ended")
             finally:
@@ -94,7 +103,7 @@ class Thumbnails:
                     await self.aclose()
         return made
 
-    async def _ask(self, picture: bytes, png_size: int) -> bytes:
+    async def _ask(self, picture: bytes, png_size: int, size: int) -> bytes:
         if self._process is None or self._process.poll() is not None:
             command = [sys.executable, "-P", "-m", "cloudverge_web.thumbnailer"]
             self._process = await trio.lowlevel.open_process(
@@ -102,7 +111,7 @@ class Thumbnails:
             )
         process = self._process
         assert process.stdin is not None
-        await process.stdin.send_all(struct.pack("<LH", len(picture), png_size))
+        await process.stdin.send_all(struct.pack("<LHH", len(picture), png_size, size))
         await process.stdin.send_all(picture)
         (length,) = struct.unpack("<L", await _exactly(process, 4))
         return await _exactly(process, length)

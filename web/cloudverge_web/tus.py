@@ -1,10 +1,11 @@
 """Resumable uploads by the tus protocol 1.0 (https://tus.io), which the page uses.
 
-An upload that is interrupted continues where it stopped. ``Upload-Offset`` counts only bytes that this process has; if
-the process ends, the upload does not exist any more, and the browser starts it again.
+An upload that is interrupted continues where it stopped. After a restart of this process, it continues from the end of
+its last request, as far as ``uploadcopies`` had room.
 
 The metadata ``if_exists`` says what happens if the name is taken: ``replace`` (the default), ``keep-both``, or
-``refuse`` with status 412, after which the page asks the user.
+``refuse`` with status 412, after which the page asks the user. With ``kind`` set to ``folder``, the path is that of an
+empty folder.
 """
 
 import base64
@@ -16,6 +17,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
+import msgspec
 import trio
 from fastapi import APIRouter, Request
 from starlette.requests import ClientDisconnect
@@ -27,8 +29,10 @@ from cloudverge_protocol.errors import Code, NoRoom, Refused
 from cloudverge_protocol.ids import FILE_BYTES_MAX
 from cloudverge_web.devices import Place
 from cloudverge_web.spaces import Spaces
+from cloudverge_web.uploadcopies import Begun, UploadCopies
 from cloudverge_web.views import DEPTH_MAX, where
 from cloudverge_web.visits import pieces_of, visit_of
+from cloudverge_wire.limits import Turns
 
 VERSION: Final = {"tus-resumable": "1.0.0"}
 UNFINISHED_MAX: Final = 50  # for each user
@@ -37,17 +41,30 @@ DONE_S: Final = 600.0
 CHOICES: Final = (b"replace", b"keep-both", b"refuse")
 MILLISECONDS: Final = re.compile(rb"-?[0-8]?[0-9]{1,12}")  # as far as nanoseconds fit into 64 bits
 BODY_TYPE: Final = "application/offset+octet-stream"
+LAST_COPY_S: Final = 3.0  # when this process stops
+OFFERED: Final = {"tus-version": "1.0.0", "tus-extension": "creation,creation-with-upload,termination"}
+
+
+async def _allow(files: Files, path: Path) -> None:
+    """Nothing stands in the way."""
 
 
 @dataclass(frozen=True)
 class Target:
-    """Where an upload goes. ``owner``: who may continue it; ``base``: the beginning of its address."""
+    """Where an upload goes. ``owner``: who may continue it; ``base``: the beginning of its address.
+
+    ``address``: of the request that names this target, and ``at``: the owner's target at such an address.
+    ``check`` raises if a file must not be replaced.
+    """
 
     owner: str
     open: Callable[[], AbstractAsyncContextManager[Files]]
     path: Path
     base: str = ""
     may_replace: bool = True
+    address: bytes = b""
+    at: "Callable[[bytes], Target] | None" = None
+    check: Callable[[Files, Path], Awaitable[None]] = _allow
 
 
 @dataclass
@@ -67,6 +84,7 @@ class Upload:
     if_exists: bytes = b"replace"
     folder: tuple[Files, Path] | None = None
     is_cut: bool = False  # a connection was lost
+    begun: Begun | None = None
 
 
 def metadata_of(header: str) -> dict[str, bytes]:
@@ -89,6 +107,22 @@ def length_of(headers: Mapping[str, str], name: str) -> int:
     return int(text)
 
 
+def _names_in(told: Mapping[str, bytes], target: Target) -> list[bytes]:
+    """The path of an upload, from its target on."""
+    names = [checked_name(each) for each in (told.get("path") or told.get("filename", b"")).split(b"/")]
+    if len(target.path) + len(names) > DEPTH_MAX:  # nobody could open or delete them on the page
+        raise Refused(Code.INVALID, "there are too many folders in this path")
+    return names
+
+
+async def _make_folders(target: Target, names: Sequence[bytes]) -> None:
+    async with target.open() as files:
+        folder = await files.find_folder(target.path)
+        for each in names:
+            folder = await files.make_folder(folder, each, may_exist=True)
+        await files.store(folder)
+
+
 class WrongOffset(Exception):
     """The client is wrong about the number of bytes that have arrived."""
 
@@ -96,16 +130,16 @@ class WrongOffset(Exception):
 class Uploads:
     """All unfinished uploads."""
 
-    def __init__(self) -> None:
+    def __init__(self, copies: UploadCopies | None = None) -> None:
         self._held: dict[str, Upload] = {}
+        self._copies = copies
+        self._reviving = Turns(1, trio.Semaphore)
 
-    async def begin(self, headers: Mapping[str, str], target: Target) -> tuple[str, Upload]:
+    async def begin(self, headers: Mapping[str, str], target: Target, key: str = "") -> tuple[str, Upload]:
         """A new upload. Folders in the metadata are made."""
-        told, length = metadata_of(headers.get("upload-metadata", "")), length_of(headers, "upload-length")
-        relative = told.get("path") or told.get("filename", b"")
-        *above, name = [checked_name(each) for each in relative.split(b"/")]
-        if len(target.path) + len(above) >= DEPTH_MAX:  # nobody could open or delete them on the page
-            raise Refused(Code.INVALID, "there are too many folders in this path")
+        metadata, length = headers.get("upload-metadata", ""), length_of(headers, "upload-length")
+        told = metadata_of(metadata)
+        *above, name = _names_in(told, target)
         if_exists = told.get("if_exists", b"replace") if target.may_replace else b"keep-both"
         if if_exists not in CHOICES:
             raise Refused(Code.INVALID, "if_exists must be replace, keep-both or refuse")
@@ -130,14 +164,48 @@ class Uploads:
                 target, await NewFile.begin(files, folder), length, name,
                 int(mtime) * 10**6 if MILLISECONDS.fullmatch(mtime) else None, stack.pop_all(), trio.current_time(),
                 if_exists=if_exists, folder=(files, (*target.path, *above)),
+                begun=Begun(target.owner, target.address, metadata, length),
             )  # fmt: skip
-        key = secrets.token_urlsafe(18)
+        key = key or secrets.token_urlsafe(18)
         self._held[key] = upload
         return key, upload
+
+    async def revive(self, key: str, own: Target) -> None:
+        """If this process has lost an upload of this owner, begin it again with the bytes of its copy."""
+        async with self._reviving.of(key):
+            held = self._held.get(key)
+            if self._copies is None or (held is not None and (held.is_done or not held.file.is_lost)):
+                return
+            begun = await self._copies.find(key)
+            if begun is None or begun.owner != own.owner:
+                return
+            if self._held.pop(key, None) is not None and held is not None:
+                await held.stack.aclose()
+            headers = {"upload-metadata": begun.metadata, "upload-length": str(begun.length)}
+            _, upload = await self.begin(headers, own.at(begun.address) if own.at else own, key)
+            try:
+                while data := await self._copies.read(key, upload.file.received, begun.size):
+                    await upload.file.write(data)
+                await upload.file.settle()
+            except BaseException:
+                await self.end(key, upload)
+                raise
+            upload.begun = msgspec.structs.replace(begun, size=upload.file.size)
+
+    async def _copy(self, key: str, upload: Upload) -> None:
+        is_unfinished = upload.file.size < upload.length and self._held.get(key) is upload
+        if self._copies is not None and upload.begun is not None and is_unfinished:
+            upload.begun = await self._copies.extend(key, upload.begun, upload.file.size, upload.file.read)
+
+    async def _drop_copy(self, key: str, upload: Upload) -> None:
+        if self._copies is not None and upload.begun is not None and upload.begun.size:
+            await self._copies.drop(key)
 
     async def expire(self) -> None:
         """End uploads that were given up."""
         now = trio.current_time()
+        if self._copies is not None:
+            await self._copies.sweep()
         for key, upload in list(self._held.items()):
             if now > upload.touched_s + (DONE_S if upload.is_done else EXPIRY_S):
                 await self.end(key, upload)
@@ -159,6 +227,7 @@ class Uploads:
     async def end(self, key: str, upload: Upload) -> None:
         """Forget an upload. If its file has no name yet, that is deleted."""
         if self._held.pop(key, None) is not None:
+            await self._drop_copy(key, upload)
             await upload.file.close()
             await upload.stack.aclose()
 
@@ -172,8 +241,14 @@ class Uploads:
             except (Refused, NoRoom):  # trying again does not help
                 await self.end(key, upload)
                 raise
+            except trio.Cancelled:
+                with trio.move_on_after(LAST_COPY_S, shield=True):
+                    await self._copy(key, upload)
+                raise
+            await self._copy(key, upload)
             if upload.file.size == upload.length and not upload.is_done:
                 try:
+                    await self._drop_copy(key, upload)
                     await self._finish(upload)
                 except BaseException:  # the browser must not take the number of bytes for success
                     await self.end(key, upload)
@@ -197,6 +272,8 @@ class Uploads:
             await upload.file.store()
             with suppress(Refused):  # if no other folder has taken the path, the file follows the renamed one
                 upload.file.belong_to(files, await files.find_folder(path))
+            if upload.if_exists == b"replace":
+                await upload.target.check(files, (*path, upload.name))
         await upload.file.finish(
             upload.name,
             upload.mtime_ns,
@@ -232,11 +309,36 @@ def make_upload_routes(uploads: Uploads, spaces: Spaces) -> APIRouter:
 
     async def target(request: Request) -> Target:
         visit = visit_of(request)
-        place, path = where(request.scope["raw_path"]) if "place" in request.path_params else (Place(0), ())
-        return Target(visit.who.key, lambda: visit.briefly(place), path)
+
+        def at(address: bytes) -> Target:
+            place, path = where(address) if address else (Place(0), ())
+            return Target(
+                visit.who.key,
+                lambda: visit.briefly(place),
+                path,
+                address=address,
+                at=at,
+                check=visit.check_unlocked,
+            )
+
+        return at(request.scope["raw_path"] if "place" in request.path_params else b"")
 
     add_upload_routes(router, uploads, ("/upload/{place}", "/upload/{place}/{path:path}"), "/uploads", target)
     return router
+
+
+async def _create(uploads: Uploads, request: Request, target: Target) -> Response:
+    told = metadata_of(request.headers.get("upload-metadata", ""))
+    if told.get("kind") == b"folder":
+        await _make_folders(target, _names_in(told, target))
+        key, offset = "folder", 0
+    else:
+        key, upload = await uploads.begin(request.headers, target)
+        if request.headers.get("content-type") == BODY_TYPE or not upload.length:
+            await uploads.receive_first(request, key, upload)
+        offset = upload.file.size
+    headers = {"location": f"{target.base}/uploads/{key}", "upload-offset": str(offset)}
+    return Response(status_code=201, headers=VERSION | headers)
 
 
 def add_upload_routes(
@@ -250,16 +352,16 @@ def add_upload_routes(
 
     async def create(request: Request) -> Response:
         """Begin an upload. The first bytes, or all, can be in the same request."""
-        target = await target_of(request)
-        key, upload = await uploads.begin(request.headers, target)
-        if request.headers.get("content-type") == BODY_TYPE or not upload.length:
-            await uploads.receive_first(request, key, upload)
-        headers = {"location": f"{target.base}/uploads/{key}", "upload-offset": str(upload.file.size)}
-        return Response(status_code=201, headers=VERSION | headers)
+        return await _create(uploads, request, await target_of(request))
+
+    async def offer() -> Response:
+        """The version and the extensions of the protocol."""
+        return Response(status_code=204, headers=VERSION | OFFERED)
 
     async def found(request: Request) -> tuple[str, Upload]:
-        key = request.path_params["key"]
-        return key, uploads.find((await target_of(request)).owner, key)
+        key, own = request.path_params["key"], await target_of(request)
+        await uploads.revive(key, own)
+        return key, uploads.find(own.owner, key)
 
     async def go_on(request: Request) -> Response:
         """Ask how many bytes have arrived (HEAD), send more (PATCH), or give the upload up (DELETE)."""
@@ -283,4 +385,5 @@ def add_upload_routes(
 
     for path in begin:
         router.add_api_route(path, create, methods=["POST"])
+        router.add_api_route(path, offer, methods=["OPTIONS"])
     router.add_api_route(f"{base}/{{key}}", go_on, methods=["HEAD", "PATCH", "DELETE"])

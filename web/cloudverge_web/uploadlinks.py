@@ -48,9 +48,9 @@ class UploadLinks:
         assert CLUSTER_ID.fullmatch(cluster)
         self._folder, self._auth, self._cluster = folder, auth, cluster
 
-    def add(self, link: UploadLink) -> str:
-        """Store a new link; returns its code."""
-        code = secrets.token_urlsafe(24)
+    def add(self, link: UploadLink, code: str = "") -> str:
+        """Store a new link, or replace the one with this code; returns the code."""
+        code = code or secrets.token_urlsafe(24)
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         path = self._path(code)
         path.touch(0o600)

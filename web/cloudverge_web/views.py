@@ -8,12 +8,14 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
-from cloudverge_client.account.answers import Grant, Space
+from cloudverge_client.account.answers import Grant, ListedFile, Space
 from cloudverge_client.api.contenttags import etag_of
 from cloudverge_client.api.files import Path
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.typed import folded
 from cloudverge_web.devices import Place
 from cloudverge_web.download import type_of
 from cloudverge_web.thumbnails import has_thumbnail
@@ -121,9 +123,21 @@ def row_of(name: bytes, inode: Inode) -> Row:
     )
 
 
+def inode_of(listed: ListedFile) -> Inode:
+    """As much of an inode as ``row_of`` needs."""
+    return Inode(
+        InodeId(listed.ino), listed.mode, 0, 0, 1, listed.size, 0, listed.mtime_ns, listed.ctime_ns, 0
+    )
+
+
+def may_write(found: Space | Grant) -> bool:
+    """Whether the user may change files there."""
+    return found.role != "reader" if isinstance(found, Space) else found.rw
+
+
 def natural(name: bytes) -> list[tuple[int, int, str]]:
-    """An order in which photo 2 comes before photo 10."""
-    parts = _DIGITS.split(os.fsdecode(name).casefold())
+    """An order in which photo 2 comes before photo 10, and Ärzte before Zoo."""
+    parts = _DIGITS.split(folded(os.fsdecode(name)))
     return [(0, int(part), "") if part.isdecimal() else (1, 0, part) for part in parts if part]
 
 

@@ -19,20 +19,26 @@ from starlette.responses import RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from cloudverge_client.account.answers import Grant, Space, Who
-from cloudverge_client.api.files import Files
-from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
+from cloudverge_client.account.authserver import Ticket
+from cloudverge_client.api.files import Files, Path
+from cloudverge_client.words.placenames import names_of
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
+from cloudverge_protocol.ids import ROOT_INODE
+from cloudverge_protocol.typed import user_of
 from cloudverge_web.connections import refuse_websocket
-from cloudverge_web.devices import BROWSER, Device, Devices, Place, signed_out
+from cloudverge_web.devices import BROWSER, TRUST_S, Device, Devices, Place, signed_out
+from cloudverge_web.locks import AllLocks, Locked, is_in_the_way
+from cloudverge_web.remembered import Remembered
 from cloudverge_web.sharenames import ShareNames
 from cloudverge_web.spaces import Spaces
-from cloudverge_web.views import name_of
+from cloudverge_web.views import may_write
 from cloudverge_wire.limits import Turns
 
 COOKIE: Final = "cloudverge"
 COOKIE_S: Final = 30 * 24 * 3600
 PUBLIC: Final = (
     "/sign-in", "/sign-up", "/enter", "/handover", "/healthz", "/status.php", "/204", "/index.php/204",
-    "/index.php/login/v2", "/index.php/login/v2/poll",
+    "/index.php/login/v2", "/index.php/login/v2/poll", "/sign-in-port",
 )  # fmt: skip
 SAFE: Final = ("GET", "HEAD", "OPTIONS", "PROPFIND")
 # Some clients leave out the last slash of these addresses.
@@ -65,9 +71,13 @@ class Visit:
         spaces: Spaces,
         stack: AsyncExitStack,
         share_names: ShareNames | None = None,
+        remembered: Remembered | None = None,
+        locks: AllLocks | None = None,
     ) -> None:
         self.device, self.who, self._spaces, self._stack = device, who, spaces, stack
         self.share_names = share_names or ShareNames()
+        self.remembered, self.locks = remembered or Remembered(), locks or AllLocks()
+        self.opened: dict[Files, Place] = {}
 
     async def files(self, place: Place) -> Files:
         """The files of a space, which stays open until the answer is sent."""
@@ -82,11 +92,54 @@ class Visit:
             if await self._may_write(place):
                 self._spaces.end_read_only(user, place, device)
         async with self._spaces.use(user, place, device=device) as files:
+            self.opened[files] = place
             yield files
 
+    async def ticket(self, place: Place) -> Ticket:
+        """For the HTTP routes of the metaserver."""
+        return await self.device.people.ticket(place.space or "", place.grant or None)
+
+    async def check_unlocked(
+        self,
+        files: Files,
+        path: Path,
+        keeper: object = None,
+        *,
+        is_whole: bool = True,
+        is_sharing: bool = False,
+    ) -> None:
+        """Raise Locked if the lock of another user forbids a change at this path; ``is_whole``: and below it.
+
+        With a ``keeper``, all locks of other keepers count. ``is_sharing``: the change is a shared lock.
+        """
+        held = self.locks.of(files.session.space)
+        own = [each for each in held if (each.keeper is keeper if keeper else each.account == self.who.key)]
+        shared = {each[:2] for each in own if each.is_shared}
+        others = [
+            each
+            for each in held
+            if each not in own and not (each.is_shared and (is_sharing or each[:2] in shared))
+        ]
+        if not others:
+            return
+        ticket = await self.ticket(self.opened[files])
+        # For a guest, 1 is the shared folder.
+        numbers = {ROOT_INODE: 0, ticket.root or ROOT_INODE: ROOT_INODE}
+        folders = await self.device.people.places(
+            ticket, [numbers.get(each.folder, each.folder) for each in others]
+        )
+        changed = tuple(name.decode(errors="backslashreplace") for name in path)
+        for each in others:
+            if (folder := folders.get(numbers.get(each.folder, each.folder))) is not None:
+                locked = tuple(
+                    filter(None, (*folder.split("/"), each.name.decode(errors="backslashreplace")))
+                )
+                if is_in_the_way(locked, each.is_deep, changed, is_whole=is_whole):
+                    raise Locked.by(each, "/".join(locked))
+
     async def _may_write(self, place: Place) -> bool:
-        found = None if place.grant else dict(await self.places()).get(place)  # grants never change
-        return isinstance(found, Space) and found.role != "reader"
+        found = dict(await self.places()).get(place)
+        return found is not None and may_write(found)
 
     def forget_places(self) -> None:
         """The next call of ``places`` asks auth."""
@@ -94,18 +147,31 @@ class Visit:
 
     async def places(self) -> Sequence[tuple[Place, Space | Grant]]:
         """The spaces of the user, and the folders that others have shared."""
-        now, people = trio.current_time(), self.device.people
-        if now > self.device.listed_s + FRESH_S:
-            spaces = [(Place(each.id), each) for each in await people.spaces()]
-            grants = [each for each in await people.grants() if each.direction == "received"]
-            grants.sort(key=lambda each: each.id)
-            self.device.places = [*spaces, *((Place(0, each.id), each) for each in grants)]
-            self.device.listed_s = now
-        return self.device.places
+        now, device = trio.current_time(), self.device
+        is_trusted = now <= device.listed_s + TRUST_S
+        if now > device.listed_s + FRESH_S and not (is_trusted and device.is_auth_away):
+            try:
+                spaces, grants = await device.people.spaces(), await device.people.grants()
+            except Unavailable:
+                if not is_trusted:
+                    raise
+            else:
+                received = sorted(
+                    (each for each in grants if each.direction == "received"), key=lambda each: each.id
+                )
+                found: list[Space | Grant] = [*spaces, *received]
+                device.places = [(Place.of(each), each) for each in found]
+                device.given, device.listed_s = [each for each in grants if each.direction == "given"], now
+        return device.places
+
+    async def named_places(self) -> dict[Place, str]:
+        """The same with their names on the page."""
+        places = dict(await self.places())
+        return dict(zip(places, names_of(list(places.values()), self.who.user), strict=True))
 
     async def name_of(self, place: Place) -> str:
         """The name of a space or of a shared folder."""
-        return next((name_of(found) for each, found in await self.places() if each == place), str(place))
+        return (await self.named_places()).get(place, str(place))
 
 
 def visit_of(request: Request) -> Visit:
@@ -148,9 +214,15 @@ class Doors:
     """Lets signed-in devices in, and everyone to the public pages. Sets the security headers of all answers."""
 
     def __init__(
-        self, app: ASGIApp, devices: Devices, spaces: Spaces, share_names: ShareNames | None = None
+        self,
+        app: ASGIApp,
+        devices: Devices,
+        spaces: Spaces,
+        share_names: ShareNames | None = None,
+        remembered: Remembered | None = None,
+        locks: AllLocks | None = None,
     ) -> None:
-        self._share_names = share_names or ShareNames()
+        self._shared = share_names or ShareNames(), remembered or Remembered(), locks or AllLocks()
         self._app, self._devices, self._spaces = app, devices, spaces
         self._turns = Turns(AT_ONCE, trio.Semaphore)
 
@@ -183,7 +255,7 @@ class Doors:
                 _check_origin(request)
                 if not _is_public(request):
                     device, who = await self._identify(request)
-                    visit = state["visit"] = Visit(device, who, self._spaces, stack, self._share_names)
+                    visit = state["visit"] = Visit(device, who, self._spaces, stack, *self._shared)
             except Denied as error:
                 return await _refused(request, error)(scope, receive, send_safely)
             except CloudVergeError as error:
@@ -196,10 +268,10 @@ class Doors:
                 nursery.cancel_scope.cancel()
 
     async def _identify(self, request: Request) -> tuple[Device, Who]:
-        user, secret = _basic(request)
+        user, secret = basic_of(request)
         shown = secret or request.cookies.get(COOKIE, "")
         found = await self._devices.find(shown)
-        if secret and found[1].user != user:
+        if secret and found[1].user != user_of(user):
             raise signed_out()
         path = request.url.path
         if not shown.startswith(BROWSER) and (
@@ -230,10 +302,10 @@ def _is_public(request: Request) -> bool:
     path = request.url.path
     if request.method == "OPTIONS" and path == "/":
         return True
-    return path in PUBLIC or path.startswith(("/static/", "/add/"))
+    return path in PUBLIC or path.startswith(("/static/", "/add/", "/s/"))
 
 
-def _basic(request: Request) -> tuple[str, str]:
+def basic_of(request: Request) -> tuple[str, str]:
     """User name and password of an app; empty without them."""
     scheme, _, encoded = request.headers.get("authorization", "").partition(" ")
     if scheme.lower() != "basic":
@@ -265,7 +337,7 @@ def _refused(request: Request, error: Denied) -> Response:
         return Response(status_code=200, headers={"hx-redirect": target})
     # Nextcloud's desktop app opens no page to sign in if the root asks for a password.
     is_page = request.url.path == "/" or "text/html" in request.headers.get("accept", "")
-    if request.method == "GET" and is_page:
+    if request.method == "GET" and is_page and not request.url.path.startswith(("/dav/", "/remote.php/")):
         return RedirectResponse(target, 303)
     # For requests of a browser, the header would open the browser's own window for passwords.
     asks = {"www-authenticate": 'Basic realm="CloudVerge", charset="UTF-8"'}

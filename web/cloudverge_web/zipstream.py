@@ -36,10 +36,13 @@ PIECE_BYTES: Final = 64 * 1024  # small files are sent together
 
 
 class Zip(Response):
-    """The answer with some files and folders of one folder."""
+    """The answer with some files and folders of one folder. ``has_symlinks``: False leaves them out."""
 
-    def __init__(self, files: Files, names: Sequence[bytes], folder: Inode, title: bytes) -> None:
+    def __init__(
+        self, files: Files, names: Sequence[bytes], folder: Inode, title: bytes, *, has_symlinks: bool = True
+    ) -> None:
         super().__init__(media_type="application/zip")
+        self._has_symlinks = has_symlinks
         del self.headers["content-length"]
         self.headers["content-disposition"] = f"attachment; filename*=UTF-8''{quote(for_zip(title))}.zip"
         self._files, self._names, self._folder = files, names, folder
@@ -85,7 +88,7 @@ class Zip(Response):
             await self._entry(send, path + b"/", inode)
             for child, _ in below:
                 await self._add(send, inode.ino, child, path + b"/" + for_zip(child))
-        elif stat.S_ISLNK(inode.mode):
+        elif stat.S_ISLNK(inode.mode) and self._has_symlinks:
             await self._entry(send, path, inode, await self._files.fs.readlink(inode.ino))
         elif inode.is_file:
             async with self._files.opened(inode) as fh:

@@ -1,5 +1,6 @@
 """WebDAV, for programs and for the apps of Nextcloud. WsgiDAV speaks the protocol, and CloudVerge stores the files.
 
 Reading order: tree (the files of a user as one tree), conditions and announced (what a request demands and states),
-resources and provider (what WsgiDAV asks for), server (one request).
+facts (the properties for apps), resources and provider (what WsgiDAV asks for), locking (against other users), errors,
+server (one request).
 """

@@ -9,6 +9,7 @@ import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from email.utils import formatdate
+from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import quote, unquote
 from xml.etree.ElementTree import register_namespace
@@ -39,8 +40,8 @@ from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.jsontext import readable
-from cloudverge_protocol.moments import at_moment
 from cloudverge_web.dav.announced import time_ns_of
+from cloudverge_web.dav.facts import Facts, file_id, number_of
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.download import modified_s, status_for, type_of
 from cloudverge_web.views import shown, shown_in_xml
@@ -49,6 +50,7 @@ T = TypeVar("T")
 Environ = dict[str, Any]
 
 TREE: Final = "cloudverge.tree"
+FACTS: Final = "cloudverge.facts"
 NEW_FILE: Final = "cloudverge.file"  # the body of a PUT, already received
 MTIME_NS: Final = "cloudverge.mtime"
 ADDED: Final = "cloudverge.headers"  # of the answer
@@ -58,13 +60,15 @@ ATTRIBUTE: Final = b"user.dav."
 ATTRIBUTE_MAX: Final = 255
 SAFE: Final = "/!*'(),$-_|."
 OC: Final = "{http://owncloud.org/ns}"
+NC: Final = "{http://nextcloud.org/ns}"
+FAVOURITE: Final = OC + "favorite"
 WINDOWS_TIME: Final = "{urn:schemas-microsoft-com:}Win32LastModifiedTime"
 TIMES: Final = (WINDOWS_TIME, "{DAV:}lastmodified")  # with which clients set the time of a file
 
 # The apps for macOS and iOS find elements by these prefixes.
 register_namespace("d", "DAV:")
 register_namespace("oc", OC.strip("{}"))
-register_namespace("nc", "http://nextcloud.org/ns")
+register_namespace("nc", NC.strip("{}"))
 
 
 def hidden(path: str) -> str:
@@ -105,6 +109,8 @@ class Resource(_DAVResource):  # type: ignore[misc]
         self._check: Check = environ.get(CHECK, unconditional)
         self.files, self.inner, self.inode = files, inner, inode
         self._tree: Tree = environ[TREE]
+        self._facts: Facts = environ[FACTS]
+        self._facts.expect(files, inode, self._tag)
 
     def get_href(self) -> str:
         """The address. Names need not be UTF-8."""
@@ -187,7 +193,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
             return formatdate(self.get_last_modified(), usegmt=True)
         if name.startswith("{DAV:}"):
             return super().get_property_value(name)
-        if name.startswith(OC) and (value := self._of_apps(name.removeprefix(OC))) is not None:
+        if name.startswith((OC, NC)) and (value := self._of_apps(name)) is not None:
             return value
         if not self._is_alone:
             raise DAVError(HTTP_NOT_FOUND)
@@ -196,23 +202,33 @@ class Resource(_DAVResource):  # type: ignore[misc]
         except DAVError:
             raise DAVError(HTTP_NOT_FOUND) from None
 
-    def _of_apps(self, name: str) -> str | None:
-        """A property of the Nextcloud client protocol."""
-        if name in ("id", "fileid"):
-            return file_id(self.files, self.inode) if name == "id" else str(number_of(self.files, self.inode))
-        if (
-            name == "data-fingerprint"
-        ):  # if it changes, clients upload what the server lacks, and delete nothing
-            return self.files.session.history
-        if name == "size":
-            return str(self.inode.size if self.inode.is_file else 0)
-        if name == "permissions":
-            if self.files.session.read_only:
-                return "G"
-            if not self.inner:  # the top of a space cannot be moved or deleted
-                return "RGCK"
-            return "RGDNVCK" if self.is_collection else "RGDNVW"
-        return None
+    def _of_apps(self, name: str) -> Any:  # noqa: ANN401  # text or an XML element
+        """A property of the Nextcloud client protocol; None if there is no such one."""
+        facts, files, inode = self._facts, self.files, self.inode
+        if name == OC + "size":
+            if facts.size(files, inode) is None:
+                call(facts.load_sizes, files)
+            return str(facts.size(files, inode) or 0)
+        if not facts.is_loaded:
+            call(facts.load)
+        if name == OC + "share-types":
+            types = etree.Element(name)
+            for each in facts.share_types(files, inode):
+                etree.SubElement(types, OC + "share-type").text = str(each)
+            return types
+        value = facts.value(name.replace(OC, "oc:").replace(NC, "nc:"), files, inode, self.inner)
+        if name == FAVOURITE and value == "0" and self._is_alone:
+            with suppress(DAVError):  # releases stored it with the file, like any other property
+                return string_to_xml(call(files.fs.getxattr, inode.ino, _attribute(name)))
+        return value
+
+    def _set_favourite(self, value: Any) -> None:  # noqa: ANN401
+        visit, number = self._tree.visit, number_of(self.files, self.inode)
+        is_favourite = value is not None and (value.text or "").strip() in ("1", "true")
+        call(partial(visit.remembered.set_favourite, visit.who.key, number, is_favourite=is_favourite))
+        with suppress(DAVError):
+            call(self.files.fs.getxattr, self.inode.ino, _attribute(FAVOURITE))
+            call(self.files.fs.removexattr, self.inode.ino, _attribute(FAVOURITE))
 
     def set_property_value(self, name: str, value: Any, *, dry_run: bool = False) -> None:  # noqa: ANN401
         """Set or remove a property."""
@@ -222,6 +238,8 @@ class Resource(_DAVResource):  # type: ignore[misc]
             raise DAVError(HTTP_FORBIDDEN)
         if dry_run:
             return
+        if name == FAVOURITE:
+            return self._set_favourite(value)
         fs, ino = self.files.fs, self.inode.ino
         if value is not None:
             call(fs.setxattr, ino, _attribute(name), etree.tostring(value), 0)
@@ -360,7 +378,10 @@ class Resource(_DAVResource):  # type: ignore[misc]
     async def _transfer(self, path: Path, is_move: bool, is_whole: bool) -> None:
         files, inner = await self._tree.locate(path)
         if files.space is not self.files.space or not inner or not self.inner:
-            raise Refused(Code.NOT_SUPPORTED, "files cannot be moved or copied between spaces in this way")
+            raise Refused(
+                Code.NOT_SUPPORTED,
+                "apps cannot move or copy files between spaces: use Move or copy on the page",
+            )
         if self.inner[: len(inner)] == inner:
             raise Refused(Code.INVALID, "a file cannot replace the folder that it is in")
         folder, name = await files.find(inner[:-1]), checked_name(inner[-1])
@@ -420,13 +441,3 @@ def _attribute(name: str) -> bytes:
     if len(attribute) > ATTRIBUTE_MAX:
         raise DAVError(HTTP_FORBIDDEN, "the name of this property is too long")
     return attribute
-
-
-def number_of(files: Files, inode: Inode) -> int:
-    """The number of a file for apps. No other file of the user has it, and it stays the same after a rename."""
-    return at_moment(inode.ino, files.number)
-
-
-def file_id(files: Files, inode: Inode) -> str:
-    """The same in the form that apps want."""
-    return f"{number_of(files, inode):08d}cv"

@@ -9,7 +9,7 @@ import re
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
@@ -17,7 +17,7 @@ import trio
 from cachetools import LRUCache
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
-from starlette.types import Receive, Scope, Send
+from starlette.types import Message, Receive, Scope, Send
 from wsgidav.dav_error import HTTP_FORBIDDEN, DAVError
 from wsgidav.error_printer import ErrorPrinter
 from wsgidav.lock_man.lock_storage import LockStorageDict
@@ -27,11 +27,25 @@ from wsgidav.wsgidav_app import WsgiDAVApp
 from cloudverge_client.api.files import Path, text_of
 from cloudverge_client.api.upload import NewFile
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.typed import user_of
 from cloudverge_web.dav.announced import Checksums, check_length, time_ns_of
+from cloudverge_web.dav.errors import for_apps, message_in
+from cloudverge_web.dav.facts import SIZES_MAX, Facts, Sizes
+from cloudverge_web.dav.locking import check_locks, note_lock
 from cloudverge_web.dav.provider import Provider, path_at
-from cloudverge_web.dav.resources import ADDED, DESTINATION, MTIME_NS, NEW_FILE, TREE, Environ, hidden
+from cloudverge_web.dav.resources import (
+    ADDED,
+    DESTINATION,
+    FACTS,
+    MTIME_NS,
+    NEW_FILE,
+    TREE,
+    Environ,
+    hidden,
+    plain_names,
+)
 from cloudverge_web.dav.tree import Tree
-from cloudverge_web.download import Download, refusal
+from cloudverge_web.download import Download, refusal, status_for
 from cloudverge_web.views import path_in
 from cloudverge_web.visits import body_of, pieces_of, visit_of
 from cloudverge_wire.limits import Turns
@@ -42,6 +56,7 @@ LOCK_BYTES_MAX: Final = 4096
 LOCK_S: Final = 24 * 3600
 LOCKS_MAX: Final = 1000  # of each user
 KNOWN_TAG: Final = re.compile(r'\s*<[^<>]*>\s*\(\s*\[("[^"]*")\]\s*\)\s*')
+REST_OF_BODY_S: Final = 60.0
 USERS_MAX: Final = 1000  # whose locks are remembered
 
 
@@ -83,23 +98,27 @@ def _limited(timeout_s: float) -> float:
 
 
 class Dav:
-    """An ASGI application for the tree below one address. ``is_for_apps``: for clients of Nextcloud."""
+    """An ASGI application for the tree below one address. ``is_for_apps``: for clients of Nextcloud.
 
-    def __init__(self, *, is_for_apps: bool = False) -> None:
+    ``locking``: one turn for each space, in which a lock is checked and taken. All addresses share it.
+    """
+
+    def __init__(self, *, is_for_apps: bool = False, locking: Turns | None = None) -> None:
         self._is_for_apps = is_for_apps
         self._threads = trio.CapacityLimiter(THREADS)
         self._turns = Turns(THREADS_EACH, trio.Semaphore)
         self._apps: LRUCache[tuple[str, str], WsgiDAVApp] = LRUCache(USERS_MAX)
+        self._sizes: Sizes = LRUCache(SIZES_MAX)
+        self._locking = locking or Turns(1, trio.Semaphore)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request."""
-        await answer(self._answer, scope, receive, send)
+        await answer(self._answer, scope, receive, send, is_for_apps=self._is_for_apps)
 
     async def _answer(self, request: Request) -> Response:
         prefix = request.scope["root_path"].rstrip("/")
-        raw = request.scope["raw_path"][len(prefix.encode()) :]
-        tree, path = Tree(visit_of(request)), path_in(raw)
-        if request.path_params.get("user", tree.visit.who.user) != tree.visit.who.user:
+        tree, path = Tree(visit_of(request)), path_below(request)
+        if user_of(request.path_params.get("user", tree.visit.who.user)) != tree.visit.who.user:
             raise Refused(Code.NOT_FOUND, "these are the files of another user")
         if self._is_for_apps:
             path = await tree.stored(path)
@@ -111,13 +130,14 @@ class Dav:
             if not inode.is_file:
                 raise Refused(Code.NOT_FOUND, "this is not a file")
             return Download(files, inode, path[-1], request.headers, is_for_apps=self._is_for_apps)
-        if request.method == "PROPFIND" and request.headers.get("depth") not in ("0", "1"):
+        is_deep = request.method == "PROPFIND" and request.headers.get("depth") not in ("0", "1")
+        if is_deep and (await (found := await tree.locate(path))[0].find(found[1])).is_dir:
             return Response("list one folder at a time, with the header Depth: 0 or 1", 403)
         if request.method != "PUT":
             body = await body_of(request)
             if request.method == "LOCK" and len(body) > LOCK_BYTES_MAX:
                 raise Refused(Code.TOO_BIG, "this description of a lock is too long")
-            environ = _environ_of(request, prefix, path, body)
+            environ = _environ_of(request, prefix, path, body) | ({"HTTP_DEPTH": "0"} if is_deep else {})
             if request.method in ("COPY", "MOVE") and "destination" in request.headers:
                 environ |= await self._destination(tree, prefix, request.headers["destination"])
             return await self._run(prefix, environ, tree)
@@ -167,18 +187,53 @@ class Dav:
         if app is None:
             app = self._apps[visit.who.key, prefix] = _make_app(prefix, is_for_apps=self._is_for_apps)
         environ |= {TREE: tree, ADDED: [], "wsgidav.auth.user_name": visit.device.key}
-        async with self._turns.of(visit.who.key):
-            return await trio.to_thread.run_sync(_call, app, environ, limiter=self._threads)
+        environ[FACTS] = Facts(visit, self._sizes)
+        keeper, path = app.lock_manager.storage, plain_names(environ["PATH_INFO"])
+        async with self._turns.of(visit.who.key), AsyncExitStack() as stack:
+            if is_lock := environ["REQUEST_METHOD"] == "LOCK":
+                await stack.enter_async_context(self._locking.of((await tree.locate(path))[0].session.space))
+            await check_locks(tree, environ, keeper, environ["wsgi.input"].getvalue())
+            response = await trio.to_thread.run_sync(_call, app, environ, limiter=self._threads)
+            if is_lock and environ["CONTENT_LENGTH"] != "0" and "lock-token" in response.headers:
+                await note_lock(tree, path, keeper, response.headers["lock-token"].strip("<>"))
+        is_page = response.headers.get("content-type", "").startswith("text/html")
+        if self._is_for_apps and response.status_code >= 400 and is_page:
+            return for_apps(response.status_code, message_in(bytes(response.body)))
+        return response
+
+
+def path_below(request: Request) -> Path:
+    """The names after the address at which an application is mounted. A user's name there may have escapes."""
+    parts = request.scope["raw_path"].split(b"/")
+    return path_in(b"/".join(parts[request.scope["root_path"].rstrip("/").count("/") + 1 :]))
 
 
 async def answer(
-    respond: Callable[[Request], Awaitable[Response]], scope: Scope, receive: Receive, send: Send
+    respond: Callable[[Request], Awaitable[Response]],
+    scope: Scope,
+    receive: Receive,
+    send: Send,
+    *,
+    is_for_apps: bool = False,
 ) -> None:
-    """Send the response to a request. A refusal is sent as text."""
+    """Send the response to a request. A refusal is sent as text, or for apps as XML."""
+    has_more = scope["method"] == "PUT"
+
+    async def take() -> Message:
+        nonlocal has_more
+        message = await receive()
+        has_more = message.get("more_body", False)
+        return message
+
     try:
-        response = await respond(Request(scope, receive))
+        response = await respond(Request(scope, take))
     except CloudVergeError as error:
-        response = refusal(error)
+        response = for_apps(status_for(error), error.message) if is_for_apps else refusal(error)
+        with trio.move_on_after(
+            REST_OF_BODY_S
+        ):  # an app that is still sending would show "connection closed"
+            while is_for_apps and has_more:
+                await take()
     except ClientDisconnect:
         return
     await response(scope, receive, send)

@@ -118,11 +118,21 @@ class Tree:
         people = self.visit.device.people
         for place, _ in await self.visit.places():
             if place.number == moment_of(ino):
-                ticket = await people.ticket(place.space or "", place.grant or None)
+                ticket = await self.visit.ticket(place)
                 if path := (await people.places(ticket, [present(ino)])).get(present(ino)):
                     files = await self.visit.files(place)
                     return files, await files.find_shown(present(ino), names_in(path))
         raise Refused(Code.NOT_FOUND, "there is no such file")
+
+    async def path_of(self, place: Place, inner: Path) -> Path | None:
+        """The reverse of ``locate``; None if the tree does not have this place."""
+        names = await self._names()
+        if place in await self._live():
+            return next(
+                ((name.encode(), *inner) for name, each in names.shares.items() if each == place), None
+            )
+        aliases = {name.encode(): alias.encode() for alias, name in names.aliases.items()}
+        return (aliases.get(inner[0], inner[0]), *inner[1:]) if inner else ()
 
     async def others(self) -> dict[bytes, Place]:
         """The other spaces, by their names in the root."""

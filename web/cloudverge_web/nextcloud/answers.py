@@ -8,16 +8,19 @@ from starlette.responses import JSONResponse, Response
 from cloudverge_client.account.answers import Who
 from cloudverge_client.api.files import names_in
 from cloudverge_web.dav.tree import Tree
+from cloudverge_web.devices import Devices
+from cloudverge_web.nextcloud import shares
+from cloudverge_web.nextcloud.ocs import OK
 from cloudverge_web.thumbnails import Thumbnails, picture
 from cloudverge_web.visits import visit_of
 
 VERSION: Final = (31, 0, 0, 0)  # apps refuse old versions
 VERSION_TEXT: Final = "31.0.0"
-OK: Final = {"v1.php": 100, "v2.php": 200}
 CAPABILITIES: Final = {
     "core": {"pollinterval": 30, "webdav-root": "remote.php/webdav"},
     "dav": {"chunking": "1.0", "httpErrorCodesThatResetFailingChunkedUploads": [400, 404, 409, 500]},
     "files": {"bigfilechunking": True, "versioning": True, "undelete": True, "comments": False},
+    "files_sharing": shares.CAPABILITIES,
     "uploadConflictFiles": True,  # both versions of a conflict appear on all devices
     "theming": {"name": "CloudVerge", "slogan": "", "url": "", "color": "#1262a0"},
 }
@@ -32,10 +35,25 @@ def answer(version: str, data: object) -> Response:
 def _display_name(who: Who, agent: str) -> str:
     """The user's name in an app. For the desktop client, it includes the device.
 
-    That client names a conflict copy after this name and the second of the change. If another device has uploaded a copy
-    with the same name, version 3.7 overwrites the local changes.
+    That client names a conflict copy after this name and the second of the change. If another device has uploaded a
+    copy with the same name, version 3.7 overwrites the local changes.
     """
     return f"{who.user} on {who.device}" if " mirall/" in agent else who.user
+
+
+def make_sign_out_routes(devices: Devices) -> APIRouter:
+    """The route for "Remove account"."""
+    router = APIRouter()
+
+    @router.delete("/ocs/{version}/core/apppassword")
+    async def sign_out(request: Request, version: str) -> Response:
+        """Revoke the app that sends this."""
+        visit = visit_of(request)
+        await visit.device.people.revoke_device(visit.who.device_id)
+        await devices.end(visit.device)
+        return answer(version, [])
+
+    return router
 
 
 def make_answer_routes(thumbnails: Thumbnails) -> APIRouter:
@@ -88,13 +106,13 @@ def make_answer_routes(thumbnails: Thumbnails) -> APIRouter:
 def _add_user(router: APIRouter, thumbnails: Thumbnails) -> None:
     @router.get("/index.php/core/preview")
     @router.get("/index.php/core/preview.png")
-    async def preview(request: Request, file: str = "", fileId: str = "") -> Response:
-        """A small picture of a file, which apps name by its path or by its number."""
+    async def preview(request: Request, file: str = "", fileId: str = "", x: int = 0, y: int = 0) -> Response:
+        """A picture of a file, which apps name by its path or by its number, for a box of ``x`` by ``y``."""
         tree = Tree(visit_of(request))
         files, inner = await (
             tree.with_number(fileId) if fileId else tree.locate(await tree.stored(names_in(file)))
         )
-        answer = picture(await thumbnails.get(files, inner, await files.find(inner)))
+        answer = picture(await thumbnails.get(files, inner, await files.find(inner), size=max(x, y)))
         answer.headers["cache-control"] = "private, no-cache"  # this address does not change with the file
         return answer
 

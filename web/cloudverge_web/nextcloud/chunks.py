@@ -1,6 +1,7 @@
 """Large files that apps send in parts: a folder for the parts, one PUT for each, and a MOVE that joins them.
 
-The parts are files without a name in the user's space. Joining them moves no bytes.
+The parts are files without a name in the space of the destination. Joining them moves no bytes. An older app names
+its destination only at the end: its parts are in the user's first space.
 """
 
 import re
@@ -9,7 +10,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from itertools import accumulate
 from typing import Final
-from urllib.parse import urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 import trio
 from starlette.requests import Request
@@ -20,7 +21,7 @@ from cloudverge_client.api.files import Files, Path
 from cloudverge_client.api.upload import NewFile
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.dav.announced import Checksums, check_length
-from cloudverge_web.dav.server import Dav, answer, begun
+from cloudverge_web.dav.server import Dav, answer, begun, path_below
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.devices import Device
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
@@ -45,6 +46,7 @@ class Parts:
     touched_s: float
     parts: dict[bytes, NewFile] = field(default_factory=dict)
     withdrawn: set[bytes] = field(default_factory=set)  # parts that the app has deleted: they are not missing
+    receiving: int = 0  # requests
 
     async def close(self) -> None:
         """Delete the parts."""
@@ -62,10 +64,10 @@ class Chunks:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request."""
-        await answer(self._answer, scope, receive, send)
+        await answer(self._answer, scope, receive, send, is_for_apps=True)
 
     async def _answer(self, request: Request) -> Response:
-        path = path_in(request.scope["raw_path"][len(request.scope["root_path"].encode()) :])
+        path = path_below(request)
         user = visit_of(request).who.key
         if len(path) not in (1, 2):
             raise Refused(Code.NOT_FOUND, "there is no such upload")
@@ -106,10 +108,20 @@ class Chunks:
                 await self._end(key)
 
     async def _begin(self, request: Request, key: tuple[str, bytes], device: Device | None = None) -> None:
-        if sum(user == key[0] for user, _ in self._uploads) >= UPLOADS_MAX:
-            raise Refused(Code.BUSY, "too many uploads at once: wait until some have ended")
+        own = {each: upload for each, upload in self._uploads.items() if each[0] == key[0]}
+        if key not in own and len(own) >= UPLOADS_MAX:  # Android leaves each failed upload behind
+            idle = [each for each, upload in own.items() if not upload.receiving]
+            if not idle:
+                raise Refused(Code.BUSY, "too many uploads at once: wait until some have ended")
+            await self._end(min(idle, key=lambda each: own[each].touched_s))
         async with AsyncExitStack() as stack:
-            place = (await visit_of(request).places())[0][0]
+            visit = visit_of(request)
+            place = (await visit.places())[0][0]
+            if "destination" in request.headers:
+                tree = Tree(visit)
+                place = visit.opened[
+                    (await tree.locate(await tree.stored(_destination(request.headers)[1])))[0]
+                ]
             files = await stack.enter_async_context(self._spaces.use(key[0], place, None, "", device))
             if key in self._uploads:  # an app may repeat its request while the space is opened
                 raise Refused(Code.EXISTS, "this upload has begun already")
@@ -131,6 +143,7 @@ class Chunks:
         if len(upload.parts) + len(upload.withdrawn) >= PARTS_MAX:
             raise Refused(Code.TOO_BIG, "too many parts")
         part = await NewFile.begin(upload.files, await upload.files.find(()))
+        upload.receiving += 1
         try:
             async for piece in pieces_of(request):
                 await part.write(piece)
@@ -141,6 +154,8 @@ class Chunks:
         except BaseException:
             await part.close()
             raise
+        finally:
+            upload.receiving -= 1
         old, upload.parts[name] = upload.parts.get(name), part
         if old is not None:
             await old.close()
@@ -195,12 +210,12 @@ def _destination(headers: Mapping[str, str]) -> tuple[str, Path]:
     parts = target.split("/", 5)
     if parts[1:4] != ["remote.php", "dav", "files"] or len(parts) < 6:
         raise Refused(Code.INVALID, "the destination of an upload must be a file")
-    return "/".join(parts[:5]), path_in(parts[5].encode("latin-1"))
+    return unquote("/".join(parts[:5])), path_in(parts[5].encode("latin-1"))
 
 
 def _listed(request: Request, upload: Parts) -> Response:
     """The parts that have arrived, for an app that continues an upload."""
-    here = request.url.path.rstrip("/")
+    here = quote(request.url.path.rstrip("/"))
     parts = [
         (f"{here}/{name.decode()}", {"d:resourcetype": "", "d:getcontentlength": part.size})
         for name, part in sorted(upload.parts.items())

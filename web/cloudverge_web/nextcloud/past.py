@@ -20,7 +20,7 @@ from cloudverge_protocol.moments import DELETED, moment_of
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.download import Download, type_of
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
-from cloudverge_web.pages.past import item_in, item_key
+from cloudverge_web.pages.past import empty_trash, item_in, item_key
 from cloudverge_web.visits import visit_of
 
 TRASH = "/remote.php/dav/trashbin/{user}/trash"
@@ -55,10 +55,7 @@ def _add_trash(router: APIRouter) -> None:
     @router.delete(f"{TRASH}/")
     async def empty(request: Request) -> Response:
         """Remove everything for good. Named snapshots keep their files."""
-        files = await _own(request)
-        # An answer has only the newest deleted item of each name.
-        while found := (await files.past.trash())[0]:
-            await files.past.purge([each["item"] for each in found])
+        await empty_trash(await _own(request))
         return Response(status_code=204)
 
     @router.api_route(f"{TRASH}/{{item}}", methods=["PROPFIND", "MOVE", "DELETE"])
@@ -150,7 +147,7 @@ def _add_versions(router: APIRouter) -> None:
     @router.api_route(f"{VERSIONS}/{{item}}", methods=["GET", "MOVE", "COPY"])
     async def use(request: Request, number: str, item: int) -> Response:
         """Download a version, or restore it."""
-        files, names = await Tree(visit_of(request)).with_number(number)
+        files, names = await Tree(visit := visit_of(request)).with_number(number)
         if not moment_of(item):  # else an inode of the past, by which older versions named it
             found = by_second(await files.past.versions(text_of(names)))
             if item not in found:
@@ -159,6 +156,7 @@ def _add_versions(router: APIRouter) -> None:
                 )
             item = found[item]["item"]
         if request.method != "GET":
+            await visit.check_unlocked(files, names)
             await files.past.restore(path=text_of(names), item=item)
             return Response(status_code=201)
         return Download(files, await files.fs.getattr(item), names[-1], request.headers)

@@ -9,11 +9,12 @@ from cloudverge_client.account.answers import NewInvite, UserAccount
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.protection import backup_state, disk_warning
-from cloudverge_client.words.units import parse_size, quota_in_words
-from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
-from cloudverge_web.pages.forms import Form, form_of
-from cloudverge_web.pages.rendering import Pages
-from cloudverge_web.visits import Visit, visit_of
+from cloudverge_client.words.units import parse_size, quota_in_words, seconds_of
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied
+from cloudverge_web.pages.forms import Form, form_of, outdated
+from cloudverge_web.pages.rendering import Pages, note_for
+from cloudverge_web.views import time_of
+from cloudverge_web.visits import Visit, own_address, visit_of
 
 CHANGES: Final[dict[str, dict[str, object]]] = {
     "disable": {"disabled": True},
@@ -29,12 +30,13 @@ def make_admin_routes(pages: Pages) -> APIRouter:
 
     async def page(visit: Visit, invitation: str = "", message: str = "", note: str = "") -> Response:
         people = visit.device.people
+        teams = [each for each in await people.spaces() if each.kind == "team" and each.role == "owner"]
         return await pages.page(
             visit, "admin.html", users=[_shown(each) for each in await people.users()],
             invites=[each for each in await people.invites() if each.state == "open"],
             sign_up=(await people.policy()).sign_up, cluster=await _cluster(visit),
             invitation=invitation, message=message,
-            note=note, own_name=visit.who.user,
+            note=note, own_name=visit.who.user, teams=teams,
         )  # fmt: skip
 
     @router.get("/admin")
@@ -47,10 +49,17 @@ def make_admin_routes(pages: Pages) -> APIRouter:
         """Do what one of the forms asks for."""
         visit, form = _administrator(request), await form_of(request)
         try:
+            if form.text("do") == "ask-delete":
+                plan = await visit.device.people.deletion_of(form.text("user"))
+                return await pages.page(visit, "deleteuser.html", name=form.text("user"), plan=plan)
             made = await _change(visit.device.people, form)
         except CloudVergeError as error:
             return await page(visit, message=error.message)
-        return await page(visit, invitation=made.invite if made else "", note="saved")
+        return await page(
+            visit,
+            invitation=f"{own_address(request)}/sign-up?invite={made.invite}" if made else "",
+            note=note_for("user", form.text("do")),
+        )
 
     return router
 
@@ -67,17 +76,24 @@ async def _change(people: People, form: Form) -> NewInvite | None:
     if do in CHANGES:
         await people.change_user(user, CHANGES[do])
     elif do == "quota":
-        await people.change_user(user, {"quota_bytes": parse_size(form.text("size"))})
+        await people.change_user(user, {"quota_bytes": parse_size(form.text("size"), needs_unit=True)})
+    elif do == "create":
+        await people.create_user(user, form.text("password"))
+    elif do == "delete":
+        await people.delete_user(user)
+    elif do == "restore":
+        await people.restore_user(user)
     elif do == "password":
         await people.reset_password(user, form.text("password"))
     elif do == "sign-up":
         await people.set_policy(form.text("policy"))
     elif do == "invite":
-        return await people.invite({"admin": bool(form.text("admin"))})
+        team = {"space": form.number("team")} if form.number("team") else {}
+        return await people.invite({"admin": bool(form.text("admin")), **team})
     elif do == "revoke":
-        await people.revoke_invite(int(form.text("invite") or 0))
+        await people.revoke_invite(form.number("invite"))
     else:
-        raise Refused(Code.INVALID, "this page is outdated: load it again")
+        raise outdated()
     return None
 
 
@@ -88,6 +104,9 @@ def _shown(account: UserAccount) -> dict[str, Any]:
         "disabled": account.disabled,
         "quota": quota_in_words(account.quota_bytes, account.quota_inodes),
         "spaces": account.spaces,
+        "restorable_until": time_of(seconds_of(account.restorable_until) or 0)
+        if account.restorable_until
+        else "",
     }
 
 

@@ -2,80 +2,138 @@
 
 import os
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.api.files import Files, Path, names_in, text_of, unless_gone
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_web.devices import Place
 from cloudverge_web.pages.browse import Browser
-from cloudverge_web.pages.forms import Form, form_of
-from cloudverge_web.pages.sharing import share, share_for_uploads
+from cloudverge_web.pages.forms import Form, form_of, outdated
+from cloudverge_web.pages.rendering import notice_url
+from cloudverge_web.pages.selections import SELECTED_MAX, Selection, Selections
+from cloudverge_web.pages.sharing import SHARING, share
+from cloudverge_web.pages.undoing import before_deleting, undo
 from cloudverge_web.uploadlinks import UploadLinks
 from cloudverge_web.views import shown, url_of, where
-from cloudverge_web.visits import visit_of
+from cloudverge_web.visits import Visit, visit_of
 from cloudverge_web.zipstream import Zip
 from cloudverge_wire.httperrors import status_of
 
 
-async def new_folder(files: Files, path: Path, form: Form) -> tuple[Path, str]:
-    """Make a folder."""
-    parent = await files.find_folder(path)
-    made = await files.make_folder(parent, _typed(form.text("name")))
-    await files.store(made)
-    return path, ""
+class Asked(NamedTuple):
+    """A form, and the page on which it was sent."""
+
+    visit: Visit
+    place: Place
+    files: Files
+    path: Path
+    form: Form
+    selections: Selections
+    upload_links: UploadLinks
+
+    def url(self, path: Path, note: str = "") -> str:
+        """The address of the next page."""
+        return notice_url(url_of("files", self.place, path), note)
 
 
-async def delete(files: Files, path: Path, form: Form) -> tuple[Path, str]:
-    """Move the file or folder that is shown to the trash."""
-    await files.delete(path)
-    await files.store(await files.find(path[:-1]))
-    return path[:-1], "deleted"
+async def new_folder(files: Files, path: Path, form: Form) -> bytes:
+    """Make a folder; returns its name."""
+    name = _typed(form.text("name"))
+    await files.store(await files.make_folder(await files.find_folder(path), name))
+    return name
 
 
-async def delete_selected(files: Files, path: Path, form: Form) -> tuple[Path, str]:
-    """Move the selected files and folders to the trash."""
-    names = form.names("item")
-    if not names:
-        raise Refused(Code.INVALID, "select files or folders first")
-    for name in names:
+async def _new_folder(asked: Asked) -> str:
+    await new_folder(asked.files, asked.path, asked.form)
+    return asked.url(asked.path)
+
+
+async def _selected(asked: Asked) -> Selection:
+    """The marked items of a list. On the page of one file or folder, it is that one."""
+    files, path, form = asked.files, asked.path, asked.form
+    if not form.text("do").endswith("-selected"):
+        if not path:
+            raise Refused(Code.INVALID, "a space cannot be deleted or moved here")
+        return Selection(asked.place, path[:-1], {path[-1]: (await files.find(path)).ino})
+    folder, items = await files.find_folder(path), dict[bytes, int]()
+    if form.text("everything"):
+        if folder.entries > SELECTED_MAX:
+            raise Refused(
+                Code.TOO_BIG, f"more than {SELECTED_MAX} items cannot be selected: select their folder"
+            )
+        items = {name: inode.ino for name, inode in await files.children(folder)}
+    for name in form.names("item"):
         with unless_gone():  # another device may have deleted it since the page was shown
-            await files.delete((*path, name))
-    await files.store(await files.find(path))
-    return path, "deleted"
+            items[name] = (await files.fs.lookup(folder.ino, name)).ino
+    if not items and not form.has("item"):
+        raise Refused(Code.INVALID, "select files or folders first")
+    return Selection(asked.place, path, items)
 
 
-async def move(files: Files, path: Path, form: Form) -> tuple[Path, str]:
-    """Rename a file or folder, or move it to another folder."""
-    folder, name = move_target(path, form)
+async def _delete(asked: Asked) -> str:
+    files, selection = asked.files, await _selected(asked)
+    for name in selection.items:
+        await asked.visit.check_unlocked(files, (*selection.folder, name))
+    selection = await before_deleting(asked.visit, files, selection)
+    try:
+        for name in selection.items:
+            with unless_gone():
+                await files.delete((*selection.folder, name))
+    finally:
+        await files.store(await files.find(selection.folder))
+    key = asked.selections.add(asked.visit.who.key, selection)
+    return notice_url(asked.url(selection.folder), "deleted", len(selection.items), undo=key)
+
+
+async def _undo(asked: Asked) -> str:
+    selection = asked.selections.find(
+        asked.visit.who.key, asked.form.text("what"), "restore it from the trash"
+    )
+    note = "restored" if await undo(asked.visit, asked.upload_links, selection) else "unshared"
+    return notice_url(url_of("files", *selection[:2]), note, len(selection.items))
+
+
+async def _choose(asked: Asked) -> str:
+    selection = await _selected(asked)
+    return f"{url_of('choose', *selection[:2])}?what={asked.selections.add(asked.visit.who.key, selection)}"
+
+
+async def _move(asked: Asked) -> str:
+    files, (folder, name) = asked.files, move_target(asked.path, asked.form)
     parent = await files.find_folder(folder)
-    await files.move(path, parent, name)
-    await files.store(parent)
-    return folder, "moved"
+    await asked.visit.check_unlocked(files, asked.path)
+    if (*folder, name) != asked.path:
+        await files.move(asked.path, parent, name)
+        await files.store(parent)
+    return asked.url(folder, "renamed" if folder == asked.path[:-1] else "moved")
 
 
-async def copy(files: Files, path: Path, form: Form) -> tuple[Path, str]:
-    """Copy a file or folder."""
-    folder, name = move_target(path, form)
-    made = await files.copy(await files.find(path), await files.find_folder(folder), name)
-    await files.store(made)
-    return folder, "copied"
+async def _copy(asked: Asked) -> str:
+    files, (folder, name) = asked.files, move_target(asked.path, asked.form)
+    await files.store(await files.copy(await files.find(asked.path), await files.find_folder(folder), name))
+    return asked.url(folder, "copied")
 
 
-async def restore(files: Files, path: Path, form: Form) -> tuple[Path, str]:
-    """Bring back an earlier version of a file."""
-    await files.past.restore(path=text_of(path), item=int(form.text("item") or 0))
-    return path, "restored"
+async def _restore(asked: Asked) -> str:
+    await asked.visit.check_unlocked(asked.files, asked.path)
+    await asked.files.past.restore(path=text_of(asked.path), item=int(asked.form.text("item") or 0))
+    return asked.url(asked.path, "restored")
 
 
-ACTIONS: Final[dict[str, Callable[[Files, Path, Form], Awaitable[tuple[Path, str]]]]] = {
-    "new-folder": new_folder,
-    "delete": delete,
-    "delete-selected": delete_selected,
-    "move": move,
-    "copy": copy,
-    "restore": restore,
+# Each returns the address of the next page.
+ACTIONS: Final[dict[str, Callable[[Asked], Awaitable[str]]]] = {
+    "new-folder": _new_folder,
+    "delete": _delete,
+    "delete-selected": _delete,
+    "undo": _undo,
+    "choose": _choose,
+    "choose-selected": _choose,
+    "move": _move,
+    "copy": _copy,
+    "restore": _restore,
 }
 
 
@@ -89,7 +147,7 @@ def move_target(path: Path, form: Form) -> tuple[Path, bytes]:
     What was not changed stays as it is: browsers cannot return all bytes and line breaks of a name.
     """
     folder, name = form.text("folder"), form.text("name")
-    is_same_folder = folder == _in_field(text_of(path[:-1]))
+    is_same_folder = not form.has("folder") or folder == _in_field(text_of(path[:-1]))
     is_same_name = bool(path) and name == _in_field(text_of(path[-1:]))[1:]
     return path[:-1] if is_same_folder else names_in(folder), path[-1] if is_same_name else _typed(name)
 
@@ -99,7 +157,7 @@ def _in_field(text: str) -> str:
     return shown(os.fsencode(text)).replace("\r", "").replace("\n", "")
 
 
-def make_change_routes(browser: Browser, upload_links: UploadLinks) -> APIRouter:
+def make_change_routes(browser: Browser, upload_links: UploadLinks, selections: Selections) -> APIRouter:
     """Routes for the forms."""
     router = APIRouter()
 
@@ -107,26 +165,26 @@ def make_change_routes(browser: Browser, upload_links: UploadLinks) -> APIRouter
     @router.post("/files/{place}/{path:path}")
     async def change(request: Request) -> Response:
         """Do what a form asks for, and show the result."""
-        place, path = where(request.scope["raw_path"])
+        visit, (place, path) = visit_of(request), where(request.scope["raw_path"])
         form = await form_of(request)
+        is_sharing = form.text("do") in SHARING
         try:
-            if form.text("do") == "share":
-                inode = await (await visit_of(request).files(place)).find(path)
-                people = visit_of(request).device.people
-                link = await share(people, place, inode, path, form)
-                return await browser.show(request, place, path, link=link, has_details=True)
-            if form.text("do") == "upload-link":
-                link = await share_for_uploads(request, upload_links, place, path, form)
-                return await browser.show(request, place, path, link=link, has_details=True)
-            action = ACTIONS.get(form.text("do"))
-            if action is None:
-                raise Refused(Code.INVALID, "this page is outdated: load it again")
-            folder, note = await action(await visit_of(request).files(place), path, form)
+            if is_sharing:
+                link = await share(request, upload_links, place, path, form)
+                return await browser.show(request, place, path, link=link, is_sharing=True)
+            if (action := ACTIONS.get(form.text("do"))) is None:
+                raise outdated()
+            asked = Asked(visit, place, await visit.files(place), path, form, selections, upload_links)
+            return RedirectResponse(await action(asked), 303)
         except CloudVergeError as error:
             return await browser.show(
-                request, place, path, message=error.message, status=status_of(error.code)
+                request,
+                place,
+                path,
+                message=error.message,
+                status=status_of(error.code),
+                is_sharing=is_sharing,
             )
-        return RedirectResponse(url_of("files", place, folder) + (f"?note={note}" if note else ""), 303)
 
     @router.post("/zip/{place}")
     @router.post("/zip/{place}/{path:path}")
@@ -135,7 +193,9 @@ def make_change_routes(browser: Browser, upload_links: UploadLinks) -> APIRouter
         place, path = where(request.scope["raw_path"])
         files = await visit_of(request).files(place)
         folder = await files.find_folder(path)
-        names = (await form_of(request)).names("item") or [name for name, _ in await files.children(folder)]
+        form = await form_of(request)
+        names = [] if form.text("everything") else form.names("item")
+        names = names or [name for name, _ in await files.children(folder)]
         return Zip(files, names, folder, path[-1] if path else b"files")
 
     return router

@@ -1,5 +1,7 @@
 """The devices of the user: a list, revoking them, and passwords for apps."""
 
+from urllib.parse import quote
+
 import segno
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
@@ -58,7 +60,7 @@ def make_device_routes(pages: Pages, devices: Devices) -> APIRouter:
 
 def _code(request: Request, user: str, password: str) -> str:
     """An image that apps of Nextcloud scan to sign in."""
-    text = f"nc://login/user:{user}&password:{password}&server:{own_address(request)}"
+    text = f"nc://login/user:{quote(user, safe='')}&password:{password}&server:{own_address(request)}"
     return str(segno.make(text, micro=False).svg_data_uri(scale=4, light="#fff"))
 
 

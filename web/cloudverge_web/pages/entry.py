@@ -66,7 +66,7 @@ class Codes:
         return secret if trio.current_time() < until_s else ""
 
 
-def make_entry_routes(pages: Pages, devices: Devices, *, is_secure: bool) -> APIRouter:
+def make_entry_routes(pages: Pages, devices: Devices, *, is_secure: bool, auth_port: int = 0) -> APIRouter:
     """Routes without a sign-in, and the one that ends it."""
     router = APIRouter()
 
@@ -91,6 +91,11 @@ def make_entry_routes(pages: Pages, devices: Devices, *, is_secure: bool) -> API
         """Windows asks here first, whatever folder its user connects."""
         return RedirectResponse("/dav/", 301)
 
+    @router.get("/sign-in-port")
+    async def sign_in_port() -> int:
+        """The port of auth, for ``cv login`` with the address of this page."""
+        return auth_port
+
     @router.get("/healthz")
     async def healthz() -> dict[str, str]:
         """Whether this process runs."""
@@ -102,6 +107,7 @@ def make_entry_routes(pages: Pages, devices: Devices, *, is_secure: bool) -> API
 def _add_forms(router: APIRouter, pages: Pages, devices: Devices, enter: Enter) -> None:
     def form_page(request: Request, *, status: int = 200, **values: str) -> Response:
         known = {"next": request.query_params.get("next", "/"), "name": ""}
+        known["invite"] = request.query_params.get("invite", "")
         return pages.public("entry.html", status, is_new=request.url.path == "/sign-up", **(known | values))
 
     @router.get("/sign-in")
@@ -118,11 +124,13 @@ def _add_forms(router: APIRouter, pages: Pages, devices: Devices, enter: Enter) 
         user, target = form.text("user").strip(), next_page(form.text("next"))
         name = browser_name(request.headers.get("user-agent", ""))
         address = request.client.host if request.client else ""
-        invite = form.text("invite").strip() if request.url.path == "/sign-up" else None
+        invite = (
+            form.text("invite").strip().rpartition("invite=")[2] if request.url.path == "/sign-up" else None
+        )
         try:
             return enter(await devices.log_in(user, form.text("password"), name, address, invite), target)
         except CloudVergeError as error:
-            known = {"next": target, "name": user, "message": error.message}
+            known = {"next": target, "name": user, "invite": invite or "", "message": error.message}
             return form_page(request, status=status_of(error.code), **known)
 
 

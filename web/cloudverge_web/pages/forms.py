@@ -11,6 +11,11 @@ from cloudverge_web.visits import body_of
 FIELDS_MAX: Final = 1000
 
 
+def outdated() -> Refused:
+    """The answer to a form that no page has."""
+    return Refused(Code.INVALID, "this page is outdated: load it again")
+
+
 class Form:
     """The fields of a form."""
 
@@ -20,6 +25,18 @@ class Form:
     def text(self, name: str) -> str:
         """One field; empty if it is missing."""
         return next((value for key, value in self._pairs if key == name), "")
+
+    def texts(self, name: str) -> list[str]:
+        """All fields with this name."""
+        return [value for key, value in self._pairs if key == name]
+
+    def number(self, name: str) -> int:
+        """A field with a number; 0 if it has none."""
+        return int(text) if (text := self.text(name)[:18]).isdecimal() else 0
+
+    def has(self, name: str) -> bool:
+        """Whether there is such a field, even an empty one."""
+        return any(key == name for key, _ in self._pairs)
 
     def names(self, name: str) -> list[bytes]:
         """All fields with this name, each a name of a file."""

@@ -1,6 +1,7 @@
 """The trash, and earlier versions of files."""
 
 import os
+from collections.abc import Sequence
 from typing import Any, Final
 
 from fastapi import APIRouter, Request
@@ -9,12 +10,15 @@ from starlette.responses import RedirectResponse, Response
 from cloudverge_client.api.files import Files, Path, text_of
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
-from cloudverge_web.pages.forms import form_of
-from cloudverge_web.pages.rendering import Pages
-from cloudverge_web.views import Crumb, place_of, time_of
+from cloudverge_protocol.moments import DELETED, moment_of
+from cloudverge_web.download import status_for
+from cloudverge_web.pages.forms import Form, form_of
+from cloudverge_web.pages.rendering import Pages, notice_in, notice_url
+from cloudverge_web.views import place_of, shown, time_of
 from cloudverge_web.visits import visit_of
 
 LISTED_MAX: Final = 500
+NAMED_MAX: Final = 5
 
 
 def item_key(deleted: dict[str, Any]) -> str:
@@ -33,13 +37,13 @@ def item_in(key: str) -> dict[str, Any]:
 
 async def versions_of(files: Files, path: Path) -> list[dict[str, Any]]:
     """The versions of a file, the newest first. The list is empty if there are no earlier ones."""
-    if files.session.confined:
+    if files.session.read_only:
         return []
     try:
         found = await files.past.versions(text_of(path))
-    except CloudVergeError:  # members who may only read do not see the past
+    except CloudVergeError:  # the page of the file works without them
         return []
-    shown = [
+    rows = [
         {
             "time": time_of(each["at"]),
             "item": each["item"],
@@ -49,42 +53,88 @@ async def versions_of(files: Files, path: Path) -> list[dict[str, Any]]:
         }
         for each in found
     ]
-    return [] if all(each["is_current"] for each in shown) else shown
+    return [] if all(each["is_current"] for each in rows) else rows
+
+
+async def undelete(files: Files, items: Sequence[tuple[str, int]]) -> None:
+    """Bring items of the trash back. If newer files have some of their names, raises Refused after the others."""
+    if stayed := await files.past.undelete(items):
+        names = ", ".join(stayed[:NAMED_MAX]) + " and more" * (len(stayed) > NAMED_MAX)
+        raise Refused(
+            Code.EXISTS,
+            f"everything is restored except {names}, because a newer file has that name. "
+            "The deleted one is among its earlier versions",
+        )
+
+
+async def empty_trash(files: Files) -> None:
+    """Remove everything for good. Named snapshots keep their files."""
+    while found := (await files.past.trash())[0]:  # an answer has only the newest deleted item of each name
+        await files.past.purge([each["item"] for each in found])
+
+
+async def _change(files: Files, form: Form) -> tuple[str, int]:
+    """Returns the note, and the number of items."""
+    do = form.text("do")
+    if do == "empty":
+        await empty_trash(files)
+        return "purged", 1
+    if form.text("everything") and not form.has("only"):
+        items = (await files.past.trash())[0]
+    else:
+        items = [item_in(key) for key in form.texts("only") or form.texts("item")]
+    if not items:
+        raise Refused(Code.INVALID, "select files or folders first")
+    if any(moment_of(each["item"]) != DELETED for each in items):
+        raise Refused(Code.NOT_FOUND, "this file is not in the trash")
+    if do == "purge":
+        await files.past.purge([each["item"] for each in items])
+        return "purged", len(items)
+    await undelete(files, [(each["path"], each["item"]) for each in items])
+    return "restored", len(items)
+
+
+def _row(deleted: dict[str, Any]) -> dict[str, str]:
+    path = shown(os.fsencode(deleted["path"]))
+    return {
+        "path": path,
+        "name": path.rpartition("/")[2],
+        "key": item_key(deleted),
+        "kind": deleted["kind"],
+        "size": size_in_words(deleted["size"]) if deleted["kind"] == "file" else "",
+        "time": time_of(deleted["at"]),
+        "by": deleted["user"],
+    }
 
 
 def make_trash_routes(pages: Pages) -> APIRouter:
-    """The trash of a space."""
+    """The trash of a space, or of a shared folder."""
     router = APIRouter()
+
+    async def page(request: Request, place: str, message: str = "", status: int = 200) -> Response:
+        visit, here = visit_of(request), place_of(place)
+        deleted, is_complete = await (await visit.files(here)).past.trash()
+        role = getattr(dict(await visit.places()).get(here), "role", "")
+        return await pages.page(
+            visit, "trash.html", status, place=here, section="trash", message=message, **notice_in(request),
+            name=await visit.name_of(here), rows=[_row(each) for each in deleted[:LISTED_MAX]], count=len(deleted),
+            is_complete=is_complete and len(deleted) <= LISTED_MAX, may_purge=role == "owner",
+        )  # fmt: skip
 
     @router.get("/trash/{place}")
     async def trash(request: Request, place: str) -> Response:
         """The deleted files and folders that are still kept."""
-        visit, here = visit_of(request), place_of(place)
-        files = await visit.files(here)
-        deleted, is_complete = await files.past.trash()
-        rows = [
-            {
-                "path": each["path"].encode(errors="surrogateescape").decode(errors="replace"),
-                "key": item_key(each),
-                "kind": each["kind"],
-                "size": size_in_words(each["size"]) if each["kind"] == "file" else "",
-                "time": time_of(each["at"]),
-                "by": each["user"],
-            }
-            for each in deleted[:LISTED_MAX]
-        ]
-        return await pages.page(
-            visit, "trash.html", place=here, rows=rows, crumbs=[Crumb("Files", f"/files/{here}"), Crumb("Trash", "")],
-            is_complete=is_complete and len(deleted) <= LISTED_MAX,
-            may_write=not files.session.read_only, watch="",
-            note=request.query_params.get("note", ""),
-        )  # fmt: skip
+        return await page(request, place)
 
     @router.post("/trash/{place}")
-    async def restore(request: Request, place: str) -> Response:
-        """Bring a file or folder back."""
+    async def change(request: Request, place: str) -> Response:
+        """Bring files and folders back, or delete them for good."""
         files = await visit_of(request).files(place_of(place))
-        await files.past.restore(**item_in((await form_of(request)).text("item")))
-        return RedirectResponse(f"/trash/{place}?note=restored", 303)
+        try:
+            return RedirectResponse(
+                notice_url(f"/trash/{place}", *await _change(files, await form_of(request))), 303
+            )
+        except CloudVergeError as error:
+            return await page(request, place, error.message, status_for(error))
 
     return router

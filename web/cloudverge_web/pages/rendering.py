@@ -3,24 +3,79 @@
 import hashlib
 from importlib import resources
 from typing import Any, Final
+from urllib.parse import urlencode
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
+from starlette.datastructures import QueryParams
+from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
+from cloudverge_client.account.answers import Grant, Space
 from cloudverge_protocol.jsontext import readable
 from cloudverge_web.devices import Place
-from cloudverge_web.views import name_of
+from cloudverge_web.views import may_write
 from cloudverge_web.visits import Visit
 
 PACKAGE: Final = "cloudverge_web"
 NOTES: Final = {
     "saved": "Saved.",
+    "team-create": "The team is created. Add its members here.",
+    "team-add": "The member is added.",
+    "team-remove": "The membership has ended.",
+    "team-delete": "The team is deleted. You can restore it here for 7 days.",
+    "team-restore": "The team is restored.",
+    "user-create": "The user is created, and can sign in.",
+    "user-delete": "The user is deleted.",
+    "user-restore": "The user is restored.",
     "deleted": "Moved to the trash.",
     "restored": "Restored.",
+    "unshared": "Restored, but some shares, links or machine tokens have ended. Those who made them can share again.",
     "moved": "Moved.",
     "copied": "Copied.",
     "revoked": "The device was signed out.",
+    "renamed": "Renamed.",
+    "purged": "Deleted for good.",
+    "password": "Your password is changed. Your other devices and apps are signed out.",
 }
+NOTES_OF_MANY: Final = {
+    "deleted": "{} items were moved to the trash.",
+    "restored": "{} items were restored.",
+    "moved": "{} items were moved.",
+    "copied": "{} items were copied.",
+    "purged": "{} items were deleted for good.",
+}
+
+
+def note_for(subject: str, action: str) -> str:
+    """The note after a form about a team or a user."""
+    return key if (key := f"{subject}-{action}") in NOTES else "saved"
+
+
+def notice_url(url: str, note: str, count: int = 1, *, undo: str = "", numbered: int = 0) -> str:
+    """The address of a page that says what was done. ``numbered``: items that got another name."""
+    told = {"note": note, "count": count if count > 1 else 0, "undo": undo, "numbered": numbered}
+    return f"{url}?{urlencode({key: value for key, value in told.items() if value})}" if note else url
+
+
+def notice_in(request: Request) -> dict[str, Any]:
+    """What such an address says, as values of ``Pages.page``. Other sites can link to it, so it has no free text."""
+    asked = request.query_params if request.method == "GET" else QueryParams()
+    count, numbered = (
+        int(text) if (text := asked.get(key, "")[:9]).isdecimal() else 0 for key in ("count", "numbered")
+    )
+    return {
+        "note": asked.get("note", ""),
+        "noted": count,
+        "numbered": numbered,
+        "undo": asked.get("undo", ""),
+    }
+
+
+def _group_of(found: Space | Grant, user: str) -> str:
+    """The heading in the sidebar."""
+    if isinstance(found, Space) and found.kind == "team":
+        return "teams"
+    return "own" if isinstance(found, Space) and found.owner in ("", user) else "shared"
 
 
 def _version() -> str:
@@ -50,6 +105,11 @@ class Pages:
             watch="",
             title="",
             is_admin=False,
+            undo="",
+            numbered=0,
+            searched="",
+            section="",
+            is_sharing=False,
         )
 
     def public(self, template: str, status: int = 200, **values: Any) -> HTMLResponse:  # noqa: ANN401
@@ -68,15 +128,25 @@ class Pages:
         **values: Any,  # noqa: ANN401
     ) -> HTMLResponse:
         """A page for a signed-in user. ``place``: the current space."""
+        places, names = dict(await visit.places()), await visit.named_places()
         spaces = [
-            {"place": str(each), "name": name_of(found), "is_current": each == place}
-            for each, found in await visit.places()
+            {
+                "place": str(each),
+                "name": names.get(each, ""),
+                "is_current": each == place,
+                "group": _group_of(found, visit.who.user),
+                "may_write": may_write(found),
+            }
+            for each, found in places.items()
         ]
+        note, count = values.get("note", ""), values.get("noted", 0)
         values |= {
             "user": visit.who.user,
             "is_admin": visit.who.admin,
             "place": place,
             "spaces": spaces,
-            "note": NOTES.get(values.get("note", ""), ""),
+            "note": NOTES_OF_MANY[note].format(count)
+            if count > 1 and note in NOTES_OF_MANY
+            else NOTES.get(note, ""),
         }
         return self.public(template, status, **values)

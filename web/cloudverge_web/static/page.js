@@ -1,4 +1,4 @@
-// The pages work without this script. It adds uploads, local times, and the changes of other devices.
+// The pages work without this script. It adds uploads, selections, local times, and the changes of other devices.
 (() => {
   "use strict";
   const WATCH_MS = 3000, AT_ONCE = 3, DONE_SHOWN = 5, SMALL_BYTES = 2 ** 20, PIECE_BYTES = 2 ** 26;
@@ -23,24 +23,44 @@
   // htmx makes the new page of the old elements. So a mark would stay in its row, where another file may be now, and a
   // text in its field.
   const boxes = () => [...document.querySelectorAll("#list [name=item]")];
-  let marked = new Set(), shown = location.pathname;
+  let marked = new Set(), shown = location.pathname, isSent = false;
   document.addEventListener("htmx:before:swap", () => {
     marked = new Set(boxes().filter((box) => box.checked).map((box) => box.value));
   });
   document.addEventListener("htmx:after:swap", () => {
-    if (shown !== location.pathname) {
+    if (shown !== location.pathname || (isSent && !find(".message"))) {
       shown = location.pathname;
       marked.clear();
       for (const form of document.forms) form.reset();
     }
+    isSent = false;
     for (const box of boxes()) box.checked = marked.has(box.value);
-    if (find("#all")) find("#all").checked = false;
+    for (const each of document.querySelectorAll("#all, [name=everything]")) each.checked = false;
+    count();
+  });
+
+  function count() {
+    const number = boxes().filter((box) => box.checked).length, everything = find("[name=everything]");
+    if (everything && number < boxes().length) everything.checked = false;
+    if (find("#all")) find("#all").checked = number > 0 && number === boxes().length;
+    if (find("#selected-count")) find("#selected-count").textContent = everything?.checked ? "Selected:" : `${number} selected`;
+  }
+
+  let lastMarked = "";
+  document.addEventListener("click", (event) => {
+    const all = boxes(), to = all.indexOf(event.target), from = all.findIndex((box) => box.value === lastMarked);
+    if (to < 0) return;
+    if (event.shiftKey && from >= 0) {
+      for (const box of all.slice(Math.min(from, to), Math.max(from, to) + 1)) box.checked = event.target.checked;
+    }
+    lastMarked = event.target.value;
   });
 
   document.addEventListener("change", (event) => {
-    if (event.target.id === "all") {
+    if (event.target.id === "all" || (event.target.name === "everything" && event.target.checked)) {
       for (const box of boxes()) box.checked = event.target.checked;
     }
+    if (event.target.type === "checkbox") count();
     if (event.target.type === "file") {
       add([...event.target.files].map((file) => [file, file.webkitRelativePath || file.name]));
       event.target.value = "";
@@ -50,6 +70,7 @@
   // htmx reads hx-boost only from forms, and would show a download as the next page.
   document.addEventListener("submit", (event) => {
     if (event.submitter?.getAttribute("hx-boost") === "false") event.stopPropagation();
+    else isSent = true;
   }, true);
 
   // Without this, an answer that is not one of our pages would leave an empty window: auth or a proxy may be down.
@@ -66,7 +87,7 @@
 
   // --- changes of other devices ------------------------------------------------------------------------
 
-  const isBusy = () => find("#list :checked, details[open], #main input:focus, #main :is(video, audio, iframe)");
+  const isBusy = () => find("#list :checked, details[open], #page input:focus, #main :is(video, audio, iframe), .pswp");
   const show = () => htmx.ajax("GET", location.href, {target: "#page", select: "#page", swap: "outerMorph"});
 
   setInterval(async () => {
@@ -82,12 +103,12 @@
   document.addEventListener("keydown", (event) => {
     const relation = {ArrowLeft: "prev", ArrowRight: "next"}[event.key];
     const isTyping = event.target.closest("input, select, textarea, video, audio") || event.altKey || event.ctrlKey;
-    if (relation && !isTyping) find(`.pages [rel=${relation}]`)?.click();
+    if (relation && !isTyping && !find(".pswp, dialog[open]")) find(`.pages [rel=${relation}]`)?.click();
   });
 
   // --- uploads -----------------------------------------------------------------------------------------
 
-  const waiting = [];
+  const waiting = [], EMPTY_FOLDER = new File([], "");
   let running = 0, total = 0, done = 0, failed = 0, skipped = 0;
   const questions = new Set();  // each is the function that takes its answer
   let answerForAll = "";
@@ -112,7 +133,14 @@
     if (questions.size) told.push(`${questions.size} waiting for your answer`);
     if (failed) told.push(`${failed} failed`);
     find("#uploads-state").textContent = told.join(", ");
+    if (find("#uploads-close")) find("#uploads-close").hidden = !(failed && isIdle());
   }
+
+  document.addEventListener("click", (event) => {
+    if (event.target.id !== "uploads-close") return;
+    find("#uploads").hidden = true;
+    find("#uploads ul").replaceChildren();
+  });
 
   function next() {
     tell();
@@ -179,13 +207,13 @@
     if (!file) return void setTimeout(end, 0, {reason: "this cannot be read"});
     const upload = new tus.Upload(file, {
       endpoint: target,
-      metadata: {path, mtime_ms: String(file.lastModified), if_exists: choice},
+      metadata: {path, mtime_ms: String(file.lastModified), if_exists: choice, kind: file === EMPTY_FOLDER ? "folder" : "file"},
       chunkSize: PIECE_BYTES,  // proxies limit the size of a request, often to 100 MB
       uploadDataDuringCreation: file.size < SMALL_BYTES,  // a longer one could not be resumed
       retryDelays: [0, 1000, 3000, 5000, 10000, 20000, 30000, ...Array(60).fill(60000)],  // as long as the server waits
       onShouldRetry: (error) => {
         const answer = error.originalResponse, status = answer?.getStatus() ?? 0;
-        const isFinal = status === 409 ? !answer.getHeader("Upload-Offset") : [400, 401, 403, 404, 412, 413, 507].includes(status);
+        const isFinal = status === 409 ? !answer.getHeader("Upload-Offset") : [400, 401, 403, 404, 412, 413, 423, 507].includes(status);
         return navigator.onLine && !isFinal;
       },
       storeFingerprintForResuming: false,
@@ -207,31 +235,38 @@
     if (entry.isFile) {
       found.push([await new Promise((resolve) => entry.file(resolve, () => resolve(null))), path]);
     } else {
-      const reader = entry.createReader();
+      const reader = entry.createReader(), before = found.length;
       for (;;) {
         const part = await new Promise((resolve) => reader.readEntries(resolve, () => resolve(null)));
         if (!part) found.push([null, path]);
         if (!part?.length) break;
         for (const each of part) await walk(each, found);
       }
+      if (found.length === before) found.push([EMPTY_FOLDER, path]);
     }
+  }
+
+  const rowUnder = (event) => event.target.closest?.("[data-into]");
+  function point(target) {
+    for (const each of document.querySelectorAll(".dropping")) each.classList.toggle("dropping", each === target);
+    target?.classList.add("dropping");
   }
 
   const hasFiles = (event) => event.dataTransfer?.types.includes("Files") && find("[data-upload]");
   document.addEventListener("dragover", (event) => {
     if (!hasFiles(event)) return;
     event.preventDefault();
-    document.body.classList.add("dropping");
+    point(rowUnder(event) ?? document.body);
   });
   document.addEventListener("dragleave", (event) => {
-    if (!event.relatedTarget) document.body.classList.remove("dropping");
+    if (!event.relatedTarget) point(null);
   });
   document.addEventListener("drop", async (event) => {
-    document.body.classList.remove("dropping");
+    point(null);
     if (!hasFiles(event)) return;
     event.preventDefault();
     const entries = [...event.dataTransfer.items].map((item) => item.webkitGetAsEntry()).filter(Boolean);
-    const found = [], target = folder();  // the user may open another folder meanwhile
+    const found = [], target = rowUnder(event)?.dataset.into ?? folder();  // the user may open another folder meanwhile
     for (const entry of entries) await walk(entry, found);
     add(found, target);
   });

@@ -1,0 +1,59 @@
+"""What the page shows of a file."""
+
+import base64
+import io
+
+import pytest
+from PIL import Image
+
+from cloudverge_web.pages.previews import TEXT_BYTES, text_in
+from tests.web.browsing import picture
+
+# 96 by 64 pixels of teal
+HEIC = base64.b64decode(
+    "AAAAHGZ0eXBoZWljAAAAAG1pZjFoZWljbWlhZgAAAVZtZXRhAAAAAAAAACFoZGxyAAAAAAAAAABwaWN0AAAAAAAAAAAAAAAAAAAA"
+    "ACJpbG9jAAAAAERAAAEAAQAAAAABegABAAAAAAAAAB8AAAAjaWluZgAAAAAAAQAAABVpbmZlAgAAAAABAABodmMxAAAAAA5waXRt"
+    "AAAAAAABAAAA1mlwcnAAAAC3aXBjbwAAAHhodmNDAQNwAAAAkAAAAAAAHvAA/P34+AAADwNgAAEAGEABDAH//wNwAAADAJAAAAMA"
+    "AAMAHroCQGEAAQArQgEBA3AAAAMAkAAAAwAAAwAeoDCBBZbqSSmubgIaDAgAAAMAyAAAAwAIQGIAAQAHRAHBcrAiQAAAABNjb2xy"
+    "bmNseAABAA0ABoAAAAAUaXNwZQAAAAAAAABgAAAAQAAAABBwaXhpAAAAAAMICAgAAAAXaXBtYQAAAAAAAAABAAEEgQIDBAAAACdt"
+    "ZGF0AAAAGygBrxOA5qhw0//9XFFf6lav/T+utJ5vZEMkmA=="
+)
+
+
+@pytest.mark.parametrize(
+    ("text", "encoding"),
+    [
+        ("Grüße aus Köln; 5 €", "cp1252"), ("Grüße", "cp1252"), ("# Grüße", "utf-8-sig"), ("Grüße", "utf-16"),
+        ("Hello", "utf-16-le"),
+        ("これは日本語のテキストです。明日は会議があります。", "shift_jis"),
+        ("Привет! Это отчёт о работе за прошлый месяц.", "cp1251"),
+    ],
+)  # fmt: skip
+def test_text_is_read_in_its_encoding(text, encoding):
+    assert text_in(text.encode(encoding)) == text
+
+
+def test_a_text_that_is_cut_inside_a_letter_is_still_utf8():
+    assert set(text_in(("x" + "ü" * TEXT_BYTES).encode()[:TEXT_BYTES])) == {"x", "ü"}
+
+
+@pytest.mark.parametrize(
+    ("name", "data"), [("a.heic", HEIC), ("a.tiff", picture("TIFF")), ("a.pdf", picture("PDF"))], ids="htp"
+)
+def test_heic_tiff_and_pdf_have_thumbnails(ann, name, data):
+    ann.upload(name, data)
+    made = Image.open(io.BytesIO(ann.get(f"/thumb/{ann.space}/{name}").content)).convert("RGB")
+    assert made.getpixel((9, 9)) == pytest.approx((0, 128, 128), abs=12)
+    assert 'class="preview"' in ann.get(f"{ann.home}/{name}").text
+
+
+def test_the_page_says_when_there_is_no_preview(ann):
+    ann.upload("letter.docx", b"PK\3\4\0\0")
+    assert 'id="no-preview">' in ann.get(f"{ann.home}/letter.docx").text
+
+
+def test_markdown_shows_the_pictures_beside_it(ann):
+    ann.upload("notes/a.md", "# Title\n![sea](img/sea%201.png)".encode("utf-8-sig"))
+    page = ann.get(f"{ann.home}/notes/a.md").text
+    assert "<h1>Title</h1>" in page
+    assert f'src="/raw/{ann.space}/notes/img/sea%201.png"' in page

@@ -1,0 +1,185 @@
+"""Moving, copying, deleting and restoring many files at once, also between spaces."""
+
+import os
+import re
+
+import httpx
+import pytest
+
+from tests.fixtures.cluster import wait_until
+from tests.web.browsing import mount_of
+
+
+def choose(visitor, folder, names, target, do="move"):
+    """Select files, and press a button in the chooser at ``target``, such as 7/photos."""
+    chooser = visitor.do("choose-selected", folder, item=names).url
+    return visitor.post(f"/choose/{target}", params=chooser.params, data={"do": do})
+
+
+def new_team(visitor, name="team"):
+    return visitor.post("/teams", data={"do": "create", "name": name}).url.path.removeprefix("/teams/")
+
+
+def undo(visitor, page):
+    return visitor.do("undo", what=re.search(r'name="what" value="(\w+)"', page.text)[1])
+
+
+def test_a_move_or_copy_replaces_nothing(ann):
+    for name in ("a.txt", "b.txt", "to/a.txt"):
+        ann.upload(name, name.encode())
+    assert "One got a number" in choose(ann, "", ["a.txt", "b.txt"], f"{ann.space}/to").text
+    choose(ann, "to", ["b.txt"], f"{ann.space}/to", "copy")
+    assert ann.listed() == ["to"]
+    assert {name: ann.read(f"to/{name}").text for name in ann.listed("to")} == {
+        "a.txt": "to/a.txt", "a (2).txt": "a.txt", "b.txt": "b.txt", "b (2).txt": "b.txt",
+    }  # fmt: skip
+
+
+def test_a_folder_moves_to_a_team_with_its_times_modes_and_attributes(ann, cluster):
+    data, mount = os.urandom(3_000_000), mount_of(cluster, ann.name)
+    (mount.path / "trip/empty").mkdir(parents=True)
+    file = mount.path / os.fsdecode(b"trip/caf\xe9")
+    file.write_bytes(data)
+    file.chmod(0o750)
+    os.setxattr(file, "user.tag", b"sea")
+    os.utime(file, (10**9, 10**9))
+    (mount.path / "trip/link").symlink_to("empty")
+    mount.sync()
+    team = new_team(ann)
+    assert "Moved." in choose(ann, "", ["trip"], team).text
+    assert (ann.listed(), list(ann.trash())) == ([], ["/trip"])
+    moved = mount_of(cluster, ann.name, "--space", team).path / "trip"
+    file = moved / file.name
+    assert (file.read_bytes(), file.stat().st_mtime, file.stat().st_mode & 0o777) == (data, 10**9, 0o750)
+    assert (os.getxattr(file, "user.tag"), os.readlink(moved / "link"), (moved / "link").is_dir()) == (
+        b"sea",
+        "empty",
+        True,
+    )
+
+
+def test_what_does_not_fit_into_the_other_space_stays_where_it_was(ann, cluster):
+    for name in "abc":
+        ann.upload(f"trip/{name}", bytes(400_000))
+    team = new_team(ann)
+    cluster.sql("update auth.spaces set quota_bytes = 1000000 where id = $1", int(team))
+    assert choose(ann, "", ["trip"], team).status_code == 507
+    assert ann.listed("trip") == ["a", "b", "c"]
+    assert ann.enter("team").listed() == []
+
+
+def test_a_folder_cannot_go_into_itself_by_another_way(ann, bob):
+    ann.upload("top/inner/file", b"x")
+    assert "into itself" in choose(ann, "", ["top"], f"{ann.space}/top/inner").text
+    ann.share("top/inner", bob.name, rw="1")
+    ann.share("", bob.name, rw="1")
+    inner = bob.enter(f"inner ({ann.name})").space
+    assert "into itself" in choose(bob.enter(f"{ann.name} ({ann.name})"), "", ["top"], inner).text
+    assert ann.listed("top/inner") == ["file"]
+
+
+def test_a_reader_copies_but_does_not_move(ann, bob):
+    ann.upload("shared/a", b"a")
+    ann.share("shared", bob.name)
+    own, home = bob.space, bob.home
+    bob.enter(f"shared ({ann.name})")
+    assert choose(bob, "", ["a"], own).status_code == 403
+    choose(bob, "", ["a"], own, "copy")
+    bob.home = home
+    assert bob.listed() == ann.listed("shared") == ["a"]
+
+
+def test_undo_brings_back_what_was_deleted_and_replaces_nothing_newer(ann):
+    for name in ("a", "b", "folder/deep/c"):
+        ann.upload(name, b"old")
+    page = ann.do("delete-selected", everything="1")
+    assert "3 items were moved to the trash" in page.text
+    ann.upload("b", b"new")
+    assert "except /b" in undo(ann, page).text
+    assert [ann.read(name).text for name in ("a", "b", "folder/deep/c")] == ["old", "new", "old"]
+    assert ann.get(f"/raw/{ann.space}/b?item={ann.versions('b')[0]}").text == "old"
+
+
+def test_selected_files_are_deleted_although_another_browser_has_deleted_one_of_them(ann):
+    for name in ("a", "c", "kept"):
+        ann.upload(name, b"x")
+    assert "2 items were moved" in ann.do("delete-selected", item=list("abc")).text
+    assert ann.listed() == ["kept"]
+
+
+def test_the_trash_deletes_a_selection_or_everything_for_good(ann):
+    for name in "abc":
+        ann.upload(name, b"x")
+    ann.do("delete-selected", item=list("abc"))
+    ann.post(f"/trash/{ann.space}", data={"do": "purge", "item": ann.trash()["/a"]})
+    ann.post(f"/trash/{ann.space}", data={"only": ann.trash()["/b"], "item": ann.trash()["/c"]})
+    assert (ann.listed(), list(ann.trash())) == (["b"], ["/c"])
+    ann.post(f"/trash/{ann.space}", data={"do": "empty"})
+    assert ann.trash() == {}
+
+
+@pytest.mark.parametrize("route", ["/choose/{}?what=0123", "/files/{}?note=deleted&count=x&undo=%3Cb%3E"])
+def test_a_forged_address_of_a_selection_does_no_harm(ann, route):
+    answer = ann.get(route.format(ann.space))
+    assert answer.status_code in (200, 404)
+    assert "<b>" not in answer.text
+
+
+def test_shares_have_different_names_and_addresses_work_for_both_sides(ann, bob):
+    for year in ("2025", "2026"):
+        ann.upload(f"{year}/Photos/a", year.encode())
+        ann.share(f"{year}/Photos", bob.name)
+    for year in ("2025", "2026"):
+        assert bob.enter(f"{year}/Photos ({ann.name})").read("a").text == year
+    assert " used" not in bob.get(bob.home).text, "that would be of Ann's whole space"
+    assert bob.get(f"{ann.home}/2026/Photos/a").url.path == f"{bob.home}/a"
+    assert ann.get(f"{bob.home}/a").url.path == f"{ann.home}/2026/Photos/a"
+    assert bob.get(f"{ann.home}/2026").status_code in (403, 404)
+
+
+@pytest.mark.parametrize("is_guest", [False, True])
+def test_undo_leaves_in_the_trash_what_was_deleted_in_the_folder_before(ann, bob, is_guest):
+    for name in ("keep.txt", "old.txt", "older/a", "again"):
+        ann.upload(f"top/r/{name}", name.encode())
+    ann.share("top", bob.name, rw="1")
+    who, top = (bob.enter(f"top ({ann.name})"), "") if is_guest else (ann, "top/")
+    who.do("delete-selected", f"{top}r", item=["old.txt", "older", "again"])
+    who.upload(f"{top}r/again", b"new")
+    assert "Restored." in undo(who, who.do("delete", f"{top}r")).text
+    assert who.listed(f"{top}r") == ["again", "keep.txt"]
+    assert who.read(f"{top}r/again").text == "new"
+    assert sorted(who.trash()) == [f"/{top}r/old.txt", f"/{top}r/older"]
+    who.post(f"/trash/{who.space}", data={"do": "restore", "everything": "1"})
+    assert who.read(f"{top}r/older/a").text == "older/a"
+
+
+def test_undo_brings_back_the_shares_and_links(ann, bob):
+    ann.upload("trip/d\u00eda 1/a.txt", b"a")
+    ann.share("trip", bob.name, rw="1")
+    folder, file = ann.link("trip/d\u00eda 1"), ann.link("trip/d\u00eda 1/a.txt")
+    uploads = re.search(r'http://[^"]+/add/[\w-]+', ann.do("upload-link", "trip").text)[0]
+    assert [httpx.get(url).status_code for url in (folder, file, uploads)] == [200] * 3
+    page = ann.do("delete", "trip")
+    wait_until(lambda: httpx.get(folder).status_code == 404, 5, "the link has ended")
+    assert "Restored." in undo(ann, page).text
+    assert httpx.get(f"{folder}/raw/a.txt").text == httpx.get(f"{file}/file").text == "a"
+    assert httpx.get(uploads).status_code == 200
+    bob.enter(f"trip ({ann.name})").upload("from bob", b"b")
+    assert ann.listed("trip") == ["d\u00eda 1", "from bob"]
+
+
+def test_undo_shares_no_newer_folder_with_that_name(ann):
+    ann.upload("trip/a", b"a")
+    link = ann.link("trip")
+    page = ann.do("delete", "trip")
+    ann.upload("trip/private", b"p")
+    assert "have ended" in undo(ann, page).text
+    assert httpx.get(link).status_code == 404
+
+
+def test_sharing_again_changes_the_share(ann, bob):
+    ann.upload("trip/a", b"a")
+    ann.share("trip", bob.name, rw="1")
+    ann.share("trip", bob.name.upper())
+    assert ann.get(f"{ann.home}/trip?share").text.count(f"Stop sharing with {bob.name}") == 1
+    assert bob.enter(f"trip ({ann.name})").do("delete", "a").status_code == 403

@@ -1,0 +1,97 @@
+"""A browser that checks each page it passes: its width, its console, and axe.
+
+With CLOUDVERGE_TEST_SCREENSHOTS set to a folder, it also saves a picture of each.
+"""
+
+import os
+from pathlib import Path
+from urllib.parse import parse_qs
+
+from axe_playwright_python.base import AXE_SCRIPT
+from playwright.sync_api import expect
+
+SIZES = {"phone": {"width": 390, "height": 844}, "desktop": {"width": 1280, "height": 800}}
+PATIENCE_MS = 60_000
+# Counts the requests of htmx that have not ended, so that no step begins on a page that is about to be replaced.
+PENDING = """window.pending = 0;
+addEventListener("htmx:before:request", () => window.pending++);
+addEventListener("htmx:finally:request", () => window.pending--);"""
+expect.set_options(timeout=PATIENCE_MS)
+
+
+class Tour:
+    """``used``: the values of the buttons that were sent. ``faults``: what the checks have found."""
+
+    def __init__(self, browser, url, size, scheme):
+        self.context = browser.new_context(
+            base_url=url, viewport=SIZES[size], color_scheme=scheme, reduced_motion="reduce",
+            timezone_id="America/Los_Angeles", permissions=["clipboard-read", "clipboard-write"],
+        )  # fmt: skip
+        self.context.set_default_timeout(PATIENCE_MS)
+        self.context.add_init_script(PENDING)
+        self.page, self._name = self.context.new_page(), f"{size}-{scheme}"
+        self.used, self.faults, self.expected_status = set(), [], 0
+        self.page.on("pageerror", lambda error: self.faults.append(str(error)))
+        self.page.on("console", self._logged)
+        self.page.on("request", self._sent)
+
+    def _logged(self, message):
+        if message.type == "error" and f"status of {self.expected_status} " not in message.text:
+            self.faults.append(f"{message.text} at {message.location['url']}")
+
+    def _sent(self, request):
+        if "urlencoded" in request.headers.get("content-type", ""):
+            self.used.update(parse_qs(request.post_data or "").get("do", ()))
+
+    def enter(self, visitor):
+        """Go on with the sign-in of this visitor."""
+        url = str(visitor.base_url)
+        self.context.add_cookies(
+            [{"name": name, "value": value, "url": url} for name, value in visitor.cookies.items()]
+        )
+        self.page.goto(visitor.home)
+
+    def settle(self):
+        self.page.wait_for_load_state()
+        self.page.evaluate(
+            "async () => { do await new Promise((end) => setTimeout(end, 20)); while (window.pending); }"
+        )
+
+    def press(self, name, role="button", within=None):
+        (within or self.page).get_by_role(role, name=name, exact=True).first.click()
+        self.settle()
+
+    def follow(self, name, within=None):
+        self.press(name, "link", within)
+
+    def open(self, text, within=None):
+        """Open a menu."""
+        (within or self.page).locator("summary", has_text=text).first.click()
+
+    def fill(self, within=None, **fields):
+        for name, value in fields.items():
+            (within or self.page).locator(f"[name={name}]:visible").first.fill(value)
+
+    def mark(self, name, **how):
+        self.page.get_by_label(f"Select {name}", exact=True).click(**how)
+
+    def says(self, text):
+        expect(self.page.locator("body")).to_contain_text(text, use_inner_text=True)
+
+    def download(self, name, role="link"):
+        with self.page.expect_download() as begun:
+            self.page.get_by_role(role, name=name, exact=True).first.click()
+        return Path(begun.value.path()).read_bytes()
+
+    def check(self, name):
+        page = self.page
+        if (width := page.evaluate("document.documentElement.scrollWidth")) > page.viewport_size["width"]:
+            self.faults.append(f"{name} is {width} pixels wide")
+        page.evaluate(AXE_SCRIPT)  # the content security policy does not bind the debugger
+        result = page.evaluate("axe.run({preload: false, iframes: false})")
+        assert result["passes"]
+        self.faults += [
+            f"{name}: {each['id']}: {node['html']}" for each in result["violations"] for node in each["nodes"]
+        ]
+        if folder := os.environ.get("CLOUDVERGE_TEST_SCREENSHOTS"):
+            page.screenshot(path=Path(folder, f"{self._name}-{name}.png"), caret="initial")

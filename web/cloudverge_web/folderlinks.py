@@ -1,0 +1,104 @@
+"""Public links to folders, as far as auth knows them.
+
+auth checks the secret and the password for each request. The folder is then read with a ticket that reaches only this
+folder, so the metaserver, and not this server's handling of paths, keeps visitors inside.
+"""
+
+import re
+from typing import Final, NamedTuple
+
+import msgspec
+
+from cloudverge_client.account.authserver import AuthClient, Ticket
+from cloudverge_client.account.identity import TicketKeeper
+from cloudverge_client.account.metaroutes import MetaRoutes
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_web.devices import Place
+
+_SECRET: Final = re.compile(r"[A-Za-z0-9_-]{16,128}")
+
+
+def absent() -> Refused:
+    """The one answer for links that do not exist or have ended."""
+    return Refused(
+        Code.NOT_FOUND,
+        "this link does not exist or has ended. Ask the person who gave it to you for a new one",
+    )
+
+
+class Shown(NamedTuple):
+    """What a visitor shows, and from which address."""
+
+    secret: str
+    password: str
+    address: str
+
+    def __repr__(self) -> str:
+        return f"<a visitor from {self.address}>"
+
+
+class FolderLink(msgspec.Struct, frozen=True):
+    """A link that works. ``is_limited``: in its downloads."""
+
+    id: int
+    space: int
+    name: str
+    is_folder: bool = False
+    is_limited: bool = True
+    ino: int = 0  # changes when the deletion of the folder is undone
+
+    @property
+    def owner(self) -> str:
+        """The name under which its folder is open. No user can have it."""
+        return f"link-{self.id}-{self.ino}@public"
+
+    @property
+    def payer(self) -> str:
+        """For whom that counts: visitors must not close the spaces of users."""
+        return f"links of {self.space}"
+
+    @property
+    def place(self) -> Place:
+        """The folder."""
+        return Place(0, self.id)
+
+
+class FolderLinks:
+    """Asks auth. ``proof``: the join token, without which there are no such links."""
+
+    def __init__(self, auth: AuthClient, meta: MetaRoutes, cluster: str, proof: str) -> None:
+        self._auth, self.meta, self.cluster, self._proof = auth, meta, cluster, proof
+
+    async def open(self, shown: Shown, *, is_download: bool = False) -> FolderLink:
+        """The link; raises Refused(NOT_FOUND, BUSY), or Denied(FORBIDDEN) for the password."""
+        if not self._proof or not _SECRET.fullmatch(shown.secret):
+            raise absent()
+        body: dict[str, object] = shown._asdict() | {"count": is_download}
+        try:
+            link = await self._auth.ask("POST", "/v1/links/open", FolderLink, body=body, token=self._proof)
+        except Refused as error:
+            raise absent() if error.code == Code.NOT_FOUND else error from None
+        if not link.is_folder:
+            raise absent()
+        return link
+
+    async def ticket(self, shown: Shown) -> Ticket:
+        """A ticket for the folder. All visitors share it, so it does not depend on the attempts of one address."""
+        body: dict[str, object] = shown._asdict() | {"count": False, "address": "the web server"}
+        return await self._auth.ask("POST", "/v1/links/ticket", Ticket, body=body, token=self._proof)
+
+
+class LinkIdentity(TicketKeeper):
+    """The tickets of one link."""
+
+    def __init__(self, links: FolderLinks, shown: Shown) -> None:
+        super().__init__(links.cluster)
+        self._links, self._shown = links, shown
+
+    @property
+    def user(self) -> str:
+        """Visitors have no names."""
+        return "visitor"
+
+    async def _fetch(self) -> Ticket:
+        return await self._links.ticket(self._shown)

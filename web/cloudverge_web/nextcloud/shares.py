@@ -1,0 +1,224 @@
+"""Sharing in apps: public links, and folders that are shared with users.
+
+auth lets nobody list users, so the search for them offers the name that was typed.
+"""
+
+import os
+import time
+from collections.abc import Mapping
+from typing import Any, Final
+
+from fastapi import APIRouter, Request
+from starlette.responses import Response
+
+from cloudverge_client.account.answers import Grant
+from cloudverge_client.account.serverapi import Body
+from cloudverge_client.api.files import Path, names_in, unless_gone
+from cloudverge_client.words.units import seconds_of
+from cloudverge_client.words.utf8names import for_apps
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.typed import is_user, user_of
+from cloudverge_web.dav.facts import SHARE_TYPES, number_of
+from cloudverge_web.dav.tree import Tree
+from cloudverge_web.devices import Place
+from cloudverge_web.download import type_of
+from cloudverge_web.nextcloud.ocs import answered, fields_of
+from cloudverge_web.pages.sharing import end_of, make_link, path_for_auth
+from cloudverge_web.thumbnails import has_thumbnail
+from cloudverge_web.visits import visit_of
+
+API: Final = "/ocs/{version}/apps/files_sharing/api/v1"
+READ: Final = 1
+CHANGE: Final = 2 | 4 | 8  # update, create, delete
+LISTED_MAX: Final = 500
+KINDS_OF_RECEIVERS: Final = ("users", "groups", "remotes", "remote_groups", "emails", "circles", "rooms")
+CAPABILITIES: Final = {
+    "api_enabled": True,
+    "resharing": False,
+    "default_permissions": READ,
+    "group_sharing": False,
+    "public": {
+        "enabled": True,
+        "password": {"enforced": False, "askForOptionalPassword": False},
+        "expire_date": {"enabled": False},
+        "upload": False,
+        "upload_files_drop": False,
+        "multiple_links": True,
+    },
+    "user": {"send_mail": False},
+    "federation": {"outgoing": False, "incoming": False},
+}
+
+
+def make_share_routes() -> APIRouter:
+    """Routes for sharing."""
+    router = APIRouter()
+
+    @router.api_route(f"{API}/shares", methods=["GET", "POST"])
+    @router.api_route(f"{API}/shares/{{number}}", methods=["GET", "PUT", "DELETE"])
+    async def shares(request: Request, version: str, number: int = 0) -> Response:
+        """List, make, change or end shares."""
+
+        async def work() -> object:
+            tree, fields = Tree(visit_of(request)), await fields_of(request)
+            if request.method == "GET":
+                return await (
+                    _described(tree, [await _grant(tree, number)]) if number else _list(tree, fields)
+                )
+            if request.method == "DELETE":
+                await tree.visit.device.people.revoke(number)
+                tree.visit.forget_places()
+                return []
+            changed = await (
+                _make(request, tree, fields) if request.method == "POST" else _change(tree, number, fields)
+            )
+            tree.visit.forget_places()
+            return next(iter(await _described(tree, [await _grant(tree, changed)])), [])
+
+        return await answered(request, version, work)
+
+    @router.get(f"{API}/sharees")
+    async def receivers(request: Request, version: str, search: str = "") -> Response:
+        """The user whose name was typed. Sharing tells whether there is one."""
+        name, none = user_of(search), {kind: [] for kind in KINDS_OF_RECEIVERS}  # type: ignore[var-annotated]
+        exact = [{"label": name, "value": {"shareType": 0, "shareWith": name}}] if is_user(name) else []
+
+        async def work() -> object:
+            return {"exact": none | {"users": exact}, **none, "lookup": [], "lookupEnabled": False}
+
+        return await answered(request, version, work)
+
+    return router
+
+
+async def _grant(tree: Tree, number: int) -> Grant:
+    found = [each for each in await tree.visit.device.people.grants() if each.id == number]
+    if not found or found[0].kind not in SHARE_TYPES:
+        raise Refused(Code.NOT_FOUND, "this share does not exist any more")
+    return found[0]
+
+
+async def _list(tree: Tree, fields: Mapping[str, str]) -> list[dict[str, Any]]:
+    direction = "received" if fields.get("shared_with_me") == "true" else "given"
+    grants = [each for each in await tree.visit.device.people.grants() if each.direction == direction]
+    if fields.get("path"):
+        files, inner = await tree.locate(await tree.stored(names_in(fields["path"])))
+        inode, place = await files.find(inner), tree.visit.opened[files]
+        is_below = fields.get("subfiles") == "true" and inode.is_dir
+        inos = {each.ino for _, each in await files.children(inode)} if is_below else {inode.ino}
+        grants = [
+            each
+            for each in grants
+            if (each.space == place.space and each.root in inos) or (each.id == place.grant and not inner)
+        ]
+    return await _described(tree, [each for each in grants if each.kind in SHARE_TYPES][:LISTED_MAX])
+
+
+async def _described(tree: Tree, grants: list[Grant]) -> list[dict[str, Any]]:
+    """The shares whose files still exist."""
+    visit, found = tree.visit, []
+    urls, paths = (await visit.remembered.of(visit.who.key)).links, dict[int, dict[int, str]]()
+    for space in {each.space for each in grants if each.direction == "given"}:
+        roots = [each.root for each in grants if each.space == space]
+        paths[space] = await visit.device.people.places(await visit.ticket(Place(space)), roots)
+    for each in grants:
+        is_given = each.direction == "given"
+        place, text = (
+            (Place(each.space), paths[each.space].get(each.root)) if is_given else (Place.of(each), "")
+        )
+        with unless_gone():
+            if text is not None:
+                async with visit.briefly(place) as files:
+                    inner = await files.find_shown(each.root, names_in(text))
+                    inode, path = await files.find(inner), await tree.path_of(place, inner)
+                if path is not None:
+                    about = _about(path, number_of(files, inode), inode.is_dir)
+                    about["has_preview"] = has_thumbnail(b"".join(path[-1:]), inode)
+                    found.append(_share(each, urls.get(each.id, "")) | about)
+    return found
+
+
+def _about(path: Path, number: int, is_folder: bool) -> dict[str, Any]:
+    text = "/" + os.fsdecode(b"/".join(map(for_apps, path)))
+    return {
+        "item_type": "folder" if is_folder else "file",  # Android needs it before the path
+        "path": text,
+        "file_target": "/" + text.rpartition("/")[2],
+        "mimetype": "httpd/unix-directory" if is_folder else type_of(path[-1]),
+        "item_source": number,
+        "file_source": number,
+    }
+
+
+def _share(grant: Grant, url: str) -> dict[str, Any]:
+    until_s, hidden = seconds_of(grant.until), "redacted" if grant.has_password else None
+    return {
+        "id": str(grant.id),
+        "share_type": SHARE_TYPES[grant.kind],
+        "permissions": READ | CHANGE * grant.rw,
+        "uid_owner": grant.by,
+        "displayname_owner": grant.by,
+        "uid_file_owner": grant.by,
+        "displayname_file_owner": grant.by,
+        "share_with": grant.to or hidden,  # for a link, it tells the desktop client that there is a password
+        "share_with_displayname": grant.to or "",
+        "password": hidden,
+        "stime": int(seconds_of(grant.created_at) or 0),
+        "expiration": time.strftime("%Y-%m-%d 00:00:00", time.gmtime(until_s - 1)) if until_s else None,
+        "token": url.rpartition("/")[2],
+        "url": url,
+        "can_edit": grant.direction == "given",
+        "can_delete": True,
+        "hide_download": 0,
+        "mail_send": 0,
+        "label": "",
+        "note": "",
+    }
+
+
+def _may_change(fields: Mapping[str, str]) -> bool:
+    wanted = fields.get("permissions", "")[:9]
+    return fields.get("publicUpload") == "true" or (wanted.isdecimal() and bool(int(wanted) & CHANGE))
+
+
+def _refuse_others(fields: Mapping[str, str], *, is_link: bool) -> None:
+    """A share must not look more limited, or more open, than it is."""
+    if fields.get("hideDownload") == "true":
+        raise Refused(Code.NOT_SUPPORTED, "downloads cannot be hidden")
+    if fields.get("note") or fields.get("label"):
+        raise Refused(Code.NOT_SUPPORTED, "shares have no notes and labels")
+    if is_link and _may_change(fields):
+        raise Refused(
+            Code.NOT_SUPPORTED, "a public link allows only reading: make a link for uploads on the page"
+        )
+
+
+async def _make(request: Request, tree: Tree, fields: Mapping[str, str]) -> int:
+    files, inner = await tree.locate(await tree.stored(names_in(fields.get("path", ""))))
+    inode, place, kind = await files.find(inner), tree.visit.opened[files], fields.get("shareType")
+    _refuse_others(fields, is_link=kind == "3")
+    if place.grant or kind not in ("0", "3") or not fields.get("path"):
+        raise Refused(
+            Code.NOT_PERMITTED, "only members of a space can share its files, with a user or by a link"
+        )
+    body: Body = {"space": place.space, "path": path_for_auth(inner), **end_of(fields.get("expireDate", ""))}
+    if kind == "3":
+        return (await make_link(request, inode, body, fields.get("password", "")))[0]
+    if not inode.is_dir:
+        raise Refused(Code.NOT_PERMITTED, "only folders can be shared with a user: make a link to this file")
+    body |= {"root": inode.ino, "rw": _may_change(fields), "to": fields.get("shareWith", "")}
+    return (await tree.visit.device.people.grant(body)).id
+
+
+async def _change(tree: Tree, number: int, fields: Mapping[str, str]) -> int:
+    grant, changes = await _grant(tree, number), dict[str, object]()
+    _refuse_others(fields, is_link=grant.kind == "link")
+    if "permissions" in fields and _may_change(fields) != grant.rw:
+        changes["rw"] = not grant.rw
+    if "expireDate" in fields:
+        changes["until"] = end_of(fields["expireDate"]).get("until", 0)
+    if fields.get("password", "redacted") != "redacted" and grant.kind == "link":
+        changes["password"] = fields["password"]
+    if changes:
+        await tree.visit.device.people.change_grant(number, changes)
+    return number

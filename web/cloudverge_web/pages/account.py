@@ -1,0 +1,114 @@
+"""The user's own account: the password, and the spaces with their members."""
+
+from typing import Any
+
+from fastapi import APIRouter, Request
+from starlette.responses import RedirectResponse, Response
+
+from cloudverge_client.account.answers import Space
+from cloudverge_client.account.serverapi import People
+from cloudverge_client.words.units import quota_in_words, seconds_of
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_web.download import status_for
+from cloudverge_web.pages.forms import Form, form_of, outdated
+from cloudverge_web.pages.rendering import Pages, note_for, notice_in, notice_url
+from cloudverge_web.views import time_of
+from cloudverge_web.visits import visit_of
+
+
+def make_account_routes(pages: Pages) -> APIRouter:
+    """Routes for the account and for teams."""
+    router = APIRouter()
+    _add_teams(router, pages)
+
+    @router.get("/account")
+    async def account(request: Request) -> Response:
+        """The form for the password."""
+        return await pages.page(visit_of(request), "account.html", **notice_in(request))
+
+    @router.post("/account")
+    async def change_password(request: Request) -> Response:
+        """Set a new password."""
+        visit, form = visit_of(request), await form_of(request)
+        try:
+            if form.text("new") != form.text("again"):
+                raise Refused(Code.INVALID, "the two new passwords differ: type them again")
+            await visit.device.people.change_password(form.text("old"), form.text("new"))
+        except CloudVergeError as error:
+            return await pages.page(visit, "account.html", status_for(error), message=error.message)
+        return RedirectResponse(notice_url("/account", "password"), 303)
+
+    return router
+
+
+def _add_teams(router: APIRouter, pages: Pages) -> None:
+    async def page(request: Request, space: int, message: str = "", status: int = 200) -> Response:
+        visit = visit_of(request)
+        people, common = visit.device.people, notice_in(request)
+        common.update(message=message, section="teams")
+        spaces = await people.spaces()
+        if space:
+            found = next((each for each in spaces if each.id == space), None)
+            if found is None:
+                raise Refused(Code.NOT_FOUND, "you are no member of such a space")
+            return await pages.page(
+                visit, "team.html", status, **common, **await _team(people, found, visit.who.user)
+            )
+        deleted = [(each, time_of(seconds_of(each.until) or 0)) for each in await people.deleted_spaces()]
+        return await pages.page(visit, "teams.html", status, **common, teams=spaces, deleted=deleted)
+
+    @router.get("/teams")
+    @router.get("/teams/{space}")
+    async def look(request: Request, space: int = 0) -> Response:
+        """All spaces of the user, or the members of one."""
+        return await page(request, space)
+
+    @router.post("/teams")
+    @router.post("/teams/{space}")
+    async def change(request: Request, space: int = 0) -> Response:
+        """Do what one of the forms asks for."""
+        visit, form = visit_of(request), await form_of(request)
+        try:
+            shown = await _change(visit.device.people, visit.who.user, space, form)
+        except CloudVergeError as error:
+            return await page(request, space, error.message, status_for(error))
+        visit.forget_places()
+        return RedirectResponse(
+            notice_url(f"/teams/{shown}" if shown else "/teams", note_for("team", form.text("do"))), 303
+        )
+
+
+async def _team(people: People, space: Space, user: str) -> dict[str, Any]:
+    members = await people.members(space.id)
+    return {
+        "team": space,
+        "members": members,
+        "quota": quota_in_words(space.quota_bytes, space.quota_inodes),
+        "must_accept": any(each.user == user and not each.accepted for each in members),
+        "roles": ("owner", "editor", "reader") if space.kind == "team" else ("editor", "reader"),
+    }
+
+
+async def _change(people: People, own: str, space: int, form: Form) -> int:
+    """Returns the space to show next; 0: the list."""
+    user, role = form.text("user"), form.text("role")
+    match form.text("do"):
+        case "create":
+            return (await people.create_space(form.text("name").strip())).id
+        case "restore":
+            await people.restore_space(space := form.number("space"))
+        case "add":
+            await people.add_member(space, user, role)
+        case "role":
+            await people.change_role(space, user, role)
+        case "accept":
+            await people.accept_space(space)
+        case "remove":
+            await people.remove_member(space, user)
+            return 0 if user == own else space
+        case "delete":
+            await people.delete_space(space, now=False)
+            return 0
+        case _:
+            raise outdated()
+    return space

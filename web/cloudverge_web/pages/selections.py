@@ -1,0 +1,48 @@
+"""Remembers selected files from one page to the next: until a folder is chosen, or a deletion is undone."""
+
+import secrets
+from typing import Final, NamedTuple
+
+from cachetools import TTLCache
+
+from cloudverge_client.account.answers import Grant
+from cloudverge_client.api.files import Path
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_web.devices import Place
+
+KEPT_S: Final = 6 * 3600.0
+NAMES_MAX: Final = 500_000  # of all users
+SELECTED_MAX: Final = 50_000
+
+
+class Selection(NamedTuple):
+    """Names in one folder, each with the inode that it had."""
+
+    place: Place
+    folder: Path
+    items: dict[bytes, int]
+    shares: tuple[tuple[Path, Grant], ...] = ()  # of deleted items, and of what is in them
+    trashed: tuple[Path, ...] = ()  # what had been deleted in them before
+
+
+class Selections:
+    """The recent selections of all users, in memory."""
+
+    def __init__(self) -> None:
+        self._held: TTLCache[tuple[str, str], Selection] = TTLCache(
+            NAMES_MAX,
+            KEPT_S,
+            getsizeof=lambda each: 10 + len(each.items) + len(each.shares) + len(each.trashed),
+        )
+
+    def add(self, user: str, selection: Selection) -> str:
+        """Keep a selection; returns its key."""
+        key = secrets.token_hex(8)
+        self._held[user, key] = selection
+        return key
+
+    def find(self, user: str, key: str, advice: str) -> Selection:
+        """The selection with this key. Raises Refused(NOT_FOUND) with the ``advice``."""
+        if (found := self._held.get((user, key))) is None:
+            raise Refused(Code.NOT_FOUND, f"the server does not remember this selection any more: {advice}")
+        return found

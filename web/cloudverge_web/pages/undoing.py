@@ -1,0 +1,119 @@
+"""Undoes a deletion exactly, which the trash alone cannot do.
+
+A folder in the trash also has what was deleted in it during the hour before. And restored files have new inode
+numbers, which their shares and links do not know. So the page notes both before it deletes.
+"""
+
+import os
+from contextlib import suppress
+
+from cloudverge_client.account.answers import Grant
+from cloudverge_client.account.serverapi import Body
+from cloudverge_client.api.files import Files, Path, text_of, unless_gone
+from cloudverge_client.words.reach import UPLOADS
+from cloudverge_client.words.units import seconds_of
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.moments import DELETED, at_moment
+from cloudverge_web.pages.past import undelete
+from cloudverge_web.pages.selections import Selection
+from cloudverge_web.pages.sharing import given_in, path_for_auth
+from cloudverge_web.uploadlinks import UploadLink, UploadLinks
+from cloudverge_web.visits import Visit
+
+
+async def before_deleting(visit: Visit, files: Files, selection: Selection) -> Selection:
+    """The selection with all that ``undo`` needs. If a server does not tell, the deletion goes on without it."""
+    with suppress(CloudVergeError):
+        selection = selection._replace(shares=await _shares_in(visit, selection))
+    with suppress(CloudVergeError):
+        selection = selection._replace(trashed=await _trashed_in(files, selection))
+    return selection
+
+
+async def undo(visit: Visit, upload_links: UploadLinks, selection: Selection) -> bool:
+    """Bring the deleted items back. Returns whether all their known shares work again."""
+    files = await visit.files(selection.place)
+    trashed = [path for path in selection.trashed if await _at(files, path) is None]
+    shares = [
+        each for each in selection.shares if await _at(files, each[0]) is None
+    ]  # never share a newer file
+    items = [
+        (text_of((*selection.folder, name)), at_moment(ino, DELETED)) for name, ino in selection.items.items()
+    ]
+    try:
+        await undelete(files, items)
+    finally:  # also if only some are back
+        for path in trashed:
+            with unless_gone():
+                await files.delete(path)
+        await files.store(await files.find(()))
+        resumed = [await _resume(visit, upload_links, files, *each) for each in shares]
+    return sum(resumed) == len(selection.shares)
+
+
+async def _at(files: Files, path: Path) -> Inode | None:
+    try:
+        return await files.find(path)
+    except Refused as error:
+        if error.code not in (Code.NOT_FOUND, Code.NOT_DIR):
+            raise
+    return None
+
+
+def _path_of(text: str) -> Path:
+    return tuple(name for name in os.fsencode(text).split(b"/") if name)
+
+
+def _has(selection: Selection, path: Path) -> bool:
+    depth = len(selection.folder)
+    return len(path) > depth and path[:depth] == selection.folder and path[depth] in selection.items
+
+
+async def _trashed_in(files: Files, selection: Selection) -> tuple[Path, ...]:
+    if not any([(await files.find((*selection.folder, name))).is_dir for name in selection.items]):
+        return ()
+    paths = (_path_of(each["path"]) for each in (await files.past.trash())[0])
+    return tuple([path for path in paths if _has(selection, path) and await _at(files, path) is None])
+
+
+async def _shares_in(visit: Visit, selection: Selection) -> tuple[tuple[Path, Grant], ...]:
+    people, files = visit.device.people, await visit.files(selection.place)
+    if selection.place.grant or not (grants := await given_in(people, selection.place)):
+        return ()
+    paths = await people.places(await people.ticket(selection.place.space), [each.root for each in grants])
+    found = []
+    for each in grants:
+        path = _path_of(paths.get(each.root, ""))
+        if _has(selection, path) and (there := await _at(files, path)) and there.ino == each.root:
+            found.append((path, each))
+    return tuple(found)
+
+
+async def _resume(visit: Visit, upload_links: UploadLinks, files: Files, path: Path, grant: Grant) -> bool:
+    """A link keeps its address. A share is made again, because the mounts of its guest cannot change their root."""
+    people, inode = visit.device.people, await _at(files, path)
+    if inode is None or grant.by != visit.who.user:
+        return False
+    body: Body = {"space": grant.space, "path": path_for_auth(path), "root": inode.ino}
+    with suppress(CloudVergeError):
+        now = next((each for each in await people.grants() if each.id == grant.id), None)
+        if now is None:  # it was revoked, or has run out
+            return True
+        body |= {"rw": now.rw} | ({"until": int(seconds_of(now.until) or 0)} if now.until else {})
+        url = (await visit.remembered.of(visit.who.key)).links.get(grant.id, "")
+        if grant.kind == "link":
+            await people.change_grant(grant.id, {"ino": inode.ino})
+            return True
+        if grant.kind == "user":
+            await people.grant(body | {"to": grant.to})
+        elif grant.label == UPLOADS and url:
+            code = url.rpartition("/")[2]
+            old, made = await upload_links.find(code), await people.grant(body | {"label": UPLOADS})
+            upload_links.add(UploadLink(made.id, made.token or "", old.name, old.by, old.payer), code)
+            await visit.remembered.add_link(visit.who.key, made.id, url)
+        else:
+            return False
+        await people.revoke(grant.id)
+        return True
+    return False

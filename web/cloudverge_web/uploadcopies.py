@@ -1,0 +1,108 @@
+"""Copies of unfinished uploads on this server's disk, from which they continue after a restart.
+
+An unfinished upload is a file without a name, which the servers delete when this process ends. A copy is only a help:
+if there is no room for it, or it is lost, the browser sends those bytes again.
+"""
+
+import os
+import re
+import shutil
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+import trio
+
+from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_web import statefile
+
+GIB: Final = 1 << 30
+ALL_BYTES_MAX: Final = 20 * GIB
+FREE_BYTES_MIN: Final = 2 * GIB
+KEPT_S: Final = 24 * 3600.0
+READ_BYTES: Final = 1024 * 1024
+_KEY: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
+
+_log = structlog.get_logger()
+
+
+class Begun(msgspec.Struct, frozen=True):
+    """The request that began an upload. ``size``: how many bytes of the copy are durable."""
+
+    owner: str
+    address: bytes
+    metadata: str
+    length: int
+    size: int = 0
+
+
+class UploadCopies:
+    """All copies, in one folder. Only one call at a time may be about one key."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+
+    async def find(self, key: str) -> Begun | None:
+        """The upload with this key, if it has a copy."""
+        with suppress(CloudVergeError):
+            if _KEY.fullmatch(key):
+                return await trio.to_thread.run_sync(statefile.load, self._folder / f"{key}.json", Begun)
+        return None
+
+    async def read(self, key: str, offset: int, end: int) -> bytes:
+        """Some bytes of a copy; none if it ends before ``offset``."""
+
+        def read() -> bytes:
+            with suppress(OSError), (self._folder / key).open("rb") as file:
+                return os.pread(file.fileno(), min(READ_BYTES, end - offset), offset)
+            return b""
+
+        return await trio.to_thread.run_sync(read)
+
+    async def extend(
+        self, key: str, begun: Begun, size: int, read: Callable[[int], Awaitable[bytes]]
+    ) -> Begun:
+        """Copy the bytes up to ``size``, if there is room. Returns how far the copy goes then."""
+        try:
+            if size <= begun.size or not await trio.to_thread.run_sync(self._has_room, size - begun.size):
+                return begun
+            async with await trio.open_file(self._folder / key, "r+b" if begun.size else "wb") as file:
+                at = await file.seek(begun.size)
+                while at < size and (data := await read(at)):
+                    at += await file.write(data)
+                await file.flush()
+                await trio.to_thread.run_sync(os.fsync, file.fileno())
+            longer = msgspec.structs.replace(begun, size=at)
+            await trio.to_thread.run_sync(statefile.save, self._folder / f"{key}.json", longer)
+        except (OSError, CloudVergeError) as error:
+            _log.info("an upload could not be copied for a restart", reason=str(error))
+            return begun
+        return longer
+
+    def _has_room(self, size: int) -> bool:
+        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        used = sum(each.st_size for _, each in self._files())
+        return used + size <= ALL_BYTES_MAX and shutil.disk_usage(self._folder).free - size >= FREE_BYTES_MIN
+
+    async def drop(self, key: str) -> None:
+        """Delete a copy."""
+        with trio.CancelScope(shield=True), suppress(OSError):
+            for name in (f"{key}.json", key):
+                await trio.Path(self._folder / name).unlink(missing_ok=True)
+
+    async def sweep(self) -> None:
+        """Delete the copies that nobody has continued."""
+        for path, status in await trio.to_thread.run_sync(self._files):
+            if status.st_mtime < time.time() - KEPT_S:
+                await self.drop(path.name.removesuffix(".json"))
+
+    def _files(self) -> list[tuple[Path, os.stat_result]]:
+        found = []
+        for path in self._folder.glob("*"):
+            with suppress(FileNotFoundError):
+                found.append((path, path.stat()))
+        return found
