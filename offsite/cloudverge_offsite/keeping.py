@@ -13,7 +13,7 @@ from cloudverge_offsite.formats import Head
 from cloudverge_protocol.errors import Code, Refused
 
 DEFAULT: Final = {"last": 3, "daily": 7, "weekly": 4, "monthly": 12, "yearly": 0}
-_PERIODS: Final = {"last": "%s", "daily": "%F", "weekly": "%G-%V", "monthly": "%Y-%m", "yearly": "%Y"}
+_PERIODS: Final = {"daily": "%F", "weekly": "%G-%V", "monthly": "%Y-%m", "yearly": "%Y"}
 _RULE: Final = re.compile(rf"({'|'.join(DEFAULT)})\s*=\s*([0-9]{{1,5}})")
 
 
@@ -42,6 +42,11 @@ def expired(heads: Sequence[Head], rules: Mapping[str, int]) -> list[Head]:
         for rule, count in rules.items():
             periods: dict[str, str] = {}
             for head in candidates:
-                periods.setdefault(time.strftime(_PERIODS[rule], time.localtime(head.taken_at_s)), head.name)
+                periods.setdefault(_period_of(head, rule), head.name)
             kept.update(list(periods.values())[:count])
     return [head for head in heads if head.name not in kept]
+
+
+def _period_of(head: Head, rule: str) -> str:
+    """For ``last``, each backup counts, also two of one second."""
+    return head.name if rule == "last" else time.strftime(_PERIODS[rule], time.localtime(head.taken_at_s))

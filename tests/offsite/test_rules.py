@@ -6,6 +6,7 @@ import time
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from cloudverge_offsite import keeping, ranges, targets
 from cloudverge_offsite.config import read_credentials, read_key
@@ -125,3 +126,8 @@ def test_a_rate_limit_delays_each_object_by_its_size(tmp_path, monkeypatch):
     target.put("one", bytes(3000))
     target.put("two", bytes(500))
     assert (target.get("one"), waits) == (bytes(3000), [3, 0.5, 3])
+
+
+def test_two_backups_of_one_second_both_count_among_the_last():
+    heads = [head(100), head(200.1), replace(head(200.9), name=head(201).name)]
+    assert keeping.expired(heads, dict.fromkeys(keeping.DEFAULT, 0) | {"last": 2}) == heads[:1]
