@@ -18,6 +18,7 @@ from cloudverge_wire.database import (
     read_dsn,
     transaction,
 )
+from cloudverge_wire.jointoken import read_join_token
 
 pytestmark = pytest.mark.anyio
 
@@ -123,3 +124,11 @@ def test_the_dsn_is_read_from_a_file(tmp_path):
         read_dsn(path)
     path.write_text("postgresql://x\n")
     assert read_dsn(path) == "postgresql://x"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_the_files_of_a_server_may_be_saved_on_windows(tmp_path, encoding):
+    dsn, path = "postgresql://meta:secret@db.example.org/cloudverge", tmp_path / "secret"
+    path.touch(0o600)
+    path.write_bytes(f"{dsn}\r\n".encode(encoding))
+    assert read_dsn(path) == read_join_token(path) == dsn

@@ -22,6 +22,7 @@ import asyncpg
 import structlog
 
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
+from cloudverge_protocol.typed import text_of
 
 if TYPE_CHECKING:
     from asyncpg.pool import PoolConnectionProxy
@@ -51,9 +52,10 @@ AWAY = (
 def read_dsn(path: Path) -> str:
     """The DSN in a file; raises ProtocolFault(INVALID) if there is none."""
     try:
-        dsn = path.read_text().strip()
-    except OSError as error:
-        raise ProtocolFault(Code.INVALID, f"cannot read the DSN file {path}: {error.strerror}") from None
+        dsn = text_of(path.read_bytes()).strip()
+    except (OSError, UnicodeDecodeError) as error:
+        reason = error.strerror if isinstance(error, OSError) else "it is not a text file"
+        raise ProtocolFault(Code.INVALID, f"cannot read the DSN file {path}: {reason}") from None
     if not dsn:
         raise ProtocolFault(Code.INVALID, f"the DSN file {path} is empty")
     return dsn

@@ -15,6 +15,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault
+from cloudverge_protocol.typed import text_of
 
 MIN_CHARS = 32
 INVALID_MESSAGE = "a valid token is required"
@@ -31,9 +32,9 @@ def read_join_token(path: Path, what: str = "join token") -> str:
     ``what`` names the secret in errors.
     """
     try:
-        with open(path) as file:
+        with open(path, "rb") as file:
             mode = os.fstat(file.fileno()).st_mode
-            token = file.read(4096).strip()
+            token = text_of(file.read(4096)).strip()
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not a text file"
         raise ProtocolFault(Code.INVALID, f"cannot read the {what} {path}: {reason}") from None
