@@ -138,7 +138,7 @@ async def serve(settings: WebSettings) -> None:
             is_secure=bool(settings.tls or settings.url), share_names=ShareNames(folder / "share-names"),
             remembered=Remembered(folder / "remembered"), upload_copies=UploadCopies(folder / "uploads"),
             folder_links=FolderLinks(auth, MetaRoutes(base), cluster, proof),
-            auth_port=urlsplit(settings.auth_url).port or 443,
+            auth_port=0 if settings.url else urlsplit(settings.auth_url).port or 443,
         )  # fmt: skip
         nursery.start_soon(_expire, app)
         async with _at_one_address(app.serve, settings, ports, cluster, proof) as (served, stopping):

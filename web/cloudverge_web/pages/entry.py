@@ -93,7 +93,7 @@ def make_entry_routes(pages: Pages, devices: Devices, *, is_secure: bool, auth_p
 
     @router.get("/sign-in-port")
     async def sign_in_port() -> int:
-        """The port of auth, for ``cv login`` with the address of this page."""
+        """The port of auth, for ``cv login`` with the address of this page; 0 at a one address."""
         return auth_port
 
     @router.get("/healthz")
