@@ -67,7 +67,9 @@ ROWS = {
         ("POST", "/v1/grants"): ACCESS,
         ("GET", "/v1/grants"): ACCESS,
         ("DELETE", "/v1/grants/{grant}"): ACCESS,
+        ("PATCH", "/v1/grants/{grant}"): ACCESS,
         ("POST", "/v1/links"): ACCESS,
+        ("POST", "/v1/admin/users"): ADMIN,
         ("GET", "/v1/admin/users"): ADMIN,
         ("PATCH", "/v1/admin/users/{user}"): ADMIN,
         ("PUT", "/v1/admin/users/{user}/password"): ADMIN,
@@ -86,6 +88,7 @@ ROWS = {
         ("POST", "/v1/spaces/{space}/purged"): JOIN_AUTH,
         ("POST", "/v1/spaces/{space}/replaced"): JOIN_AUTH,
         ("POST", "/v1/links/open"): JOIN_AUTH,
+        ("POST", "/v1/links/ticket"): JOIN_AUTH,
         ("POST", "/v1/nodes"): JOIN_AUTH,
         ("POST", "/v1/nodes/certificate"): JOIN_AUTH,
         ("GET", "/v1/log/check"): JOIN_AUTH,
@@ -116,6 +119,9 @@ ROWS = {
         ("GET", "/v1/status"): IDENTITY,
         ("GET", "/v1/path"): IDENTITY,
         ("GET", "/v1/search"): IDENTITY,
+        ("GET", "/v1/newest"): IDENTITY,
+        ("GET", "/v1/page"): IDENTITY,
+        ("GET", "/v1/sizes"): IDENTITY,
         ("GET", "/v1/places"): IDENTITY,
         ("GET", "/v1/health"): IDENTITY,
         ("GET", "/v1/log"): IDENTITY,
@@ -158,7 +164,7 @@ def _apps() -> dict[str, FastAPI]:
     nothing: Any = SimpleNamespace(
         keys=None, join_token="", database=None, servers=None, replicas=0, meter=None
     )
-    people: Any = SimpleNamespace(gateway=None, paths=None, log=None, health=None)
+    people: Any = SimpleNamespace(gateway=None, paths=None, log=None, health=None, finding=None)
     return {
         "auth": _innermost(auth_app.make_app(nothing)),
         "metaserver-1": _innermost(metaserver_routes.make_app(nothing, people)),

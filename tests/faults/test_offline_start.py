@@ -136,7 +136,7 @@ def test_a_refusal_at_the_start_removes_pinned_files_and_ends_offline_starts(clu
     guest = cluster.mount("--grant", grant, user="revoked-guest")
     pin(guest.path)
     assert "is in the pinned folder" in try_program("cv", "evict", guest / "secret").stderr
-    assert "owners and editors" in try_program("cv", "history", guest / "secret").stderr
+    assert "owners and editors" in try_program("cv", "snapshot", guest.path, "mine").stderr
     guest.umount()
     shutil.rmtree(guest.cache / "blocks")
     with no_servers(cluster):

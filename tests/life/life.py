@@ -184,7 +184,7 @@ class Life:
             laptop.start()
             subprocess.run(["mv", "--", laptop.path(path), here / "moved"], check=True)
             self._come_back(after_a_crash=self._pick((True, False)))
-            laptop.cv("sync")
+            laptop.cv("sync", laptop.mountpoint)
         assert (there / "moved").read_bytes() == node.data, "the file has not arrived in the share"
         with self._changing(desktop):
             subprocess.run(["mv", "--", there / "moved", desktop.path(path)], check=True)

@@ -44,7 +44,7 @@ def test_axe_finds_nothing_wrong(page, ann):
     for route in routes:
         page.goto(route)
         for menu in page.locator("details.menu > summary").all():
-            menu.click()
+            menu.dispatch_event("click")  # an open menu can cover the next one
         result = Axe().run(page).response
         assert result["passes"]
         found[route] = [
