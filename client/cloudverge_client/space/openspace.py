@@ -211,6 +211,11 @@ class OpenSpace:
     # --- the session and its identity --------------------------------------------------------------------
 
     async def _vet(self, reply: SessionReply) -> None:
+        if (last := self._offline.last) is not None and last.history != self.session.history:
+            # A ticket from before a restore opens a space that the backup lacks as an empty one. Following that
+            # would remove the pinned files, which may be the last copies.
+            await self.identity.history()  # raises while auth is away, when the old ticket would be used
+            await self._is_entitled()
         self._is_taken = not self._lineage.follow(reply, self.session.history, self._offline.last)
         if not self._is_taken:
             self._offline.opened(reply, self.session, self._ticket, self.identity.account)
