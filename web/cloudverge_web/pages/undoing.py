@@ -4,12 +4,11 @@ A folder in the trash also has what was deleted in it during the hour before. An
 numbers, which their shares and links do not know. So the page notes both before it deletes.
 """
 
-import os
 from contextlib import suppress
 
 from cloudverge_client.account.answers import Grant
 from cloudverge_client.account.serverapi import Body
-from cloudverge_client.api.files import Files, Path, text_of, unless_gone
+from cloudverge_client.api.files import Files, Path, names_in, text_of, unless_gone
 from cloudverge_client.words.reach import UPLOADS
 from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
@@ -25,7 +24,7 @@ from cloudverge_web.visits import Visit
 async def before_deleting(visit: Visit, files: Files, selection: Selection) -> Selection:
     """The selection with all that ``undo`` needs. If a server does not tell, the deletion goes on without it."""
     with suppress(CloudVergeError):
-        selection = selection._replace(shares=await _shares_in(visit, selection))
+        selection = selection._replace(shares=await _shares_in(visit, files, selection))
     with suppress(CloudVergeError):
         selection = selection._replace(trashed=await _trashed_in(files, selection))
     return selection
@@ -35,9 +34,8 @@ async def undo(visit: Visit, upload_links: UploadLinks, selection: Selection) ->
     """Bring the deleted items back. Returns whether all their known shares work again."""
     files = await visit.files(selection.place)
     trashed = [path for path in selection.trashed if await _at(files, path) is None]
-    shares = [
-        each for each in selection.shares if await _at(files, each[0]) is None
-    ]  # never share a newer file
+    # A newer file with that name must not get the share.
+    shares = [each for each in selection.shares if await _at(files, each[0]) is None]
     items = [
         (text_of((*selection.folder, name)), at_moment(ino, DELETED)) for name, ino in selection.items.items()
     ]
@@ -61,10 +59,6 @@ async def _at(files: Files, path: Path) -> Inode | None:
     return None
 
 
-def _path_of(text: str) -> Path:
-    return tuple(name for name in os.fsencode(text).split(b"/") if name)
-
-
 def _has(selection: Selection, path: Path) -> bool:
     depth = len(selection.folder)
     return len(path) > depth and path[:depth] == selection.folder and path[depth] in selection.items
@@ -73,18 +67,18 @@ def _has(selection: Selection, path: Path) -> bool:
 async def _trashed_in(files: Files, selection: Selection) -> tuple[Path, ...]:
     if not any([(await files.find((*selection.folder, name))).is_dir for name in selection.items]):
         return ()
-    paths = (_path_of(each["path"]) for each in (await files.past.trash())[0])
+    paths = (names_in(each["path"]) for each in (await files.past.trash())[0])
     return tuple([path for path in paths if _has(selection, path) and await _at(files, path) is None])
 
 
-async def _shares_in(visit: Visit, selection: Selection) -> tuple[tuple[Path, Grant], ...]:
-    people, files = visit.device.people, await visit.files(selection.place)
+async def _shares_in(visit: Visit, files: Files, selection: Selection) -> tuple[tuple[Path, Grant], ...]:
+    people = visit.device.people
     if selection.place.grant or not (grants := await given_in(people, selection.place)):
         return ()
     paths = await people.places(await people.ticket(selection.place.space), [each.root for each in grants])
     found = []
     for each in grants:
-        path = _path_of(paths.get(each.root, ""))
+        path = names_in(paths.get(each.root, ""))
         if _has(selection, path) and (there := await _at(files, path)) and there.ino == each.root:
             found.append((path, each))
     return tuple(found)
