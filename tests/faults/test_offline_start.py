@@ -282,7 +282,7 @@ def test_a_pin_that_does_not_fit_is_refused_and_one_that_outgrows_the_disk_pause
     shutil.rmtree(desktop / "small" / "large")
     desktop.sync()
     wait_until(lambda: not laptop.status()["degraded"], 30, "the pin is complete again")
-    assert shutil.disk_usage(disk).used < 40 << 20
+    wait_until(lambda: shutil.disk_usage(disk).used < 40 << 20, 30, "the fetched part is freed")
 
 
 def test_no_mount_starts_offline_after_a_sign_out_or_the_end_of_its_grant(cluster):

@@ -21,6 +21,7 @@ from tests.web.browsing import Visitor, mount_of
 
 MARKER = b"a sentence that nobody else may read"
 ODD = os.fsdecode(b"caf\xe9\n" + b"x" * 250)
+EARLY = 80 * MIB  # more than cleaning waits for
 STORED = "select sum(stored_bytes)::bigint from meta.servers"
 
 
@@ -49,29 +50,39 @@ def share(told, ann, bob):
     told.link = re.search(r"http\S+", program("cv", "link", told.mount / "kept" / "large"))[0]
 
 
+def hollow_out(path):
+    """Each chunk keeps a page, so cleaning has work. A wholly unused one would be deleted, unless the backup holds it."""
+    for start in range(0, EARLY, 4 * MIB):
+        hole = ("--offset", str(start + 4096), "--length", str(4 * MIB - 4096))
+        subprocess.run(["fallocate", "--punch-hole", *hole, path], check=True)
+
+
 def back_up_during_work(told):
     """Two mounts write. While the backup stands still, files that it needs are deleted, and cleaning runs."""
     cluster, other = told.cluster, told.cluster.mount()
     program("cv", "retention", "none", "--path", other.path)
     told.other, told.doomed = other.user, os.urandom(2 * MIB)
-    for name, data in (("early", bytes(range(256)) * 280_000), ("doomed", told.doomed), ("rest", b"rest")):
+    for name, data in (("early", bytes(range(256)) * (EARLY // 256)), ("doomed", told.doomed), ("rest", b"rest")):
         save(other / name, data)
     other = cluster.remount_cold(other)
     writers = [Numbering(mount / "numbers") for mount in (told.mount, other)]
     wait_until(lambda: min(each.count for each in writers) > 5, 60, "both mounts have saved files")
-    (other / "early").unlink()
+    hollow_out(other / "early")
     other.sync()
     run = told.site.paused_run("cloudverge_offsite.clusterreader:ClusterReader.read")
-    (other / "doomed").unlink()
-    other.sync()
-    found = "select from meta.unused_pages"
-    wait_until(
-        lambda: cluster.sql(found) or cluster.sql(STORED)[0][0] < 100 * MIB, 90, "cleaning has run", 0.5
-    )
-    run.send_signal(signal.SIGCONT)
-    assert run.wait(WITHIN_S) == 0
-    for each in writers:
-        each.stop()
+    try:
+        (other / "doomed").unlink()
+        other.sync()
+        found = "select from meta.unused_pages"
+        wait_until(
+            lambda: cluster.sql(found) or cluster.sql(STORED)[0][0] < 100 * MIB, 90, "cleaning has run", 0.5
+        )
+    finally:
+        run.send_signal(signal.SIGCONT)
+        status = run.wait(WITHIN_S)
+        for each in writers:
+            each.stop()
+    assert status == 0
     other.umount()
 
 
