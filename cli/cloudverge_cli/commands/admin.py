@@ -99,14 +99,22 @@ def policy(
 
 @admin.command("rotate-keys")
 def rotate_keys(
-    server: Server = "", cluster: Cluster = None, user: User = "", as_json: AsJson = False
+    server: Server = "",
+    cluster: Cluster = None,
+    user: User = "",
+    as_json: AsJson = False,
+    now: Annotated[
+        bool, typer.Option("--now", help="Also refuse all that the old keys have signed, as after a theft.")
+    ] = False,
 ) -> None:
-    """Replace the key that signs tickets. No user is signed out."""
+    """Replace the keys with which auth and the metaserver sign tickets. No user is signed out."""
 
     async def ask(people: People) -> None:
-        made = await people.rotate_keys()
+        made = await people.rotate_keys(now=now)
         if as_json:
             show_json(made)
+        elif now:
+            typer.echo(f"key {made.kid} is in use; all servers refuse the old keys within seconds")
         else:
             typer.echo(f"key {made.kid} is used in three minutes")
 
