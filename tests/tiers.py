@@ -13,7 +13,7 @@ ALL = ("quick", "usual", "slow", "soak")
 SERVERS = {"postgres", "lasting_cluster", "make_cluster"}  # fixtures
 QUICK = ("cli/", "client/", "contracts/", "mount/", "protocol/", "test_", "wire/")
 SLOW = (
-    "auth/test_openapi", "auth/test_process", "auth/test_timing",
+    "auth/test_openapi", "auth/test_process", "auth/test_sso", "auth/test_timing",
     "chunkserver/test_join", "chunkserver/test_process",
     "cli/test_programs",
     "client/operations/test_ranges_against_linux",
@@ -28,7 +28,7 @@ SLOW = (
     "posix/test_lifecycle", "posix/test_listings", "posix/test_tools",
     "releases/", "simulation/test_rights",
     "web/test_accessibility", "web/test_app_features", "web/test_app_requests", "web/test_apps",
-    "web/test_deleted_user",
+    "web/test_deleted_user", "web/test_signin",
     "web/test_hostile_visitors", "web/test_page_script", "web/test_random_devices", "web/test_saving",
     "web/test_every_control", "web/test_restarts", "web/test_share_names", "web/test_thumbnails",
 )  # fmt: skip

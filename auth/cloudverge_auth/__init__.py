@@ -9,8 +9,10 @@ Reading order:
 2. ``keys``, ``tokens``, ``certificates`` (pure)
 3. Sign-in: ``accounts``, ``signins``, ``devices``, ``loginrate``, ``passwords``, ``signingkeys``; ``policy`` and
    ``invites`` (who may sign up); ``admin``; ``deletion`` and ``namereuse`` (the end of a user)
-4. Rights: ``spaces``, ``members``, ``userlookup``, ``grants``, ``links``, ``tickets``; their end: ``expiry``,
-   ``epochs``; the log: ``audit``; storage nodes: ``enrolment``
-5. ``routes/`` and ``bodies/`` (one module per subject), ``app`` (token checks), ``services`` (start and stop),
+4. Other ways in: ``factors``, ``steps``, ``passkeys``, ``browserlogin``; single sign-on: ``ssosettings``, ``oidc``,
+   ``sso``, ``ssorefresh``
+5. Rights: ``spaces``, ``members``, ``groups``, ``userlookup``, ``grants``, ``links``, ``tickets``; their end:
+   ``expiry``, ``epochs``; the log: ``audit``; storage nodes: ``enrolment``
+6. ``routes/`` and ``bodies/`` (one module per subject), ``app`` (token checks), ``services`` (start and stop),
    ``settings``, ``__main__``
 """

@@ -7,16 +7,30 @@ Hashing takes time, so the user may change between the check of a password and i
 locked afterwards, and must still contain the hash that was checked.
 """
 
+import time
 from typing import TYPE_CHECKING
 
 import asyncpg
 import msgspec
 
-from cloudverge_auth import admin, audit, epochs, invites, loginrate, namereuse, policy, signins
+from cloudverge_auth import (
+    admin,
+    audit,
+    epochs,
+    factors,
+    invites,
+    loginrate,
+    members,
+    namereuse,
+    policy,
+    signins,
+)
 from cloudverge_auth.audit import ACCOUNTS, Actor
+from cloudverge_auth.factors import Offer
 from cloudverge_auth.passwords import Passwords
 from cloudverge_auth.policy import SignUpDefaults
 from cloudverge_auth.signins import Caller, SignIn
+from cloudverge_auth.spaces import Quota as Quota
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import DeviceId, UserId
 from cloudverge_wire.database import connection, transaction
@@ -27,13 +41,6 @@ if TYPE_CHECKING:
 WRONG_MESSAGE = "user name or password is wrong"
 
 
-class Quota(msgspec.Struct, frozen=True):
-    """Bytes and inodes; 0: no limit."""
-
-    bytes: int = 0
-    inodes: int = 0
-
-
 class Credentials(msgspec.Struct, frozen=True):
     """The data of a sign-up or login. The route has validated them."""
 
@@ -42,6 +49,7 @@ class Credentials(msgspec.Struct, frozen=True):
     device: str
     address: str  # where the request came from
     invite: str = ""
+    code: str = ""  # of an authenticator app, or a recovery code
 
     def __repr__(self) -> str:
         return f"Credentials({self.user!r})"
@@ -68,9 +76,12 @@ class Accounts:
         hashed = await self._passwords.hash(given.password)
         await namereuse.purge_due(self._pool, given.user)  # the sweep may be minutes away
         try:
-            return await self._create(given, hashed, invite)
+            made = await self._create(given, hashed, invite)
         except asyncpg.UniqueViolationError:
             raise Refused(Code.EXISTS, f"the name {given.user} is taken") from None
+        if made is None:  # the account exists now, and its first login sets up the factor
+            raise factors.must_enrol()
+        return made
 
     async def create(self, caller: Caller, name: str, password: str) -> None:
         """The same for an administrator, without a sign-in; raises Refused(EXISTS)."""
@@ -78,21 +89,22 @@ class Accounts:
         await namereuse.purge_due(self._pool, name)
         try:
             async with transaction(self._pool) as connected:
-                await self._insert(connected, name, hashed)
+                await self.insert(connected, name, hashed)
                 await audit.record(connected, caller, ACCOUNTS, "user.create", name)
         except asyncpg.UniqueViolationError:
             raise Refused(Code.EXISTS, f"the name {name} is taken") from None
 
-    async def _insert(self, connected: "PoolConnectionProxy", name: str, hashed: str) -> UserId:
+    async def insert(self, connected: "PoolConnectionProxy", name: str, hashed: str) -> UserId:
+        """Add a user with a first space. ``hashed``: "" for one without a password."""
         of_user, of_space = self.user_quota, self.space_quota
         user = UserId(await connected.fetchval(_INSERT, name, hashed, of_user.bytes, of_user.inodes))
         await namereuse.tell_apart(connected, user)
         await connected.execute(_FIRST_SPACE, user, name, of_space.bytes, of_space.inodes)
         return user
 
-    async def _create(self, given: Credentials, hashed: str, invite: str) -> SignIn:
+    async def _create(self, given: Credentials, hashed: str, invite: str) -> SignIn | None:
         async with transaction(self._pool) as connected:
-            user = await self._insert(connected, given.user, hashed)
+            user = await self.insert(connected, given.user, hashed)
             admin = bool(invite) and await invites.use(connected, invite, user)
             if admin:
                 await connected.execute("update users set admin = true where id = $1", user)
@@ -101,27 +113,49 @@ class Accounts:
                 await invites.join_team(connected, invite, actor)
             detail = f"{given.user}, an administrator" if admin else given.user
             await audit.record(connected, actor, ACCOUNTS, "user.create", detail)
+            if (await factors.of_user(connected, user)).is_required:
+                return None
             return await signins.begin(connected, user, given.user, given.device)
 
     async def log_in(self, given: Credentials) -> SignIn:
         """Sign in an existing user; raises Denied(UNAUTHORIZED), Refused(BUSY)."""
-        charges = loginrate.login_charges(given.user, given.address)
-        await loginrate.charge(self._pool, charges)
+        user, known = await self._check(given)
+        fresh = await self._passwords.hash(given.password) if self._passwords.is_outdated(known) else known
+        made = None
+        async with factors.guessing(self._pool, user, given.code), transaction(self._pool) as connected:
+            if await connected.fetchval(_SAME, user, known):
+                actor = Actor(user, given.user, DeviceId(0), given.device)
+                codes = await factors.check(connected, actor, given.code, time.time())
+                if fresh != known:
+                    await connected.execute(_SET_HASH, user, fresh)
+                made = await signins.begin(connected, user, given.user, given.device)
+                made = msgspec.structs.replace(made, recovery_codes=codes)
+        await loginrate.give_back(self._pool, loginrate.login_charges(given.user, given.address))
+        # None: the password or its hash has changed, or the user was disabled. So check again.
+        return made or await self.log_in(given)
+
+    async def _check(self, given: Credentials) -> tuple[UserId, str]:
+        """Charge an attempt, and check the password; returns the user and the stored hash."""
+        await loginrate.charge(self._pool, loginrate.login_charges(given.user, given.address))
         async with connection(self._pool) as connected:
             row = await connected.fetchrow(_USER, given.user)
         known: str | None = row["password_hash"] if row is not None else None
-        if not await self._passwords.check(known, given.password) or row is None or known is None:
+        if not await self._passwords.check(known, given.password) or row is None or not known:
             raise Denied(Code.UNAUTHORIZED, WRONG_MESSAGE)
-        await loginrate.give_back(self._pool, charges)
-        fresh = await self._passwords.hash(given.password) if self._passwords.is_outdated(known) else known
+        return UserId(row["id"]), known
+
+    async def offer_totp(self, given: Credentials, host: str) -> Offer:
+        """The secret for a user who cannot sign in without one; raises Denied(UNAUTHORIZED, FORBIDDEN)."""
+        user, known = await self._check(given)
         async with transaction(self._pool) as connected:
-            if await connected.fetchval(_SAME, row["id"], known):
-                if fresh != known:
-                    await connected.execute(_SET_HASH, row["id"], fresh)
-                return await signins.begin(connected, UserId(row["id"]), given.user, given.device)
-        return await self.log_in(
-            given
-        )  # the password or its hash has changed, or the user was disabled: check again
+            if not await connected.fetchval(_SAME, user, known):
+                raise Denied(Code.UNAUTHORIZED, WRONG_MESSAGE)
+            protection = await factors.of_user(connected, user)
+            if protection.has_any or not protection.is_required:
+                raise Denied(
+                    Code.FORBIDDEN, "this account needs no new second factor to sign in: start again"
+                )
+            return await factors.offer(connected, user, given.user, host)
 
     async def change_password(self, caller: Caller, old: str, new: str, address: str) -> None:
         """Set a new password and end all other sign-ins of the caller; raises Denied(FORBIDDEN), Refused(BUSY)."""
@@ -130,6 +164,10 @@ class Accounts:
         async with connection(self._pool) as connected:
             row = await connected.fetchrow(_USER, caller.user_name)
         known: str | None = row["password_hash"] if row is not None else None
+        if known == "":
+            raise Denied(
+                Code.FORBIDDEN, "this account uses single sign-on: change the password at its provider"
+            )
         if not await self._passwords.check(known, old):
             raise Denied(Code.FORBIDDEN, "the old password is wrong")
         await loginrate.give_back(self._pool, charges)
@@ -145,14 +183,18 @@ class Accounts:
     async def reset_password(self, caller: Caller, name: str, new: str) -> None:
         """Set the password of another user, for an administrator. Ends all sign-ins of that user.
 
-        Only the caller's own sign-in continues. Raises Denied(FORBIDDEN), Refused(NOT_FOUND).
+        Only the caller's own sign-in continues. Single sign-on ends for the user, with the rights from groups. Raises
+        Denied(FORBIDDEN), Refused(NOT_FOUND).
         """
         hashed = await self._passwords.hash(new)
         async with transaction(self._pool) as connected:
             user, _ = await admin.lock(connected, caller, name)
             await _set_password(connected, caller, user, hashed)
             await epochs.raise_spaces_of(connected, user)
-            await audit.record(connected, caller, ACCOUNTS, "password.reset", name)
+            if had_sso := await connected.fetchval(_UNLINK, user):
+                await members.follow_user(connected, user)
+            detail = f"{name}, whose single sign-on ends" if had_sso else name
+            await audit.record(connected, caller, ACCOUNTS, "password.reset", detail)
 
 
 async def _set_password(connected: "PoolConnectionProxy", caller: Caller, user: UserId, hashed: str) -> None:
@@ -169,6 +211,10 @@ _SAME = """
 select true from users where id = $1 and password_hash = $2 and disabled_at is null for no key update
 """
 _SET_HASH = "update users set password_hash = $2 where id = $1"
+_UNLINK = """
+with resumed as (update users set suspended_at = null where id = $1)
+delete from sso_accounts where user_id = $1 returning true
+"""
 _FIRST_SPACE = """
 with made as (
     insert into spaces (owner_id, name, quota_bytes, quota_inodes) values ($1, $2, $3, $4) returning id

@@ -1,6 +1,7 @@
 """Actions of administrators: list users, disable them, appoint other administrators, set quotas.
 
-After the first administrator, there is always one who can sign in: the last one can be neither removed nor disabled.
+After the first administrator, there is always one who can sign in without a provider: the last one can be neither
+removed nor disabled.
 Disabling a user ends all sign-ins of the user. Grants and links that the user has given stop working, and work again
 when the user is enabled.
 """
@@ -68,7 +69,7 @@ async def change_user(pool: asyncpg.Pool, caller: Caller, name: str, change: Cha
         if is_last and (change.disabled or change.admin is False):
             raise Refused(
                 Code.NOT_PERMITTED,
-                f"{name} is the last administrator: first make another user an administrator",
+                f"{name} is the last administrator: first make another user an administrator, one with a password",
             )
         await _apply(connected, caller, user, name, change)
         return await user_of(connected, user)
@@ -97,7 +98,7 @@ async def lock(
         raise Refused(Code.NOT_FOUND, f"there is no user {name}")
     if target["is_deleted"] and not may_be_deleted:
         raise Refused(Code.NOT_PERMITTED, f"{name} is deleted: cv admin user restore {name} undoes that")
-    others = [row for row in locked if row["able"] and row["name"] != name]
+    others = [row for row in locked if row["able"] and row["has_password"] and row["name"] != name]
     return UserId(target["id"]), bool(target["able"] and not others)
 
 
@@ -133,7 +134,8 @@ from users u
 """
 _LISTED = "where u.purge_from is null or u.purge_from > clock_timestamp() order by u.name"
 _LOCK = """
-select id, name, admin and disabled_at is null as able, deleted_at is not null as is_deleted
+select id, name, admin and disabled_at is null as able, deleted_at is not null as is_deleted,
+    password_hash <> '' as has_password
 from users where admin or name = $1 order by id for no key update
 """
 _CHANGE = """

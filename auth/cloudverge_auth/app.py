@@ -14,11 +14,14 @@ from cloudverge_auth.routes import ADMIN, PUBLIC, is_for_servers
 from cloudverge_auth.routes.admin import make_admin_routes
 from cloudverge_auth.routes.devices import make_device_routes
 from cloudverge_auth.routes.entry import make_entry_routes
+from cloudverge_auth.routes.factors import make_factor_routes
 from cloudverge_auth.routes.members import make_member_routes
+from cloudverge_auth.routes.methods import make_method_routes
 from cloudverge_auth.routes.people import make_people_routes
 from cloudverge_auth.routes.rights import make_right_routes
 from cloudverge_auth.routes.servers import make_enrolment_routes, make_operator_routes, make_server_routes
 from cloudverge_auth.routes.spaces import make_space_routes
+from cloudverge_auth.routes.sso import make_sso_routes
 from cloudverge_auth.services import Services
 from cloudverge_auth.signins import Caller, caller_of
 from cloudverge_auth.tokens import INVALID_MESSAGE, verify_access
@@ -66,7 +69,10 @@ def make_api(services: Services) -> FastAPI:
     )
     for make in (
         make_entry_routes,
+        make_method_routes,
         make_enrolment_routes,
+        make_factor_routes,
+        make_sso_routes,
         make_people_routes,
         make_device_routes,
         make_space_routes,

@@ -5,6 +5,8 @@ line covers the line before it, and the end of each chain is stored separately. 
 added are detected. An attacker who can write to the whole database can write a new chain. To detect this, store a
 hash elsewhere; every listing contains them.
 
+No line is ever removed. Instead, each user may add only so many (``loginrate.LINES_PER_USER``).
+
 Appending locks the end of the chain until the transaction ends. So it comes last, after the locks of spaces.
 """
 
@@ -14,6 +16,8 @@ from typing import TYPE_CHECKING, Final
 import asyncpg
 import msgspec
 
+from cloudverge_auth import loginrate
+from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import DeviceId, SpaceId, UserId
 from cloudverge_wire.database import connection
 
@@ -56,9 +60,26 @@ class Log(msgspec.Struct, frozen=True):
 
 
 async def record(
-    connected: "PoolConnectionProxy", actor: Actor, space: SpaceId, action: str, detail: str
+    connected: "PoolConnectionProxy",
+    actor: Actor,
+    space: SpaceId,
+    action: str,
+    detail: str,
+    *,
+    may_skip: bool = False,
 ) -> None:
-    """Append to the log of ``space`` (ACCOUNTS: the log of accounts), as part of the open transaction."""
+    """Append to the log of ``space`` (ACCOUNTS: the log of accounts), as part of the open transaction.
+
+    Raises Refused(BUSY) if the user has added too many such lines, unless ``may_skip``.
+    """
+    if actor.user and not await loginrate.affords(connected, loginrate.line_charges(actor.user, action)):
+        if may_skip:
+            return
+        refusal = Refused(
+            Code.BUSY, f"you have made too many changes of this kind ({action}): try again in 10 s"
+        )
+        refusal.retry_after_s = loginrate.LINES_PER_USER.interval_s
+        raise refusal
     who = (actor.user, actor.user_name, actor.device, actor.device_name)
     await connected.execute(_APPEND, space, *who, action, detail)
 

@@ -91,7 +91,8 @@ async def _lock_deletable(connected: "PoolConnectionProxy", caller: Caller, name
     if is_last:
         raise Refused(
             Code.NOT_PERMITTED,
-            f"{name} is the last administrator: first make another user an administrator, who can delete {name}",
+            f"{name} is the last administrator: first make another user an administrator, one with a password, "
+            f"who can delete {name}",
         )
     if user == caller.user:
         raise Refused(

@@ -44,6 +44,9 @@ SIGN_UPS_PER_ADDRESS = Rate(burst=100, interval_s=2.0)
 LOOKUPS_PER_USER = Rate(burst=30, interval_s=20.0)
 REVOCATIONS_PER_USER = Rate(burst=50, interval_s=30.0)  # each ends the tickets of all users of some spaces
 PER_LINK = Rate(burst=200, interval_s=3.0)
+CODES_PER_USER = Rate(burst=10, interval_s=300.0)  # three of a million are right
+STEPS_PER_ADDRESS = Rate(burst=200, interval_s=1.0)
+LINES_PER_USER = Rate(burst=20_000, interval_s=10.0)
 
 
 def _subject(*parts: str) -> str:
@@ -73,6 +76,21 @@ def revocation_charges(caller: int) -> list[Charge]:
 def lookup_charges(caller: int) -> list[Charge]:
     """The charges of a search for another user by name."""
     return [Charge(_subject("lookup", str(caller)), LOOKUPS_PER_USER)]
+
+
+def code_charges(user: int) -> list[Charge]:
+    """The charges of one code of an authenticator app."""
+    return [Charge(_subject("code", str(user)), CODES_PER_USER)]
+
+
+def step_charges(address: str) -> list[Charge]:
+    """The charges of beginning a sign-in that takes several requests."""
+    return [Charge(_subject("step", network_of(address)), STEPS_PER_ADDRESS)]
+
+
+def line_charges(user: int, action: str) -> list[Charge]:
+    """The charges of a line in a log. Each action has its own, so that giving rights cannot prevent ending them."""
+    return [Charge(_subject("line", str(user), action), LINES_PER_USER)]
 
 
 def link_charges(link: int, address: str) -> list[Charge]:

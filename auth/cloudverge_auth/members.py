@@ -7,6 +7,9 @@ transaction.
 The space counts for the quota of one of its owners. If this owner leaves or gets a lower role, it counts for the
 owner with the longest membership. A new owner must first accept the role (``accept``). So no user can fill the quota
 of another one.
+
+The groups of a space (``groups``) give rows, too, which ``follow_groups`` keeps right. A row that an owner has made or
+changed is left alone.
 """
 
 from datetime import datetime
@@ -16,6 +19,7 @@ import asyncpg
 import msgspec
 
 from cloudverge_auth import audit, epochs, spaces, userlookup
+from cloudverge_auth.audit import OPERATOR
 from cloudverge_auth.signins import Caller
 from cloudverge_auth.spaces import Entered
 from cloudverge_auth.tokens import Role
@@ -37,6 +41,7 @@ class Member(msgspec.Struct, frozen=True):
     role: Role
     since: datetime
     accepted: bool = True  # false: the space cannot count for the quota of this owner yet
+    group: str = ""  # that gives this role; "": an owner did
 
 
 class _Found(msgspec.Struct, frozen=True):
@@ -44,6 +49,7 @@ class _Found(msgspec.Struct, frozen=True):
     name: str
     role: Role
     accepted: bool
+    group: str
 
 
 def takes_away(before: Role, after: Role) -> bool:
@@ -67,11 +73,15 @@ async def add(pool: asyncpg.Pool, caller: Caller, space: SpaceId, name: str, rol
         user = await userlookup.find(connected, name)
         seen = await spaces.enter(connected, caller, space, "owner")
         _check_role(seen, role)
-        if await connected.fetchval("select count(*) from members where space_id = $1", space) >= MAX_MEMBERS:
+        if await connected.fetchval(_COUNT, space) >= MAX_MEMBERS:
             raise NoRoom(Code.QUOTA, f"{seen.name} already has {MAX_MEMBERS} members, the maximum")
         since = await connected.fetchval(_ADD, space, user, role, role != "owner")
         if since is None:
-            raise Refused(Code.EXISTS, f"{name} is already a member of {seen.name}")
+            found = await _find(connected, seen, name)
+            if not found.group:
+                raise Refused(Code.EXISTS, f"{name} is already a member of {seen.name}")
+            await _set_role(connected, seen.id, user, found.role, role, "")
+            since = await connected.fetchval(_FACTS, space, user)
         await audit.record(connected, caller, space, "member.add", f"{name} as {role}")
     return Member(name, role, since, role != "owner")
 
@@ -90,14 +100,10 @@ async def change(pool: asyncpg.Pool, caller: Caller, space: SpaceId, name: str, 
     async with transaction(pool) as connected:
         seen = await spaces.enter(connected, caller, space, "owner")
         found = await _find(connected, seen, name)
-        if found.role != role:
+        if found.role != role or found.group:
             _check_role(seen, role)
             await _leave_owners(connected, caller, seen, found)
-            await connected.execute(_CHANGE, space, found.user, role, role != "owner")
-            if role == "reader":
-                await connected.execute(_END_GIVEN, space, found.user)
-            if takes_away(found.role, role):
-                await epochs.raise_space(connected, space)
+            await _set_role(connected, space, found.user, found.role, role, "")
             detail = f"{name} from {found.role} to {role}"
             await audit.record(connected, caller, space, "member.role", detail)
         row = await connected.fetchrow(_FACTS, space, found.user)
@@ -111,11 +117,54 @@ async def remove(pool: asyncpg.Pool, caller: Caller, space: SpaceId, name: str) 
     async with transaction(pool) as connected:
         seen = await spaces.enter(connected, caller, space, *roles)
         found = await _find(connected, seen, name)
+        if found.group:
+            raise Refused(
+                Code.NOT_PERMITTED,
+                f"{name} is a member of {seen.name} through the group {found.group}: change that group at the "
+                f"sign-in provider, or remove group:{found.group} from the space",
+            )
         await _leave_owners(connected, caller, seen, found)
-        await connected.execute("delete from members where space_id = $1 and user_id = $2", space, found.user)
-        await connected.execute(_END_GIVEN, space, found.user)
-        await epochs.raise_space(connected, space)
+        await _drop(connected, space, found.user)
         await audit.record(connected, caller, space, "member.remove", name)
+        await follow_groups(connected, space, found.user)
+
+
+async def follow_groups(connected: "PoolConnectionProxy", space: SpaceId, user: UserId | None = None) -> None:
+    """Give one user, or all, the rows that the groups of this locked space call for."""
+    for row in await connected.fetch(_DIFFERENCES, space, user):
+        member, name, had, role, group = row["id"], row["name"], row["had"], row["role"], row["by_group"]
+        if role is None:
+            await _drop(connected, space, member)
+            action, detail = "member.remove", f"{name}, who was a member through the group {row['had_group']}"
+        elif had is None:
+            await connected.execute(_JOIN, space, member, role, group)
+            action, detail = "member.add", f"{name} as {role}, through the group {group}"
+        else:
+            await _set_role(connected, space, member, had, role, group)
+            action, detail = "member.role", f"{name} from {had} to {role}, through the group {group}"
+        await audit.record(connected, OPERATOR, space, action, detail)
+
+
+async def follow_user(connected: "PoolConnectionProxy", user: UserId) -> None:
+    """The same in all spaces, for a locked user whose groups may have changed."""
+    for row in await connected.fetch(_LOCK_SPACES_OF, user):
+        await follow_groups(connected, row["id"], user)
+
+
+async def _set_role(
+    connected: "PoolConnectionProxy", space: SpaceId, user: UserId, had: Role, role: Role, group: str
+) -> None:
+    await connected.execute(_CHANGE, space, user, role, role != "owner", group)
+    if role == "reader":
+        await connected.execute(_END_GIVEN, space, user)
+    if takes_away(had, role):
+        await epochs.raise_space(connected, space)
+
+
+async def _drop(connected: "PoolConnectionProxy", space: SpaceId, user: UserId) -> None:
+    await connected.execute("delete from members where space_id = $1 and user_id = $2", space, user)
+    await connected.execute(_END_GIVEN, space, user)
+    await epochs.raise_space(connected, space)
 
 
 async def heir_of(connected: "PoolConnectionProxy", space: SpaceId, user: UserId) -> asyncpg.Record | None:
@@ -158,11 +207,12 @@ async def _leave_owners(
 
 
 _MEMBERS = """
-select u.name as user, m.role, m.since, m.accepted from members m join users u on u.id = m.user_id
+select u.name as user, m.role, m.since, m.accepted, m.by_group as group from members m join users u on u.id = m.user_id
 where m.space_id = $1 order by m.since, u.id
 """
 _FIND = """
-select u.id as user, u.name, m.role, m.accepted from members m join users u on u.id = m.user_id
+select u.id as user, u.name, m.role, m.accepted, m.by_group as group
+from members m join users u on u.id = m.user_id
 where m.space_id = $1 and u.name = $2
 """
 _HEIR = """
@@ -174,12 +224,32 @@ _ADD = """
 insert into members (space_id, user_id, role, accepted, since) values ($1, $2, $3, $4, now())
 on conflict (space_id, user_id) do nothing returning since
 """
-_CHANGE = "update members set role = $3, accepted = $4 where space_id = $1 and user_id = $2"
+_CHANGE = "update members set role = $3, accepted = $4, by_group = $5 where space_id = $1 and user_id = $2"
+_COUNT = "select count(*) from members where space_id = $1 and by_group = ''"
+_JOIN = "insert into members (space_id, user_id, role, by_group) values ($1, $2, $3, $4)"
+_DIFFERENCES = """
+with wanted as (
+    select distinct on (a.user_id) a.user_id, g.role, g.name as by_group
+    from member_groups g join sso_accounts a on a.groups @> array[g.name]
+    where g.space_id = $1 and ($2::bigint is null or a.user_id = $2)
+    order by a.user_id, g.role <> 'editor', g.name
+), present as (select * from members where space_id = $1 and ($2::bigint is null or user_id = $2))
+select u.id, u.name, p.role as had, p.by_group as had_group, w.role, w.by_group
+from wanted w full join present p using (user_id) join users u on u.id = user_id
+where p.by_group is distinct from '' and (p.role, p.by_group) is distinct from (w.role, w.by_group) order by u.id
+"""
+_LOCK_SPACES_OF = """
+select id from spaces where purged_at is null and id in (
+    select space_id from members where user_id = $1 and by_group <> ''
+    union select g.space_id from member_groups g join sso_accounts a on g.name = any(a.groups) where a.user_id = $1
+) order by id for no key update
+"""
 _FACTS = "select since, accepted from members where space_id = $1 and user_id = $2"
 _ACCEPT = """
 update members set accepted = true where space_id = $1 and user_id = $2 and not accepted returning accepted
 """
+# Also those that ended with a deleted space, and would come back with it.
 _END_GIVEN = """
-update grants set ended_at = clock_timestamp(), end_reason = 'membership'
-where space_id = $1 and given_by = $2 and ended_at is null
+update grants set ended_at = coalesce(ended_at, clock_timestamp()), end_reason = 'membership'
+where space_id = $1 and given_by = $2 and (ended_at is null or end_reason = 'space')
 """

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import asyncpg
 
-from cloudverge_auth import audit
+from cloudverge_auth import audit, factors
 from cloudverge_auth.audit import ACCOUNTS, OPERATOR
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction
@@ -38,6 +38,8 @@ async def _purge(connected: "PoolConnectionProxy", user: UserId) -> None:
         return
     await connected.execute(_LOCK_SPACES, user)
     await connected.execute(_END_GRANTS, user)
+    await factors.clear(connected, user)
+    await connected.execute("delete from sso_accounts where user_id = $1", user)
     await connected.execute("delete from share_names where user_id = $1", user)
     await connected.execute("update spaces set former_owner_id = null where former_owner_id = $1", user)
     for row in await connected.fetch("delete from members where user_id = $1 returning space_id", user):

@@ -12,15 +12,17 @@ import asyncpg
 import structlog
 from cryptography.x509 import GeneralName, load_pem_x509_certificate
 
-from cloudverge_auth import invites, namereuse
+from cloudverge_auth import invites, namereuse, ssorefresh
 from cloudverge_auth.accounts import Accounts, Quota
 from cloudverge_auth.certificates import Authority
 from cloudverge_auth.links import Links
+from cloudverge_auth.passkeys import Passkeys, origin_of
 from cloudverge_auth.passwords import Passwords
 from cloudverge_auth.policy import SignUpDefaults
 from cloudverge_auth.settings import AuthSettings
 from cloudverge_auth.signingkeys import SigningKeys
 from cloudverge_auth.signins import sweep_tokens
+from cloudverge_auth.sso import Sso
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_wire.certificatenames import general_name, names_in
 from cloudverge_wire.clusterid import ClusterIds, ensure_cluster, enter_history, raised
@@ -61,6 +63,16 @@ class Services:
     meter: RequestMeter = field(default_factory=RequestMeter)
     one_address: str = ""
 
+    @property
+    def passkeys(self) -> Passkeys:
+        """For the address of the page."""
+        return Passkeys(self.pool, self.ids.cluster, origin_of(self.web_url))
+
+    @property
+    def sso(self) -> Sso:
+        """For the address of the page."""
+        return Sso(self.pool, self.accounts, self.web_url)
+
 
 @asynccontextmanager
 async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIterator[Services]:
@@ -86,6 +98,7 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
         tasks = [
             asyncio.ensure_future(keys.keep_fresh(settings.key_days)),
             asyncio.ensure_future(_sweep(pool)),
+            asyncio.ensure_future(ssorefresh.keep_fresh(pool)),
         ]
         yield Services(
             pool,
@@ -185,4 +198,5 @@ async def sweep(pool: asyncpg.Pool) -> None:
             " and not exists (select from refresh_tokens t where t.family_id = f.id and not t.spare)"
         )
         await connected.execute("delete from login_rate where free_at < now()")
+        await connected.execute("delete from steps where until < now()")
         await connected.execute("delete from enrolments where until < now() - interval '30 days'")

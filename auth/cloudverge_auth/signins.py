@@ -15,7 +15,7 @@ checked before a change of the password cannot begin after it.
 """
 
 import secrets
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 import asyncpg
@@ -26,7 +26,7 @@ from cloudverge_auth import audit, epochs
 from cloudverge_auth.audit import ACCOUNTS, Actor
 from cloudverge_auth.passwords import hash_of
 from cloudverge_auth.tokens import INVALID_MESSAGE, Access
-from cloudverge_protocol.errors import Code, Denied
+from cloudverge_protocol.errors import NEEDS_PROOF, SUSPENDED, Code, Denied, NoRoom
 from cloudverge_protocol.ids import DeviceId, UserId
 from cloudverge_wire.database import connection, transaction
 
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 REFRESH_LIFE = timedelta(days=30)
 SPARE_LIFE = timedelta(days=3650)
 MAX_FAMILIES = 16  # of one device; the oldest ends when one more begins
+MAX_DEVICES = 500  # of one user, that are signed in
 MAX_REFRESH_CHARS = 128
 REFRESH_BYTES = 32
 REFRESH_CHARS = 43  # of so many bytes in base64
@@ -50,6 +51,7 @@ class Caller(Actor, frozen=True):
     family: int
     admin: bool
     account: str
+    is_proved: bool = False  # by a sign-in in the last five minutes
 
 
 class SignIn(msgspec.Struct, frozen=True):
@@ -63,6 +65,8 @@ class SignIn(msgspec.Struct, frozen=True):
     family: int
     refresh_token: str
     spare_token: str = ""
+    user_name: str = ""  # of a new sign-in
+    recovery_codes: tuple[str, ...] = ()  # if it has set up the user's first second factor
 
 
 def _unauthorized() -> Denied:
@@ -74,19 +78,50 @@ async def lock_user(connected: "PoolConnectionProxy", user: UserId) -> None:
     await connected.execute("select from users where id = $1 for no key update", user)
 
 
-async def begin(connected: "PoolConnectionProxy", user: UserId, user_name: str, device_name: str) -> SignIn:
-    """Start a sign-in on the user's device with this name. If there is no such device, create and log it."""
+async def lock_caller(connected: "PoolConnectionProxy", caller: Caller) -> datetime:
+    """The same; returns the time of the caller's proof. Raises Denied if the sign-in has ended since its check."""
+    await lock_user(connected, caller.user)
+    row = await connected.fetchrow(ALIVE, caller.family)
+    if row is None:
+        raise _unauthorized()
+    proved_at: datetime = row["proved_at"]
+    return proved_at
+
+
+def need_proof(caller: Caller) -> None:
+    """Raise Denied(FORBIDDEN) unless the user has just signed in. A stolen token is not enough then."""
+    if not caller.is_proved:
+        raise Denied(Code.FORBIDDEN, f"{NEEDS_PROOF}: sign in again, then repeat it")
+
+
+async def begin(
+    connected: "PoolConnectionProxy",
+    user: UserId,
+    user_name: str,
+    device_name: str,
+    proved_at: datetime | None = None,
+) -> SignIn:
+    """Start a sign-in on the user's device with this name. If there is no such device, create and log it.
+
+    ``proved_at``: when the user showed who they are, if not now. Raises NoRoom(QUOTA).
+    """
     row = await connected.fetchrow(_DEVICE, user, device_name)
     assert row is not None
     device = row["id"]
     if row["made"]:
+        if await connected.fetchval(_SIGNED_IN, user) >= MAX_DEVICES:
+            raise NoRoom(
+                Code.QUOTA,
+                f"{user_name} is signed in on {MAX_DEVICES} devices, the maximum: revoke some with cv devices, or "
+                "on the page Devices",
+            )
         actor = Actor(user, user_name, DeviceId(device), device_name)
         await audit.record(connected, actor, ACCOUNTS, "device.add", device_name)
-    family = await connected.fetchval("insert into families (device_id) values ($1) returning id", device)
+    family = await connected.fetchval(_FAMILY, device, proved_at)
     await connected.execute(_SUPERSEDE, device, MAX_FAMILIES)
     token = secrets.token_urlsafe(REFRESH_BYTES)
     await _keep(connected, family, token, None)
-    return SignIn(user, DeviceId(device), family, token, await _new_spare(connected, family))
+    return SignIn(user, DeviceId(device), family, token, await _new_spare(connected, family), user_name)
 
 
 async def _keep(connected: "PoolConnectionProxy", family: int, token: str, prior: bytes | None) -> bool:
@@ -116,6 +151,9 @@ async def refresh(pool: asyncpg.Pool, token: str, chosen: str = "", *, explain: 
     async with transaction(pool) as connected:
         renewed = await _refresh(connected, hash_of(token), chosen)
         end = None if renewed else await connected.fetchrow(_END, [hash_of(token), hash_of(chosen)])
+        if end and end["is_suspended"] and not (end["end_reason"] or end["is_revoked"] or end["is_disabled"]):
+            # raised inside the transaction, so that the token works again after the suspension
+            raise Denied(Code.UNAUTHORIZED, f"{SUSPENDED}: sign in on the page, or with cv login --browser")
     if end and end["purge_from"] and (explain or end["is_revoked"]):
         until = f", and can restore it until {end['purge_from']:%Y-%m-%d %H:%M} UTC"
         raise Denied(Code.FORBIDDEN, DELETED_MESSAGE + (until if end["may_return"] else " for good"))
@@ -160,7 +198,9 @@ async def _end_if_reused(connected: "PoolConnectionProxy", hashed: bytes) -> Non
     if await end(connected, row["family_id"], "reuse"):
         log.warning("a refresh token was used twice: its sign-in is ended", family=row["family_id"])
         await epochs.raise_spaces_of_caller(connected, actor.user)
-        await audit.record(connected, actor, ACCOUNTS, "signin.reuse", "a refresh token was used twice")
+        await audit.record(
+            connected, actor, ACCOUNTS, "signin.reuse", "a refresh token was used twice", may_skip=True
+        )
 
 
 async def end(connected: "PoolConnectionProxy", family: int, reason: str) -> bool:
@@ -189,18 +229,35 @@ async def caller_of(pool: asyncpg.Pool, access: Access) -> Caller:
     """The caller with this verified access token; raises Denied(UNAUTHORIZED) if the sign-in, the device or the user
     has ended.
     """
-    async with connection(pool) as connected:
-        row = await connected.fetchrow(ALIVE, access.family)
-    if row is None or row["user_id"] != access.user or row["device"] != access.device:
+    caller = await caller_of_family(pool, access.family)
+    if (caller.user, caller.device) != (access.user, access.device):
         raise _unauthorized()
-    names = (row["user_name"], access.device, row["device_name"])
-    return Caller(access.user, *names, family=access.family, admin=row["admin"], account=row["account"])
+    return caller
+
+
+async def caller_of_family(pool: asyncpg.Pool, family: int) -> Caller:
+    """The same for the number of a sign-in."""
+    async with connection(pool) as connected:
+        row = await connected.fetchrow(ALIVE, family)
+    if row is None:
+        raise _unauthorized()
+    names = (row["user_id"], row["user_name"], row["device"], row["device_name"])
+    return Caller(*names, family, row["admin"], row["account"], row["is_proved"])
 
 
 _DEVICE = """
 insert into devices (user_id, name) values ($1, $2)
 on conflict (user_id, name) where revoked_at is null do update set seen_at = now()
 returning id, xmax = 0 as made
+"""
+
+_FAMILY = "insert into families (device_id, proved_at) values ($1, least($2, now())) returning id"
+
+_SIGNED_IN = """
+select count(*) from devices d where user_id = $1 and revoked_at is null and exists (
+    select from families f join refresh_tokens t on t.family_id = f.id
+    where f.device_id = d.id and f.ended_at is null and t.used_at is null and not t.spare and t.expires_at > now()
+)
 """
 
 _SUPERSEDE = """
@@ -241,7 +298,7 @@ where t.hash = $1 and t.used_at is not null
 
 _END = """
 select k.end_reason, d.revoked_at is not null as is_revoked, u.disabled_at is not null as is_disabled,
-    u.purge_from, u.purge_from > clock_timestamp() as may_return
+    u.suspended_at is not null as is_suspended, u.purge_from, u.purge_from > clock_timestamp() as may_return
 from (
     select f.device_id, f.end_reason from refresh_tokens t join families f on f.id = t.family_id
     where t.hash = any($1)
@@ -270,9 +327,9 @@ where ended_at is null and id <> $2 and device_id in (select id from devices whe
 # The user and the device of the family $1, if none of them has ended.
 ALIVE = """
 select u.id as user_id, u.name as user_name, u.name || u.suffix as account, u.admin,
-    d.id as device, d.name as device_name
+    d.id as device, d.name as device_name, f.proved_at, f.proved_at > now() - interval '5 min' as is_proved
 from families f
 join devices d on d.id = f.device_id and d.revoked_at is null
-join users u on u.id = d.user_id and u.disabled_at is null
+join users u on u.id = d.user_id and u.disabled_at is null and u.suspended_at is null
 where f.id = $1 and f.ended_at is null
 """

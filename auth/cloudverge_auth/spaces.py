@@ -13,7 +13,6 @@ import asyncpg
 import msgspec
 
 from cloudverge_auth import audit, epochs
-from cloudverge_auth.accounts import Quota
 from cloudverge_auth.signins import Caller
 from cloudverge_auth.tokens import INVALID_MESSAGE, Role
 from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
@@ -27,6 +26,13 @@ if TYPE_CHECKING:
 MAX_OWNED: Final = 200
 KEPT_DAYS: Final = 7
 Kind = Literal["personal", "team"]
+
+
+class Quota(msgspec.Struct, frozen=True):
+    """Bytes and inodes; 0: no limit."""
+
+    bytes: int = 0
+    inodes: int = 0
 
 
 class Space(msgspec.Struct, frozen=True):

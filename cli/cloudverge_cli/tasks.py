@@ -10,7 +10,7 @@ TASKS: Final = {
     "Working offline": "pin unpin evict limit",
     "Earlier versions and deleted files": "restore history trash undo snapshot snapshots retention purge",
     "Sharing": "grant grants link links revoke who why log space member",
-    "Accounts": "signup login logout whoami passwd devices profiles admin",
+    "Accounts": "signup login logout whoami passwd 2fa devices profiles admin",
     "Setting up this machine": "up down autostart install-helper upgrade-database",
     "Storage": "nodes repairs doctor fsck copies add-disk add-node join drain remove-node",
     "Backups": "offsite backup backups restore-backup export new-history",

@@ -69,6 +69,15 @@ class Code(enum.IntEnum):
     INTERNAL = 83
 
 
+# How auth begins the refusals after which a sign-in can go on. They have no codes of their own, because released
+# clients would take those for faults of the server, and hide the message.
+NEEDS_CODE = "this account has a second factor"
+NEEDS_ENROLMENT = "this cluster requires a second factor"
+NEEDS_PROOF = "this needs a sign-in from the last five minutes"
+WRONG_CODE = "this code is wrong or was used already"
+SUSPENDED = "the sign-in provider does not confirm this account"
+
+
 class CloudVergeError(Exception):
     """Base class of all errors. ``code`` is for programs, the message for users."""
 

@@ -20,7 +20,8 @@ FIXED = {"code": "UNAUTHORIZED", "message": "a valid token is required"}
 BODIES = [b"", b"{}", b"{{{ malformed", b'{"space": 1}', b"\xff\xfe", b"[" * 10_000, b"x" * 2_000_000]
 EXPECTED_PUBLIC = {
     "/healthz", "/v1/keys", "/v1/ca", "/v1/signup", "/v1/login", "/v1/refresh", "/v1/machine", "/v1/enrol",
-    "/docs", "/openapi.json",
+    "/docs", "/openapi.json", "/v1/login/methods", "/v1/login/totp", "/v1/login/passkey/begin", "/v1/login/passkey",
+    "/v1/login/sso/begin", "/v1/login/sso", "/v1/login/browser/begin", "/v1/login/browser",
 }  # fmt: skip
 
 

@@ -16,6 +16,8 @@ from tests.web.browsing import Visitor, picture
 from tests.web.tour import PATIENCE_MS, Tour
 
 pytestmark = pytest.mark.timeout(900)
+PROVED = """update auth.families set proved_at = now() + interval '1 h'
+where device_id in (select d.id from auth.devices d join auth.users u on u.id = d.user_id where u.name = $1)"""
 COLOURS = ("teal", "tomato", "gold", "orchid", "steelblue")
 
 
@@ -227,8 +229,9 @@ def use_teams(tour, ann, bob):
     tour.enter(ann)
 
 
-def use_administration(tour, ann):
+def use_administration(tour, ann, cluster):
     page, name = tour.page, f"new-{secrets.token_hex(3)}@example.org"
+    cluster.sql(PROVED, ann.name)  # the tour may have taken more than five minutes
     tour.open(ann.name)
     tour.follow("Administration")
     tour.fill(user=name, password=PASSWORD)
@@ -245,6 +248,13 @@ def use_administration(tour, ann):
         expect(row).to_contain_text(shown)
     with Visitor(page.url.removesuffix("/admin"), name) as new:
         assert new.post("/sign-in", data={"user": name, "password": "another one"}).status_code == 200
+    cluster.sql(
+        "insert into auth.totp (user_id, secret) select id, 'AAAA' from auth.users where name = $1", name
+    )
+    tour.press("Set the rule")
+    tour.open("Change", row)
+    tour.press("Reset second factors", within=row)
+    tour.says("The user has no second factor now.")
     tour.open("Change", row)
     tour.check("administration")
     tour.press("Delete…", within=row)
@@ -302,7 +312,7 @@ def test_every_button_has_its_effect_on_pages_that_fit_the_window(start, cluster
         use(tour, ann)
     use_link(visitor, use_sharing(tour, ann, bob))
     use_teams(tour, ann, bob)
-    use_administration(tour, ann)
+    use_administration(tour, ann, cluster)
     use_account(tour, ann)
     assert tour.faults + visitor.faults == []
     templates = "".join(

@@ -11,11 +11,11 @@ from fastapi import APIRouter, FastAPI, Request
 from fastapi.exceptions import RequestValidationError
 from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.exceptions import HTTPException
-from starlette.responses import PlainTextResponse, Response
+from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Scope
 
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
+from cloudverge_protocol.errors import NEEDS_PROOF, CloudVergeError, Code, Refused, Unavailable
 from cloudverge_protocol.jsontext import readable
 from cloudverge_web.dav.server import Dav
 from cloudverge_web.devices import Devices
@@ -33,12 +33,15 @@ from cloudverge_web.pages.admin import make_admin_routes
 from cloudverge_web.pages.browse import Browser, make_browse_routes
 from cloudverge_web.pages.changes import make_change_routes
 from cloudverge_web.pages.devices import make_device_routes
+from cloudverge_web.pages.entering import Entering, proof_url
 from cloudverge_web.pages.entry import make_entry_routes
 from cloudverge_web.pages.linkpage import LinkPages
+from cloudverge_web.pages.methods import make_method_routes
 from cloudverge_web.pages.moving import make_moving_routes
 from cloudverge_web.pages.past import make_trash_routes
 from cloudverge_web.pages.rendering import PACKAGE, Pages
 from cloudverge_web.pages.search import make_search_routes
+from cloudverge_web.pages.security import make_security_routes
 from cloudverge_web.pages.selections import Selections
 from cloudverge_web.pages.sharing import make_log_routes
 from cloudverge_web.pages.uploadlinkpage import make_upload_link_routes
@@ -98,8 +101,11 @@ def make_app(
     """The application. ``is_secure``: browsers reach it by HTTPS."""
     pages, uploads, locks = Pages(), Uploads(upload_copies), AllLocks()
     api = FastAPI(openapi_url=None, redirect_slashes=False)
+    entering = Entering(pages, devices, is_secure=is_secure)
     for router in (
         make_entry_routes(pages, devices, is_secure=is_secure, auth_port=auth_port),
+        make_method_routes(entering),
+        make_security_routes(entering),
         *_page_routes(pages, devices, upload_links, thumbnails),
         make_upload_routes(uploads, spaces),
         make_upload_link_routes(pages, upload_links, spaces, uploads),
@@ -166,6 +172,8 @@ def answer_errors(api: FastAPI, pages: Pages) -> None:
         status = status or status_for(error)
         if "text/html" not in request.headers.get("accept", ""):
             return PlainTextResponse(readable(error.message), status)
+        if error.message.startswith(NEEDS_PROOF):
+            return RedirectResponse(proof_url(request.url.path), 303)
         heading = HEADINGS.get(status, "This did not work")
         return pages.public("message.html", status, heading=heading, message=error.message)
 

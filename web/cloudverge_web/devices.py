@@ -24,7 +24,8 @@ from msgspec.structs import replace
 from cloudverge_client.account.answers import Grant, Space, Who
 from cloudverge_client.account.authserver import AuthClient, Tokens
 from cloudverge_client.account.clusteraddress import Endpoints
-from cloudverge_client.account.credentials import CredentialFile, Credentials
+from cloudverge_client.account.credentials import CredentialFile, Credentials, Suspended
+from cloudverge_client.account.entrance import Entrance
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.account.tokens import SignIn
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
@@ -123,14 +124,15 @@ class Devices:
         self, user: str, password: str, name: str, address: str, invite: str | None = None
     ) -> str:
         """Sign in a new device; returns its secret. With ``invite``, even an empty one, create the account first."""
-        user = user_of(user)
-        body: dict[str, object] = {"user": user, "password": password, "device": name}
-        path = "/v1/login" if invite is None else "/v1/signup"
+        user, entrance = user_of(user), self.entrance(address)
+        if invite is None:
+            return await self.adopt(user, await entrance.with_password(user, password, name), BROWSER)
+        return await self.adopt(user, await entrance.sign_up(user, password, name, invite), BROWSER)
+
+    def entrance(self, address: str) -> Entrance:
+        """The ways to sign in, for a browser at this address."""
         proven = {"x-join-token": self._proof, "x-client-address": address} if self._proof else None
-        tokens = await self._auth.ask(
-            "POST", path, Tokens, body=body | ({"invite": invite} if invite else {}), headers=proven
-        )
-        return await self.adopt(user, tokens, BROWSER)
+        return Entrance(self._auth, proven)
 
     async def adopt(self, user: str, tokens: Tokens, kind: str = "") -> str:
         """Continue a sign-in that another program has begun; returns the secret of the device.
@@ -149,10 +151,10 @@ class Devices:
         self._known[device.key] = device
         return secret
 
-    async def end(self, device: Device) -> None:
-        """Sign out. The secret is not valid any more, also if auth does not answer."""
+    async def end(self, device: Device, *, leave: bool = True) -> None:
+        """Sign out; ``leave``: and end the device. The secret is not valid any more, also if auth does not answer."""
         try:
-            await device.people.log_out()
+            await device.people.log_out(leave=leave)
         except CloudVergeError:
             pass
         self._forget(device.key)
@@ -178,6 +180,8 @@ class Devices:
             device = self._known.setdefault(key, self._device(key, replace(kept, refresh_token="")))
         try:
             return device, await device.who()
+        except Suspended:  # the secret works again after its user's next sign-in
+            raise
         except Denied:
             self._forget(key)
             raise signed_out() from None

@@ -38,7 +38,8 @@ COOKIE: Final = "cloudverge"
 COOKIE_S: Final = 30 * 24 * 3600
 PUBLIC: Final = (
     "/sign-in", "/sign-up", "/enter", "/handover", "/healthz", "/status.php", "/204", "/index.php/204",
-    "/index.php/login/v2", "/index.php/login/v2/poll", "/sign-in-port",
+    "/index.php/login/v2", "/index.php/login/v2/poll", "/sign-in-port", "/sign-in/code", "/sign-in/passkey",
+    "/sign-in/passkey/begin", "/sign-in/sso", "/sign-in/sso/back",
 )  # fmt: skip
 SAFE: Final = ("GET", "HEAD", "OPTIONS", "PROPFIND")
 # Some clients leave out the last slash of these addresses.

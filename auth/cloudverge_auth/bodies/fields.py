@@ -54,6 +54,7 @@ HostName = Annotated[str, Field(pattern=r"^[^\x00-\x1f\x7f-\x9f]*$", max_length=
 Label = Annotated[str, Field(pattern=r"^[^\x00-\x1f\x7f-\x9f]*$", max_length=64)]
 SomeLabel = Annotated[str, Field(pattern=r"^[^\x00-\x1f\x7f-\x9f]+$", min_length=1, max_length=64)]
 FilePath = Annotated[str, Field(pattern=r"^[^\x00-\x1f\x7f-\x9f]*$", max_length=4096)]
+GroupName = Annotated[str, Field(pattern=r"^[^\x00-\x1f\x7f-\x9f]+$", min_length=1, max_length=255)]
 Secret = Annotated[SecretStr, Field(max_length=1024)]
 Id = Annotated[int, Field(ge=1, le=ID_MAX)]
 Quota = Annotated[int, Field(ge=0, le=ID_MAX)]

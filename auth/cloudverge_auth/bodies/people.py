@@ -17,6 +17,12 @@ class LogIn(Body):
     device: Label = "unnamed device"
 
 
+class LogInWithCode(LogIn):
+    """The same, with the code of an authenticator app or a recovery code, if the account has a second factor."""
+
+    code: Secret = SecretStr("")
+
+
 class SignUp(LogIn):
     """The same, with an invitation if the cluster needs one."""
 
@@ -24,9 +30,10 @@ class SignUp(LogIn):
 
 
 class NewDevice(Body):
-    """The name of another device."""
+    """The name of another device. ``is_app``: the user will see its secret, so this may need a fresh sign-in."""
 
     name: Label
+    is_app: bool = False
 
 
 class Refresh(Body):
@@ -56,6 +63,7 @@ class SignedIn(BaseModel):
     """A sign-in. The access token is for this server, valid for ``access_expires_s`` seconds.
 
     ``spare_token`` can be used like a refresh token after the servers were restored from a backup; "": as before.
+    ``user``: the name, at a new sign-in. ``recovery_codes``: if it has set up the first second factor.
     """
 
     access_token: str
@@ -66,6 +74,8 @@ class SignedIn(BaseModel):
     device_id: int
     cluster: str
     one_address: str = ""
+    user: str = ""
+    recovery_codes: list[str] = []
 
 
 class Who(BaseModel):

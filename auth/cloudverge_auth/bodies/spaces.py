@@ -5,7 +5,7 @@ from typing import Literal
 
 from pydantic import BaseModel
 
-from cloudverge_auth.bodies.fields import Body, SpaceName, UserName
+from cloudverge_auth.bodies.fields import Body, GroupName, SpaceName, UserName
 from cloudverge_auth.tokens import Role
 
 
@@ -64,12 +64,29 @@ class NewRole(Body):
 
 
 class MemberOut(BaseModel):
-    """A member of a space. ``accepted``: false for an owner who has not accepted this role yet."""
+    """A member of a space. ``accepted``: false for an owner who has not accepted this role yet.
+
+    ``group``: the group of the sign-in provider that gives this role; "": an owner did.
+    """
 
     user: str
     role: Role
     since: datetime
     accepted: bool
+    group: str = ""
+
+
+class NewGroup(Body):
+    """A group of the sign-in provider, and the role of its users."""
+
+    group: GroupName
+    role: Literal["editor", "reader"]
+
+
+class GroupOut(NewGroup):
+    """A group of a space."""
+
+    since: datetime
 
 
 class EntryOut(BaseModel):

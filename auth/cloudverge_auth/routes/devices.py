@@ -31,10 +31,12 @@ def make_device_routes(services: Services) -> APIRouter:
             for each in found
         ]
 
-    @router.post("/v1/devices", status_code=201)
+    @router.post("/v1/devices", status_code=201, responses=refusals(403, 429, 507))
     async def add_device(request: Request, body: bodies.NewDevice) -> bodies.SignedIn:
         """Sign in another device of yours, such as a browser or an app."""
-        added = await devices.add_device(services.pool, caller_of_request(request), body.name)
+        added = await devices.add_device(
+            services.pool, caller_of_request(request), body.name, is_app=body.is_app
+        )
         return signed_in(services, added)
 
     @router.delete("/v1/devices/{device}", responses=refusals(404))

@@ -14,7 +14,8 @@ from cloudverge_auth.signins import SignIn
 from cloudverge_auth.tokens import ACCESS_LIFE_S, Access, sign_access
 
 
-def _credentials(services: Services, request: Request, body: bodies.LogIn) -> Credentials:
+def credentials_of(services: Services, request: Request, body: bodies.LogIn) -> Credentials:
+    """What a request to sign up or in says."""
     invite = body.invite.get_secret_value() if isinstance(body, bodies.SignUp) else ""
     return Credentials(
         body.user,
@@ -22,6 +23,7 @@ def _credentials(services: Services, request: Request, body: bodies.LogIn) -> Cr
         body.device or "unnamed device",
         address_of(services, request),
         invite,
+        body.code.get_secret_value() if isinstance(body, bodies.LogInWithCode) else "",
     )
 
 
@@ -38,6 +40,8 @@ def signed_in(services: Services, sign_in: SignIn) -> bodies.SignedIn:
         device_id=sign_in.device,
         one_address=services.one_address,
         cluster=services.ids.cluster,
+        user=sign_in.user_name,
+        recovery_codes=list(sign_in.recovery_codes),
     )
 
 
@@ -65,15 +69,15 @@ def make_entry_routes(services: Services) -> APIRouter:
         """The certificate of the cluster's CA. Compare it with a fingerprint from another source."""
         return bodies.Ca(ca=services.ca_pem)
 
-    @router.post("/v1/signup", status_code=201, responses=refusals(403, 409, 429))
+    @router.post("/v1/signup", status_code=201, responses=refusals(401, 403, 409, 429))
     async def sign_up(request: Request, body: bodies.SignUp) -> bodies.SignedIn:
         """Create an account and its first space, and sign in."""
-        return signed_in(services, await services.accounts.sign_up(_credentials(services, request, body)))
+        return signed_in(services, await services.accounts.sign_up(credentials_of(services, request, body)))
 
-    @router.post("/v1/login", responses=refusals(401, 429))
-    async def log_in(request: Request, body: bodies.LogIn) -> bodies.SignedIn:
+    @router.post("/v1/login", responses=refusals(401, 429, 507))
+    async def log_in(request: Request, body: bodies.LogInWithCode) -> bodies.SignedIn:
         """Sign in."""
-        return signed_in(services, await services.accounts.log_in(_credentials(services, request, body)))
+        return signed_in(services, await services.accounts.log_in(credentials_of(services, request, body)))
 
     @router.post("/v1/refresh", responses=refusals(401, 403, 409))
     async def refresh(body: bodies.Refresh, explain: bool = False) -> bodies.SignedIn:

@@ -1,10 +1,12 @@
 """Routes for the members of a space."""
 
-from fastapi import APIRouter, Request
+from typing import Annotated
 
-from cloudverge_auth import members
+from fastapi import APIRouter, Query, Request
+
+from cloudverge_auth import groups, members
 from cloudverge_auth.bodies import spaces as bodies
-from cloudverge_auth.bodies.fields import Fine, PathId, PathUser
+from cloudverge_auth.bodies.fields import Fine, GroupName, PathId, PathUser
 from cloudverge_auth.members import Member
 from cloudverge_auth.routes.requests import caller_of_request, refusals
 from cloudverge_auth.services import Services
@@ -12,12 +14,15 @@ from cloudverge_protocol.ids import SpaceId
 
 
 def _member(member: Member) -> bodies.MemberOut:
-    return bodies.MemberOut(user=member.user, role=member.role, since=member.since, accepted=member.accepted)
+    return bodies.MemberOut(
+        user=member.user, role=member.role, since=member.since, accepted=member.accepted, group=member.group
+    )
 
 
 def make_member_routes(services: Services) -> APIRouter:
     """The routes for signed-in users."""
     router = APIRouter(responses=refusals(401))
+    _add_groups(router, services)
 
     @router.get("/v1/spaces/{space}/members", responses=refusals(404))
     async def list_members(request: Request, space: PathId) -> list[bodies.MemberOut]:
@@ -52,3 +57,23 @@ def make_member_routes(services: Services) -> APIRouter:
         return Fine()
 
     return router
+
+
+def _add_groups(router: APIRouter, services: Services) -> None:
+    @router.get("/v1/spaces/{space}/groups", responses=refusals(404))
+    async def list_groups(request: Request, space: PathId) -> list[bodies.GroupOut]:
+        """The groups of the sign-in provider whose users are members."""
+        found = await groups.list_groups(services.pool, caller_of_request(request), SpaceId(space))
+        return [bodies.GroupOut(group=each.group, role=each.role, since=each.since) for each in found]
+
+    @router.put("/v1/spaces/{space}/groups", responses=refusals(403, 404, 409, 429, 507))
+    async def put_group(request: Request, space: PathId, body: bodies.NewGroup) -> Fine:
+        """Add a group, or change its role."""
+        await groups.put(services.pool, caller_of_request(request), SpaceId(space), body.group, body.role)
+        return Fine()
+
+    @router.delete("/v1/spaces/{space}/groups", responses=refusals(403, 404, 429))
+    async def remove_group(request: Request, space: PathId, group: Annotated[GroupName, Query()]) -> Fine:
+        """Remove a group, and the members that only it gave."""
+        await groups.remove(services.pool, caller_of_request(request), SpaceId(space), group)
+        return Fine()

@@ -2,7 +2,7 @@
 
 from fastapi import APIRouter, Request
 
-from cloudverge_auth import invites, signins
+from cloudverge_auth import devices, invites, signins
 from cloudverge_auth.bodies import people as bodies
 from cloudverge_auth.bodies.fields import Fine
 from cloudverge_auth.routes.requests import address_of, caller_of_request, refusals
@@ -15,10 +15,18 @@ def make_people_routes(services: Services) -> APIRouter:
     router = APIRouter(responses=refusals(401))
 
     @router.post("/v1/logout")
-    async def log_out(request: Request) -> Fine:
-        """End this sign-in: its refresh and access tokens are refused from now on."""
+    async def log_out(request: Request, leave: bool = False) -> Fine:
+        """End this sign-in: its refresh and access tokens are refused from now on. ``leave``: end the device, too."""
+        if leave:
+            await devices.leave(services.pool, caller_of_request(request))
         async with transaction(services.pool) as connected:
             await signins.end(connected, caller_of_request(request).family, "logout")
+        return Fine()
+
+    @router.post("/v1/logout/others")
+    async def log_out_others(request: Request) -> Fine:
+        """End all your other sign-ins."""
+        await devices.sign_out_others(services.pool, caller_of_request(request))
         return Fine()
 
     @router.get("/v1/whoami")

@@ -5,6 +5,6 @@ Reading order:
 - mounting: commandline, cvmount, cvumount, occupants, mounthelper, autostart, systemdunits;
 - status: status, verdict (chooses the first line of ``cv status``), conflicts, doctor, terminal;
 - what stays on this device: pins; earlier states: past; search; the page in a browser: web, thumbnails;
-- accounts and rights: signin, devices, spaces, sharing, explain, admin;
+- accounts and rights: signin, proving, twofactor, devices, spaces, sharing, explain, admin, adminsignin;
 - their shared parts: flags, inmount, paths, grantedpaths, prompts, trust, tables.
 """

@@ -8,8 +8,9 @@ from typing import Annotated, Final
 
 import typer
 
-from cloudverge_cli.commands import prompts
+from cloudverge_cli.commands import adminsignin, prompts
 from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, Yes, wish_of
+from cloudverge_cli.commands.proving import proved
 from cloudverge_cli.commands.tables import say, show, show_json
 from cloudverge_client.account.answers import Deletion, Invite, UserAccount
 from cloudverge_client.account.client import run
@@ -22,7 +23,7 @@ from cloudverge_protocol.typed import user_of
 GENERATED_BYTES: Final = 12  # of a generated password: 16 characters
 
 admin = typer.Typer(
-    help="Administer a cluster: users, quotas, invitations, who may sign up.", no_args_is_help=True
+    help="Administer a cluster: users, quotas, invitations, who may sign up and how.", no_args_is_help=True
 )
 users = typer.Typer(
     help="List, create, delete and restore users; change their rights and passwords.", no_args_is_help=True
@@ -32,6 +33,8 @@ invites = typer.Typer(help="Make, list and revoke invitations.", no_args_is_help
 admin.add_typer(users, name="user")
 admin.add_typer(quotas, name="quota")
 admin.add_typer(invites, name="invite")
+admin.add_typer(adminsignin.sso, name="sso")
+admin.add_typer(adminsignin.factors, name="2fa")
 
 Account = Annotated[str, typer.Argument(metavar="NAME", help="The user's name.", callback=user_of)]
 Bytes = Annotated[
@@ -287,7 +290,10 @@ def reset_password(
     cluster: Cluster = None,
     user: User = "",
 ) -> None:
-    """Set a new password for a user who forgot it. All devices of this user are signed out."""
+    """Set a new password for a user who forgot it. All devices of this user are signed out.
+
+    Second factors stay. Single sign-on ends for this user, with all rights that came from groups.
+    """
     if generate:
         new = secrets.token_urlsafe(GENERATED_BYTES)
     else:
@@ -300,6 +306,23 @@ def reset_password(
         )
         if generate:
             typer.echo(new)
+
+    run(wish_of(server, cluster, user), ask)
+
+
+@users.command("reset-2fa")
+def reset_factors(
+    name: Account,
+    password_stdin: PasswordStdin = False,
+    server: Server = "",
+    cluster: Cluster = None,
+    user: User = "",
+) -> None:
+    """Remove the authenticator app, the passkeys and the recovery codes of a user who has lost them."""
+
+    async def ask(people: People) -> None:
+        await proved(people, lambda: people.reset_factors(name), from_stdin=password_stdin)
+        typer.echo(f"{name} has no second factor now, and can sign in with the password")
 
     run(wish_of(server, cluster, user), ask)
 

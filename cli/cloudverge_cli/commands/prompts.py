@@ -10,7 +10,7 @@ from typing import Final
 
 from cloudverge_client.account.credentials import SECRET_BYTES_MAX
 from cloudverge_client.account.credentials import secret_in as secret_in
-from cloudverge_protocol.errors import Code, Denied, Refused
+from cloudverge_protocol.errors import WRONG_CODE, Code, Denied, Refused
 from cloudverge_protocol.typed import encoding_of
 
 MARK: Final = "\ufeff"
@@ -50,6 +50,18 @@ def password(what: str, *, from_stdin: bool, twice: bool = False) -> str:
     return _not_empty(typed, what)
 
 
+def code(what: str, *, from_stdin: bool) -> str:
+    """A code of a second factor from a prompt, or from the next line of standard input. Raises Refused."""
+    if at_terminal() and not from_stdin:
+        print(f"{what}: ", end="", file=sys.stderr, flush=True)
+    try:
+        return line_of_stdin("code")
+    except Refused:
+        raise Refused(
+            Code.INVALID, f"no {what} was given: type it, or give it as the next line of input"
+        ) from None
+
+
 def line_of_stdin(what: str) -> str:
     """One line of standard input, which may be a file in UTF-16. Raises Refused."""
     stdin = sys.stdin
@@ -73,8 +85,8 @@ async def with_either(password: str, use: Callable[[str], Awaitable[None]]) -> N
     """Use an existing password. Releases took the byte order mark of a file for a part of it."""
     try:
         await use(password)
-    except Denied:
-        if not isinstance(password, _AfterMark):
+    except Denied as error:
+        if not isinstance(password, _AfterMark) or error.message.startswith(WRONG_CODE):
             raise
         await use(MARK + password)
 

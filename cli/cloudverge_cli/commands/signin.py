@@ -4,13 +4,14 @@ import contextlib
 import socket
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
 import trio
 import typer
 
-from cloudverge_cli.commands import prompts
+from cloudverge_cli.commands import prompts, proving
 from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, User, Yes, wish_of
 from cloudverge_cli.commands.prompts import approve
 from cloudverge_cli.commands.tables import say, show, show_json
@@ -27,11 +28,13 @@ from cloudverge_client.account.clusteraddress import (
     routed,
 )
 from cloudverge_client.account.credentials import Credentials, file_in_cluster_folder, user_name
+from cloudverge_client.account.entrance import Entrance
 from cloudverge_client.account.profiles import Profiles
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.account.tokens import SignIn
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
-from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
+from cloudverge_protocol.errors import NEEDS_ENROLMENT, WRONG_CODE, Code, Denied, Refused, Unavailable
+from cloudverge_protocol.typed import is_user
 
 Address = Annotated[
     str,
@@ -87,14 +90,31 @@ def signup(
         what = f"password for {sign_in.user}"
         password = prompts.password(what, from_stdin=password_stdin, twice=True)
         try:
-            await sign_in.by_sign_up(password, invite)
+            await _sign_up(sign_in, password, invite)
         except Denied as error:
-            typed = prompts.invitation(None, needed=error.code == Code.FORBIDDEN and not invite)
-            if not typed:
+            if not error.message.startswith(NEEDS_ENROLMENT):
                 raise
-            await sign_in.by_sign_up(password, typed)
+            await _with_password(sign_in, password, from_stdin=password_stdin)
 
     typer.echo(f"signed up at {_enter(wish_of(server, cluster, user), ca, fingerprint, device, sign_up)}")
+
+
+async def _sign_up(sign_in: SignIn, password: str, invite: str) -> None:
+    try:
+        await sign_in.by_sign_up(password, invite)
+    except Denied as error:
+        typed = prompts.invitation(None, needed=error.code == Code.FORBIDDEN and not invite)
+        if not typed:
+            raise
+        await sign_in.by_sign_up(password, typed)
+
+
+async def _with_password(sign_in: SignIn, password: str, *, from_stdin: bool) -> None:
+    await sign_in.by_tokens(
+        await proving.by_password(
+            sign_in.entrance, sign_in.user, password, sign_in.device, from_stdin=from_stdin
+        )
+    )
 
 
 def login(
@@ -106,18 +126,35 @@ def login(
     fingerprint: Fingerprint = "",
     device: Device = "",
     password_stdin: PasswordStdin = False,
+    browser: Annotated[
+        bool, typer.Option("--browser", help="Sign in on the page, as for single sign-on or a passkey.")
+    ] = False,
 ) -> None:
-    """Sign in. Later commands use this account."""
+    """Sign in. Later commands use this account.
+
+    With --password-stdin, the code of a second factor is the second line. With --browser, the browser may be on
+    another machine.
+    """
     server = _server_in(address, server, cluster)
+    if browser and password_stdin:
+        raise Refused(Code.INVALID, "--browser needs no password: leave out --password-stdin")
 
     async def sign_in_(sign_in: SignIn) -> None:
-        if password_stdin or not await _with_made_up_password(sign_in):
-            what = f"password of {sign_in.user}"
-            await prompts.with_either(
-                prompts.password(what, from_stdin=password_stdin), sign_in.with_password
-            )
+        if not password_stdin and await _with_made_up_password(sign_in):
+            return
+        if not password_stdin:
+            await _mention_provider(sign_in)
+        password = prompts.password(f"password of {sign_in.user}", from_stdin=password_stdin)
+        await prompts.with_either(password, partial(_with_password, sign_in, from_stdin=password_stdin))
 
-    typer.echo(f"signed in at {_enter(wish_of(server, cluster, user), ca, fingerprint, device, sign_in_)}")
+    how = None if browser else sign_in_
+    typer.echo(f"signed in at {_enter(wish_of(server, cluster, user), ca, fingerprint, device, how)}")
+
+
+async def _mention_provider(sign_in: SignIn) -> None:
+    with contextlib.suppress(Denied, Refused):  # a released server does not know the question
+        if provider := (await sign_in.entrance.methods()).sso:
+            say(f"to sign in with {provider} instead of a password, add --browser")
 
 
 def _server_in(address: str, server: str, cluster: Path | None) -> str:
@@ -134,18 +171,25 @@ async def _with_made_up_password(sign_in: SignIn) -> bool:
     if kept is None or not kept.password:
         return False
     try:
-        await sign_in.with_password(kept.password)
+        await _with_password(sign_in, kept.password, from_stdin=False)
     except Denied as error:
-        if error.code != Code.UNAUTHORIZED:
+        if error.code != Code.UNAUTHORIZED or error.message.startswith(WRONG_CODE):
             raise
         return False  # the user has changed it
     return True
 
 
 def _enter(
-    wish: Wish, ca: Path | None, fingerprint: str, device: str, how: Callable[[SignIn], Awaitable[None]]
+    wish: Wish,
+    ca: Path | None,
+    fingerprint: str,
+    device: str,
+    how: Callable[[SignIn], Awaitable[None]] | None,
 ) -> str:
-    """Sign in by ``how`` and make this the current profile. Returns the server and the user, for a message."""
+    """Sign in by ``how`` and make this the current profile. Returns the server and the user, for a message.
+
+    Without ``how``, the user signs in on the page, which also decides the name.
+    """
     profiles = Profiles()
 
     async def enter() -> str:
@@ -161,8 +205,17 @@ def _enter(
         endpoints = place.endpoints
         async with AuthClient(endpoints.auth_url, endpoints.tls()) as auth:
             cluster = (await auth.keys()).cluster
+            name, way = device or socket.gethostname(), how
+            if way is None:
+                tokens = await proving.by_browser(Entrance(auth), name)
+                if not is_user(tokens.user) or wish.user not in ("", tokens.user):
+                    raise Refused(
+                        Code.INVALID,
+                        f"the browser is signed in as {tokens.user}, not {user}: sign out there first",
+                    )
+                user, way = tokens.user, partial(SignIn.by_tokens, tokens=tokens)
             new = Credentials(cluster, user, server=place.server, folder=place.folder, ca=endpoints.ca_pem)
-            await how(SignIn(auth, profiles.file(cluster, user), new, device=device or socket.gethostname()))
+            await way(SignIn(auth, profiles.file(cluster, user), new, device=name))
         profiles.make_current(cluster, user)
         return f"{endpoints.auth_url} as {user}"
 

@@ -1,5 +1,6 @@
 """``cv space`` and ``cv member``: spaces, their members and the roles of the members."""
 
+import contextlib
 import enum
 import shlex
 from typing import Annotated
@@ -8,10 +9,10 @@ import typer
 
 from cloudverge_cli.commands import prompts
 from cloudverge_cli.commands.flags import AsJson, Cluster, Server, User, wish_of
-from cloudverge_cli.commands.tables import show, show_json
+from cloudverge_cli.commands.tables import say, show, show_json
 from cloudverge_client.account.answers import DeletedSpace, Space
 from cloudverge_client.account.client import run
-from cloudverge_client.account.serverapi import People
+from cloudverge_client.account.serverapi import GROUP, People, group_in
 from cloudverge_client.words.units import quota_in_words, show_when
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.typed import user_of
@@ -25,8 +26,19 @@ class Role(enum.StrEnum):
     reader = "reader"
 
 
+def _member_of(text: str) -> str:
+    return user_of(text) if (group := group_in(text)) is None else GROUP + group
+
+
 SpaceName = Annotated[str, typer.Argument(metavar="SPACE", help="Its name or number.")]
-MemberName = Annotated[str, typer.Argument(metavar="USER", help="The user's name.", callback=user_of)]
+MemberName = Annotated[
+    str,
+    typer.Argument(
+        metavar="USER",
+        help="The user's name, or group:NAME for a group of the sign-in provider.",
+        callback=_member_of,
+    ),
+]
 RoleName = Annotated[Role, typer.Argument(metavar="ROLE", help="owner, editor or reader.")]
 
 space = typer.Typer(
@@ -190,8 +202,10 @@ def list_members(
             "ROLE": lambda each: each.role if each.accepted else f"{each.role} (not accepted yet)",
             "SINCE": lambda each: show_when(each.since),
         }
-        found = await people.space(name)
-        show(await people.members(found.id), columns, as_json=as_json, none="this space has no members")
+        listed = await people.members_and_groups((await people.space(name)).id)
+        if any(each.group for each in listed):
+            columns["THROUGH"] = lambda each: each.group and GROUP + each.group
+        show(listed, columns, as_json=as_json, none="this space has no members")
 
     run(wish_of(server, cluster, user), ask)
 
@@ -224,6 +238,11 @@ def remove_member(
     async def ask(people: People) -> None:
         found = await people.space(name)
         await people.remove_member(found.id, who)
+        with contextlib.suppress(Refused):  # the caller has left
+            for each in await people.members(found.id):
+                if each.user == who:
+                    say(f"{who} is still {each.role} of {found.name}, through the group {each.group}")
+                    return
         typer.echo(f"{who} is no longer a member of {found.name}")
 
     run(wish_of(server, cluster, user), ask)

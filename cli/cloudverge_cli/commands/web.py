@@ -1,5 +1,6 @@
 """``cv web``: opens the web page in a browser that is already signed in."""
 
+import os
 import socket
 import webbrowser
 from collections.abc import AsyncIterator
@@ -40,7 +41,7 @@ def web(
 @asynccontextmanager
 async def signed_in(people: People) -> AsyncIterator[httpx.AsyncClient]:
     """The web page, for a command that uses it like a browser."""
-    async with _entrance(people, "cv thumbnails") as (page, path):
+    async with _entrance(people, f"cv thumbnails {os.getpid()}") as (page, path):
         await page.get(path)
         try:
             yield page
@@ -54,7 +55,7 @@ async def _entrance(people: People, device: str) -> AsyncIterator[tuple[httpx.As
     url = await people.web_url()
     if not url:
         raise Refused(Code.NOT_FOUND, f"{people.where} has no web page: run cv down and cv up --web there")
-    tokens = await people.add_device(f"{device} on {socket.gethostname()[:40]}")
+    tokens = await people.add_device(f"{device} on {socket.gethostname()[:38]}")
     form = {"user": people.sign_in.user, "refresh_token": tokens.refresh_token}
     trusted = people.tls()
     if trusted is not None:

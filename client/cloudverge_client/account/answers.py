@@ -75,6 +75,15 @@ class Member(msgspec.Struct, frozen=True):
     role: str
     since: Moment = None
     accepted: bool = True
+    group: str = ""  # of the sign-in provider, if that gives the role
+
+
+class Group(msgspec.Struct, frozen=True):
+    """A group of the sign-in provider whose users are members of a space."""
+
+    group: str
+    role: str
+    since: Moment = None
 
 
 class Grant(msgspec.Struct, frozen=True):
@@ -303,3 +312,108 @@ class NewKey(msgspec.Struct, frozen=True):
     """The id of the next signing key."""
 
     kid: str
+
+
+class Methods(msgspec.Struct, frozen=True):
+    """``sso``: the host of the provider. ``passkeys``: the address at which they work. Empty: not offered."""
+
+    sso: str = ""
+    passkeys: str = ""
+
+
+class Passkey(msgspec.Struct, frozen=True):
+    """One passkey of the user."""
+
+    id: int
+    name: str
+    created_at: Moment = None
+
+
+class Factors(msgspec.Struct, frozen=True):
+    """What protects the user's account. ``is_proved``: the sign-in is fresh enough to change that."""
+
+    has_totp: bool
+    passkeys: list[Passkey]
+    recovery_codes: int
+    has_sso: bool
+    is_required: bool
+    is_proved: bool
+
+    @property
+    def has_any(self) -> bool:
+        """Whether the account has a second factor."""
+        return self.has_totp or bool(self.passkeys)
+
+
+class FactorPolicy(msgspec.Struct, frozen=True):
+    """``without``: the users whom only a password protects."""
+
+    is_required: bool
+    without: list[str]
+
+
+class _Secret(msgspec.Struct, frozen=True):
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}>"
+
+
+class Offer(_Secret, frozen=True):
+    """A secret for an authenticator app, and the same as an address for a QR code."""
+
+    secret: str
+    uri: str
+
+
+class RecoveryCodes(_Secret, frozen=True):
+    """New recovery codes; none: the earlier ones stay."""
+
+    recovery_codes: tuple[str, ...]
+
+
+class Options(_Secret, frozen=True):
+    """The options for a browser's WebAuthn call, as JSON."""
+
+    options: str
+
+
+class BrowserBegun(_Secret, frozen=True):
+    """The user types ``code`` at ``url``; the device asks with ``token``."""
+
+    token: str
+    code: str
+    url: str
+    expires_s: int
+
+
+class Waiting(msgspec.Struct, frozen=True):
+    """A device that waits for its sign-in: the name that it gave, and its network address."""
+
+    device: str
+    address: str
+
+
+class SsoBegun(_Secret, frozen=True):
+    """The browser goes to ``url``, and keeps ``binding`` in a cookie."""
+
+    url: str
+    binding: str
+
+
+class Linked(msgspec.Struct, frozen=True):
+    """An account with single sign-on. ``trouble``: why its last refresh failed."""
+
+    user: str
+    groups: list[str]
+    confirmed_at: Moment
+    suspended: bool
+    trouble: str
+
+
+class Sso(msgspec.Struct, frozen=True):
+    """The provider; ``issuer`` is empty without one. ``allowed``: the groups that may sign in; none: all users."""
+
+    issuer: str
+    client_id: str
+    allowed: list[str]
+    redirect_uri: str
+    accounts: list[Linked]

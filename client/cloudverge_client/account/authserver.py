@@ -38,6 +38,8 @@ class Tokens(msgspec.Struct, frozen=True):
     cluster: str
     spare_token: str = ""  # for the time after a restore of the servers; empty: as before
     one_address: str = ""  # empty: the cluster has none
+    user: str = ""  # of a new sign-in
+    recovery_codes: tuple[str, ...] = ()  # if it has set up the first second factor
 
     def __repr__(self) -> str:
         return f"<tokens of cluster {self.cluster}>"
@@ -125,10 +127,10 @@ class AuthClient(JsonHttp):
             "POST", "/v1/signup", Tokens, body=body | ({"invite": invite} if invite else {})
         )
 
-    async def sign_in(self, user: str, password: str, device: str) -> Tokens:
-        """Sign in."""
+    async def sign_in(self, user: str, password: str, device: str, code: str = "") -> Tokens:
+        """Sign in. ``code``: of a second factor."""
         body: dict[str, object] = {"user": user, "password": password, "device": device}
-        return await self.ask("POST", "/v1/login", Tokens, body=body)
+        return await self.ask("POST", "/v1/login", Tokens, body=body | ({"code": code} if code else {}))
 
     async def refresh(self, refresh_token: str, next_token: str) -> Tokens:
         """New tokens for a signed-in device. Afterwards, ``refresh_token`` only serves to repeat this request."""

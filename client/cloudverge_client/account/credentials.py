@@ -35,6 +35,10 @@ class Expired(SignedOut):
     """Nobody has ended the sign-in. It was not used for too long."""
 
 
+class Suspended(Expired):
+    """The sign-in provider does not confirm the user. The same sign-in works again after the user's next one."""
+
+
 class Credentials(msgspec.Struct, frozen=True):
     """The stored data of one user in one cluster. Empty fields are unknown. Its repr shows no secret."""
 

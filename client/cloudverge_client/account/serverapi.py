@@ -10,6 +10,7 @@ from urllib.parse import quote
 from cloudverge_client.account import answers as a
 from cloudverge_client.account.authserver import AuthClient, Ticket, Tokens
 from cloudverge_client.account.clusteraddress import Endpoints
+from cloudverge_client.account.entrance import PROVIDER_WITHIN_S
 from cloudverge_client.account.metaroutes import HEALTH_WITHIN_S as HEALTH_WITHIN_S  # released here
 from cloudverge_client.account.metaroutes import PLACES_AT_ONCE as PLACES_AT_ONCE
 from cloudverge_client.account.metaroutes import MetaRoutes
@@ -19,6 +20,13 @@ from cloudverge_protocol.typed import folded, user_of
 
 T = TypeVar("T")
 Body = dict[str, object]
+GROUP = "group:"  # before the name of a member; the name of a user has no colon
+
+
+def group_in(member: str) -> str | None:
+    """The group that the name of a member means, if any. Providers tell its cases apart."""
+    member = member.strip()
+    return member[len(GROUP) :].strip() if member.lower().startswith(GROUP) else None
 
 
 def _in_path(user: str) -> str:
@@ -49,13 +57,24 @@ class People(MetaRoutes):
             lambda access: self._auth.ask(method, path, reply, body=body, params=given or None, token=access)
         )
 
+    async def _ask_patiently(self, method: str, path: str, reply: type[T], body: Body | None = None) -> T:
+        return await self.sign_in.asked(
+            lambda access: self._auth.ask(
+                method, path, reply, body=body, token=access, timeout_s=PROVIDER_WITHIN_S
+            )
+        )
+
     # --- own account -----------------------------------------------------------------------------------------
 
     async def whoami(self) -> a.Who:
         return await self._ask("GET", "/v1/whoami", a.Who)
 
-    async def log_out(self) -> None:
-        await self._ask("POST", "/v1/logout", a.Fine)
+    async def log_out(self, *, leave: bool = False) -> None:
+        """``leave``: the device ends, too."""
+        await self._ask("POST", "/v1/logout", a.Fine, leave=leave or None)
+
+    async def log_out_others(self) -> None:
+        await self._ask("POST", "/v1/logout/others", a.Fine)
 
     async def change_password(self, old: str, new: str) -> None:
         await self._ask("POST", "/v1/password", a.Fine, {"old": old, "new": new})
@@ -66,12 +85,46 @@ class People(MetaRoutes):
     async def devices(self) -> list[a.Device]:
         return await self._ask("GET", "/v1/devices", list[a.Device])
 
-    async def add_device(self, name: str) -> Tokens:
-        """Sign in another device of this user."""
-        return await self._ask("POST", "/v1/devices", Tokens, {"name": name})
+    async def add_device(self, name: str, *, is_app: bool = False) -> Tokens:
+        """Sign in another device of this user. For an app, auth may want a fresh sign-in."""
+        more: Body = {"is_app": True} if is_app else {}
+        return await self._ask("POST", "/v1/devices", Tokens, {"name": name} | more)
+
+    async def waiting_device(self, code: str, *, agree: bool) -> a.Waiting:
+        return await self._ask("POST", "/v1/devices/waiting", a.Waiting, {"code": code, "agree": agree})
 
     async def revoke_device(self, device: int) -> None:
         await self._ask("DELETE", f"/v1/devices/{device}", a.Fine)
+
+    # --- second factors and single sign-on ---------------------------------------------------------------
+
+    async def factors(self) -> a.Factors:
+        return await self._ask("GET", "/v1/factors", a.Factors)
+
+    async def offer_totp(self) -> a.Offer:
+        return await self._ask("POST", "/v1/factors/totp/begin", a.Offer)
+
+    async def confirm_totp(self, code: str) -> tuple[str, ...]:
+        return (await self._ask("POST", "/v1/factors/totp", a.RecoveryCodes, {"code": code})).recovery_codes
+
+    async def remove_totp(self) -> None:
+        await self._ask("DELETE", "/v1/factors/totp", a.Fine)
+
+    async def renew_recovery_codes(self) -> tuple[str, ...]:
+        return (await self._ask("POST", "/v1/factors/recovery-codes", a.RecoveryCodes)).recovery_codes
+
+    async def begin_passkey(self) -> str:
+        return (await self._ask("POST", "/v1/factors/passkeys/begin", a.Options)).options
+
+    async def add_passkey(self, name: str, challenge: str, credential: str) -> tuple[str, ...]:
+        body: Body = {"name": name, "challenge": challenge, "credential": credential}
+        return (await self._ask("POST", "/v1/factors/passkeys", a.RecoveryCodes, body)).recovery_codes
+
+    async def remove_passkey(self, passkey: int) -> None:
+        await self._ask("DELETE", f"/v1/passkeys/{passkey}", a.Fine)
+
+    async def link_sso(self) -> a.SsoBegun:
+        return await self._ask_patiently("POST", "/v1/sso/link", a.SsoBegun)
 
     # --- spaces and members ------------------------------------------------------------------------------
 
@@ -119,13 +172,39 @@ class People(MetaRoutes):
     async def members(self, space: int) -> list[a.Member]:
         return await self._ask("GET", f"/v1/spaces/{space}/members", list[a.Member])
 
+    async def members_and_groups(self, space: int) -> list[a.Member]:
+        """For lists: groups come first, with the names that the next three methods take."""
+        try:
+            groups = await self._ask("GET", f"/v1/spaces/{space}/groups", list[a.Group])
+        except Refused:  # a released server has no groups; the next request tells other causes
+            groups = []
+        return [a.Member(GROUP + each.group, each.role, each.since) for each in groups] + await self.members(
+            space
+        )
+
+    async def _put_group(self, space: int, group: str, role: str) -> None:
+        if role == "owner":
+            raise Refused(Code.INVALID, "a group can be editor or reader: add each owner by name")
+        await self._ask("PUT", f"/v1/spaces/{space}/groups", a.Fine, {"group": group, "role": role})
+
     async def add_member(self, space: int, user: str, role: str) -> None:
+        if (group := group_in(user)) is not None:
+            await self._put_group(space, group, role)
+            return
         await self._ask("POST", f"/v1/spaces/{space}/members", object, {"user": user_of(user), "role": role})
 
     async def change_role(self, space: int, user: str, role: str) -> None:
+        if (group := group_in(user)) is not None:
+            if all(each.user != GROUP + group for each in await self.members_and_groups(space)):
+                raise Refused(Code.NOT_FOUND, f"the group {group} is no member of this space: add it first")
+            await self._put_group(space, group, role)
+            return
         await self._ask("PATCH", f"/v1/spaces/{space}/members/{_in_path(user)}", object, {"role": role})
 
     async def remove_member(self, space: int, user: str) -> None:
+        if (group := group_in(user)) is not None:
+            await self._ask("DELETE", f"/v1/spaces/{space}/groups", a.Fine, group=group)
+            return
         await self._ask("DELETE", f"/v1/spaces/{space}/members/{_in_path(user)}", object)
 
     # --- grants and links --------------------------------------------------------------------------------
@@ -192,6 +271,27 @@ class People(MetaRoutes):
 
     async def set_policy(self, sign_up: str) -> None:
         await self._ask("PUT", "/v1/admin/policy", object, {"sign_up": sign_up})
+
+    async def factor_policy(self) -> a.FactorPolicy:
+        return await self._ask("GET", "/v1/admin/factors", a.FactorPolicy)
+
+    async def require_factors(self, is_required: bool) -> None:
+        await self._ask("PUT", "/v1/admin/factors", a.Fine, {"is_required": is_required})
+
+    async def reset_factors(self, user: str) -> None:
+        await self._ask("DELETE", f"/v1/admin/users/{_in_path(user)}/factors", a.Fine)
+
+    async def sso(self) -> a.Sso:
+        return await self._ask("GET", "/v1/admin/sso", a.Sso)
+
+    async def set_sso(self, body: Body) -> None:
+        await self._ask_patiently("PUT", "/v1/admin/sso", a.Fine, body)
+
+    async def end_sso(self) -> None:
+        await self._ask("DELETE", "/v1/admin/sso", a.Fine)
+
+    async def refresh_sso(self, user: str | None) -> list[a.Linked]:
+        return await self._ask_patiently("POST", "/v1/admin/sso/refresh", list[a.Linked], {"user": user})
 
     async def accounts_log(self, limit: int) -> a.Log:
         return await self._ask("GET", "/v1/admin/log", a.Log, limit=limit)

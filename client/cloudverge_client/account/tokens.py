@@ -21,9 +21,20 @@ from cloudverge_client.account.credentials import (
     Credentials,
     Expired,
     SignedOut,
+    Suspended,
     signed_out_here,
 )
-from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault, Unavailable
+from cloudverge_client.account.entrance import Entrance
+from cloudverge_protocol.errors import (
+    NEEDS_CODE,
+    NEEDS_ENROLMENT,
+    SUSPENDED,
+    CloudVergeError,
+    Code,
+    Denied,
+    ProtocolFault,
+    Unavailable,
+)
 
 ACCESS_LIFE_MIN_S: Final = 30.0
 LOCK_WAIT_S: Final = 30.0
@@ -80,6 +91,16 @@ class SignIn:
         """The credentials without secrets."""
         return self._new
 
+    @property
+    def entrance(self) -> Entrance:
+        """The ways to sign in that take several requests."""
+        return Entrance(self._auth)
+
+    @property
+    def device(self) -> str:
+        """The name of this device at a new sign-in."""
+        return self._device
+
     async def with_password(self, password: str) -> None:
         """Sign in with a password that the user typed. Only the refresh token is stored."""
         async with self._file_lock():
@@ -94,6 +115,11 @@ class SignIn:
         """Continue a sign-in that was begun elsewhere."""
         async with self._file_lock():
             await self._keep(self._new, tokens)
+
+    async def again(self, tokens: Tokens) -> None:
+        """The same for a user who is signed in already. A random password stays: nobody else knows it."""
+        async with self._file_lock():
+            await self._keep(await self.kept() or self._new, tokens)
 
     async def asked(self, action: Callable[[str], Awaitable[T]]) -> T:
         """The result of ``action`` with an access token. If auth refuses the token, it is renewed once."""
@@ -155,6 +181,8 @@ class SignIn:
                 if error.code == Code.FORBIDDEN:  # the stored password must not undo a sign-out
                     advice = self._advice(known, error.message)
                     raise Denied(Code.FORBIDDEN, f"{error.message}: {advice}") from None
+                if error.message.startswith(SUSPENDED):
+                    raise Suspended(Code.UNAUTHORIZED, error.message) from None
                 if known.spare_token:
                     with suppress(Denied):
                         return await self._auth.refresh(known.spare_token, known.next_token)
@@ -188,6 +216,8 @@ class SignIn:
         try:
             return await self._auth.sign_in(known.user, known.password, self._device)
         except Denied as error:
+            if error.message.startswith((NEEDS_CODE, NEEDS_ENROLMENT)):
+                raise self._signed_out(known, Expired) from None
             raise self._signed_out(known) if error.code == Code.UNAUTHORIZED else error from None
 
     async def _about_to_trade(self, known: Credentials) -> Credentials:

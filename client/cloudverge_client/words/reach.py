@@ -88,7 +88,8 @@ def why_not(grant: Grant, members: Sequence[Member], chain: Sequence[int], now_s
 
 
 def _by_membership(member: Member) -> Reach:
-    return Reach(member.user, member.role, f"member of the space since {show_when(member.since)}")
+    through = f", through the group {member.group}" if member.group else ""
+    return Reach(member.user, member.role, f"member of the space since {show_when(member.since)}{through}")
 
 
 def _by_grant(grant: Grant) -> Reach:

@@ -146,4 +146,4 @@ def _add_phones(router: APIRouter, pages: Pages, devices: Devices) -> None:
 
 async def _new_password(request: Request, devices: Devices, name: str) -> str:
     visit = visit_of(request)
-    return await devices.adopt(visit.who.user, await visit.device.people.add_device(name))
+    return await devices.adopt(visit.who.user, await visit.device.people.add_device(name, is_app=True))

@@ -24,7 +24,8 @@ def make_account_routes(pages: Pages) -> APIRouter:
     @router.get("/account")
     async def account(request: Request) -> Response:
         """The form for the password."""
-        return await pages.page(visit_of(request), "account.html", **notice_in(request))
+        has_sso = (await visit_of(request).device.people.factors()).has_sso
+        return await pages.page(visit_of(request), "account.html", has_sso=has_sso, **notice_in(request))
 
     @router.post("/account")
     async def change_password(request: Request) -> Response:
@@ -35,7 +36,9 @@ def make_account_routes(pages: Pages) -> APIRouter:
                 raise Refused(Code.INVALID, "the two new passwords differ: type them again")
             await visit.device.people.change_password(form.text("old"), form.text("new"))
         except CloudVergeError as error:
-            return await pages.page(visit, "account.html", status_for(error), message=error.message)
+            return await pages.page(
+                visit, "account.html", status_for(error), has_sso=False, message=error.message
+            )
         return RedirectResponse(notice_url("/account", "password"), 303)
 
     return router
@@ -79,7 +82,7 @@ def _add_teams(router: APIRouter, pages: Pages) -> None:
 
 
 async def _team(people: People, space: Space, user: str) -> dict[str, Any]:
-    members = await people.members(space.id)
+    members = await people.members_and_groups(space.id)
     return {
         "team": space,
         "members": members,

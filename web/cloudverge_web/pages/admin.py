@@ -10,7 +10,7 @@ from cloudverge_client.account.serverapi import People
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.protection import backup_state, disk_warning
 from cloudverge_client.words.units import parse_size, quota_in_words, seconds_of
-from cloudverge_protocol.errors import CloudVergeError, Code, Denied
+from cloudverge_protocol.errors import NEEDS_PROOF, CloudVergeError, Code, Denied
 from cloudverge_web.pages.forms import Form, form_of, outdated
 from cloudverge_web.pages.rendering import Pages, note_for
 from cloudverge_web.views import time_of
@@ -35,6 +35,7 @@ def make_admin_routes(pages: Pages) -> APIRouter:
             visit, "admin.html", users=[_shown(each) for each in await people.users()],
             invites=[each for each in await people.invites() if each.state == "open"],
             sign_up=(await people.policy()).sign_up, cluster=await _cluster(visit),
+            factors=await people.factor_policy(),
             invitation=invitation, message=message,
             note=note, own_name=visit.who.user, teams=teams,
         )  # fmt: skip
@@ -54,6 +55,8 @@ def make_admin_routes(pages: Pages) -> APIRouter:
                 return await pages.page(visit, "deleteuser.html", name=form.text("user"), plan=plan)
             made = await _change(visit.device.people, form)
         except CloudVergeError as error:
+            if error.message.startswith(NEEDS_PROOF):
+                raise
             return await page(visit, message=error.message)
         return await page(
             visit,
@@ -85,6 +88,10 @@ async def _change(people: People, form: Form) -> NewInvite | None:
         await people.restore_user(user)
     elif do == "password":
         await people.reset_password(user, form.text("password"))
+    elif do == "reset-factors":
+        await people.reset_factors(user)
+    elif do == "factors":
+        await people.require_factors(form.text("factor") == "required")
     elif do == "sign-up":
         await people.set_policy(form.text("policy"))
     elif do == "invite":

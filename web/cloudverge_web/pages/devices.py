@@ -2,7 +2,6 @@
 
 from urllib.parse import quote
 
-import segno
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
@@ -10,7 +9,7 @@ from cloudverge_client.account.answers import Moment
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.devices import Devices
 from cloudverge_web.pages.forms import form_of
-from cloudverge_web.pages.rendering import Pages
+from cloudverge_web.pages.rendering import Pages, qr_code
 from cloudverge_web.visits import own_address, visit_of
 
 
@@ -52,7 +51,7 @@ def make_device_routes(pages: Pages, devices: Devices) -> APIRouter:
         name = form.text("name").strip()
         if any(each.name == name for each in await people.devices()):
             raise Refused(Code.EXISTS, f"you have a device called {name} already: choose another name")
-        secret = await devices.adopt(visit_of(request).who.user, await people.add_device(name))
+        secret = await devices.adopt(visit_of(request).who.user, await people.add_device(name, is_app=True))
         return await page(request, password=secret, new_device=name)
 
     return router
@@ -61,7 +60,7 @@ def make_device_routes(pages: Pages, devices: Devices) -> APIRouter:
 def _code(request: Request, user: str, password: str) -> str:
     """An image that apps of Nextcloud scan to sign in."""
     text = f"nc://login/user:{quote(user, safe='')}&password:{password}&server:{own_address(request)}"
-    return str(segno.make(text, micro=False).svg_data_uri(scale=4, light="#fff"))
+    return qr_code(text)
 
 
 def _iso(at: Moment) -> str:

@@ -1,47 +1,39 @@
-"""Signing in, signing up and signing out in a browser."""
+"""Signing in by password, signing up and signing out in a browser."""
 
-import re
 import secrets
-from collections.abc import Callable
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple
 
 import trio
+from cachetools import TTLCache
 from fastapi import APIRouter, Request
 from starlette.responses import JSONResponse, RedirectResponse, Response
 
+from cloudverge_client.account.answers import Offer
 from cloudverge_client.account.authserver import Tokens
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.errors import NEEDS_CODE, NEEDS_ENROLMENT, CloudVergeError, Code, Refused
+from cloudverge_protocol.typed import user_of
 from cloudverge_web.devices import BROWSER, Devices
+from cloudverge_web.pages.entering import Entering
+from cloudverge_web.pages.entering import browser_name as browser_name  # released here
+from cloudverge_web.pages.entering import next_page as next_page
 from cloudverge_web.pages.forms import form_of
-from cloudverge_web.pages.rendering import Pages
-from cloudverge_web.visits import COOKIE, COOKIE_S, visit_of
+from cloudverge_web.pages.rendering import Pages, qr_code
+from cloudverge_web.visits import COOKIE, visit_of
 from cloudverge_wire.httperrors import status_of
 
 CODE_LIFE_S: Final = 60.0
 CODES_MAX: Final = 1000
-_BROWSERS: Final = (
-    "Nextcloud",
-    "Edg",
-    "Firefox",
-    "Chromium",
-    "Chrome",
-    "Safari",
-)  # in this order: Edge also says Chrome
-_SYSTEMS: Final = ("Android", "iPhone", "iPad", "Windows", "Mac", "Linux")
-
-Enter = Callable[[str, str], Response]  # sets the cookie with the secret, and goes to a page
+HALFWAY_S: Final = 600.0
 
 
-def browser_name(agent: str) -> str:
-    """A name for the list of devices, such as "Firefox on Linux (web 7f3a)"."""
-    browser = next((each for each in _BROWSERS if each in agent), "Browser").replace("Edg", "Edge")
-    system = next((f" on {each}" for each in _SYSTEMS if each in agent), "")
-    return f"{browser}{system} (web {secrets.token_hex(2)})"
+class Halfway(NamedTuple):
+    """A right password that waits for its code. It stays in memory, so that no page contains it."""
 
-
-def next_page(text: str) -> str:
-    """The page after signing in. It must be one of ours."""
-    return text if re.match(r"/(?![/\\])[^\s]*$", text) else "/"
+    user: str
+    password: str
+    target: str
+    offer: Offer | None  # if the user must set up an app first
 
 
 class Codes:
@@ -68,15 +60,9 @@ class Codes:
 
 def make_entry_routes(pages: Pages, devices: Devices, *, is_secure: bool, auth_port: int = 0) -> APIRouter:
     """Routes without a sign-in, and the one that ends it."""
-    router = APIRouter()
-
-    def enter(secret: str, target: str) -> Response:
-        response = RedirectResponse(target, 303)
-        response.set_cookie(COOKIE, secret, COOKIE_S, httponly=True, samesite="lax", secure=is_secure)
-        return response
-
-    _add_forms(router, pages, devices, enter)
-    _add_codes(router, devices, enter)
+    router, entering = APIRouter(), Entering(pages, devices, is_secure=is_secure)
+    _add_forms(router, entering)
+    _add_codes(router, entering)
 
     @router.post("/sign-out")
     async def sign_out(request: Request) -> Response:
@@ -104,38 +90,84 @@ def make_entry_routes(pages: Pages, devices: Devices, *, is_secure: bool, auth_p
     return router
 
 
-def _add_forms(router: APIRouter, pages: Pages, devices: Devices, enter: Enter) -> None:
-    def form_page(request: Request, *, status: int = 200, **values: str) -> Response:
-        known = {"next": request.query_params.get("next", "/"), "name": ""}
-        known["invite"] = request.query_params.get("invite", "")
-        return pages.public("entry.html", status, is_new=request.url.path == "/sign-up", **(known | values))
+def _add_forms(router: APIRouter, entering: Entering) -> None:
+    waiting: TTLCache[str, Halfway] = TTLCache(CODES_MAX, HALFWAY_S)
+    _add_second_step(router, entering, waiting)
 
     @router.get("/sign-in")
     @router.get("/sign-up")
     async def ask(request: Request) -> Response:
         """The form to sign in, or to create an account."""
-        return form_page(request)
+        return await entering.form(request)
 
     @router.post("/sign-in")
     @router.post("/sign-up")
     async def signed_in(request: Request) -> Response:
         """Sign in, and go to the page that the user wanted."""
+        form, entrance = await form_of(request), entering.entrance(request)
+        user, password, target = (
+            user_of(form.text("user")),
+            form.text("password"),
+            next_page(form.text("next")),
+        )
+        invite = form.text("invite").strip().rpartition("invite=")[2]
+        how = partial(entrance.with_password, user, password)
+        if request.url.path == "/sign-up":
+            how = partial(entrance.sign_up, user, password, invite=invite)
+        try:
+            return await entering.sign_in(request, how, target)
+        except CloudVergeError as error:
+            if not error.message.startswith((NEEDS_CODE, NEEDS_ENROLMENT)):
+                known = {"next": target, "name": form.text("user").strip(), "invite": invite}
+                return await entering.form(request, status_of(error.code), message=error.message, **known)
+            offer = (
+                await entrance.offer(user, password) if error.message.startswith(NEEDS_ENROLMENT) else None
+            )
+        step = secrets.token_urlsafe(24)
+        waiting[step] = Halfway(user, password, target, offer)
+        return _code_page(entering.pages, step, offer)
+
+
+def _code_page(
+    pages: Pages, step: str, offer: Offer | None, status: int = 200, message: str = ""
+) -> Response:
+    page = pages.public(
+        "code.html", status, step=step, offer=offer, picture=offer and qr_code(offer.uri), message=message
+    )
+    page.headers["cache-control"] = "no-store"
+    return page
+
+
+def _add_second_step(router: APIRouter, entering: Entering, waiting: TTLCache[str, Halfway]) -> None:
+    @router.post("/sign-in/code")
+    async def with_code(request: Request) -> Response:
+        """The code after a right password."""
         form = await form_of(request)
-        user, target = form.text("user").strip(), next_page(form.text("next"))
-        name = browser_name(request.headers.get("user-agent", ""))
-        address = request.client.host if request.client else ""
-        invite = (
-            form.text("invite").strip().rpartition("invite=")[2] if request.url.path == "/sign-up" else None
+        step = form.text("step")
+        if (held := waiting.get(step)) is None:
+            return await entering.form(request, 404, message="this sign-in has expired: start again")
+        how = partial(
+            entering.entrance(request).with_password, held.user, held.password, code=form.text("code")
         )
         try:
-            return enter(await devices.log_in(user, form.text("password"), name, address, invite), target)
+            response = await entering.sign_in(request, how, held.target)
         except CloudVergeError as error:
-            known = {"next": target, "name": user, "invite": invite or "", "message": error.message}
-            return form_page(request, status=status_of(error.code), **known)
+            return _code_page(entering.pages, step, held.offer, status_of(error.code), error.message)
+        waiting.pop(step, None)
+        return response
 
 
-def _add_codes(router: APIRouter, devices: Devices, enter: Enter) -> None:
-    codes = Codes()
+def _is_browser(request: Request) -> bool:
+    """All browsers say so, and another site cannot make them stop. Programs that use the page do not."""
+    return request.headers.get("user-agent", "").startswith("Mozilla") or "sec-fetch-site" in request.headers
+
+
+def _add_codes(router: APIRouter, entering: Entering) -> None:
+    codes, devices = Codes(), entering.devices
+    confirming: TTLCache[str, str] = TTLCache(CODES_MAX, HALFWAY_S)
+
+    def expired() -> Refused:
+        return Refused(Code.NOT_FOUND, "this address has expired: run cv web again")
 
     @router.post("/handover")
     async def hand_over(request: Request) -> Response:
@@ -146,9 +178,26 @@ def _add_codes(router: APIRouter, devices: Devices, enter: Enter) -> None:
 
     @router.get("/enter")
     async def enter_with_code(request: Request, code: str = "") -> Response:
-        """Sign in with a code of ``cv web``."""
+        """Sign in with a code of ``cv web``. Anybody can send such an address, so a browser asks its user first."""
         came_from = request.headers.get("sec-fetch-site", "none")
         secret = codes.take(code) if came_from == "none" else ""  # not from a link or picture of another page
         if not secret:
-            raise Refused(Code.NOT_FOUND, "this address has expired: run cv web again")
-        return enter(secret, "/")
+            raise expired()
+        (device, who), current = await devices.find(secret), await entering.current(request)
+        if current and current[1].key == who.key:
+            await devices.end(device, leave=False)  # another browser may be the same device
+            return RedirectResponse("/", 303)
+        if not _is_browser(request):
+            return await entering.enter(request, secret, RedirectResponse("/", 303))
+        confirming[step := secrets.token_urlsafe(24)] = secret
+        return entering.pages.public(
+            "enter.html", step=step, name=who.user, other=current and current[1].user
+        )
+
+    @router.post("/enter")
+    async def confirm(request: Request) -> Response:
+        """The user has seen the name of the account."""
+        secret = confirming.pop((await form_of(request)).text("step"), "")
+        if not secret:
+            raise expired()
+        return await entering.enter(request, secret, RedirectResponse("/", 303))

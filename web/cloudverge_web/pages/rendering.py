@@ -5,6 +5,7 @@ from importlib import resources
 from typing import Any, Final
 from urllib.parse import urlencode
 
+import segno
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.datastructures import QueryParams
 from starlette.requests import Request
@@ -27,6 +28,10 @@ NOTES: Final = {
     "user-create": "The user is created, and can sign in.",
     "user-delete": "The user is deleted.",
     "user-restore": "The user is restored.",
+    "user-reset-factors": "The user has no second factor now.",
+    "factor-removed": "Removed.",
+    "factor-added": "Added. Your recovery codes stay the same.",
+    "others": "Your other devices and apps are signed out.",
     "deleted": "Moved to the trash.",
     "restored": "Restored.",
     "unshared": "Restored, but some shares, links or machine tokens have ended. Those who made them can share again.",
@@ -69,6 +74,11 @@ def notice_in(request: Request) -> dict[str, Any]:
         "numbered": numbered,
         "undo": asked.get("undo", ""),
     }
+
+
+def qr_code(text: str) -> str:
+    """The address of an image that a phone can scan."""
+    return str(segno.make(text, micro=False).svg_data_uri(scale=4, light="#fff"))
 
 
 def _group_of(found: Space | Grant, user: str) -> str:

@@ -1,0 +1,184 @@
+"""Asks the provider about each of its users every hour, and follows what it says.
+
+A refusal suspends all devices of the user, and so do seven days without a confirmation. A provider that is away or
+misconfigured changes nothing until then. Any number of servers may run this: each claims the accounts that it asks for.
+"""
+
+import asyncio
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Final
+
+import asyncpg
+import msgspec
+import structlog
+
+from cloudverge_auth import audit, epochs, members, signins, ssosettings
+from cloudverge_auth.audit import ACCOUNTS, OPERATOR
+from cloudverge_auth.sso import REFRESH_EVERY
+from cloudverge_auth.ssosettings import Person, Settings, provider_of
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
+from cloudverge_protocol.ids import UserId
+from cloudverge_wire.database import connection, transaction
+
+if TYPE_CHECKING:
+    from cloudverge_auth.oidc import Provider
+
+TRUSTED_FOR: Final = timedelta(days=7)
+LOOK_EVERY_S: Final = 30.0
+AT_ONCE: Final = 4
+
+log = structlog.get_logger("cloudverge.auth")
+
+
+class Linked(msgspec.Struct, frozen=True):
+    """An account of the provider, for administrators. ``trouble``: why its last refresh failed."""
+
+    user: str
+    groups: list[str]
+    confirmed_at: datetime
+    suspended: bool
+    trouble: str
+
+
+class _Claimed(msgspec.Struct, frozen=True):
+    """``confirmed_at`` changes with a sign-in, whose newer facts then stay."""
+
+    user_id: UserId
+    name: str
+    issuer: str
+    subject: str
+    refresh_token: str
+    confirmed_at: datetime
+    is_stale: bool
+
+
+async def list_linked(pool: asyncpg.Pool, name: str | None = None) -> list[Linked]:
+    """All accounts with single sign-on, or the one with this name."""
+    async with connection(pool) as connected:
+        return [Linked(**dict(row)) for row in await connected.fetch(_LINKED, name)]
+
+
+async def keep_fresh(pool: asyncpg.Pool) -> None:
+    """Runs until cancelled."""
+    while True:
+        await asyncio.sleep(LOOK_EVERY_S)
+        try:
+            while await refresh_due(pool):
+                pass
+        except Unavailable:
+            log.info("accounts of the sign-in provider not refreshed: the database is away")
+        except Exception:  # users who have left would keep their access if this task ended
+            log.exception("accounts of the sign-in provider not refreshed")
+
+
+async def refresh_soon(pool: asyncpg.Pool) -> None:
+    """Make all accounts due."""
+    async with connection(pool) as connected:
+        await connected.execute("update sso_accounts set due_at = now()")
+
+
+async def refresh_now(pool: asyncpg.Pool, name: str) -> None:
+    """Refresh one account, unless it is suspended; raises Refused(NOT_FOUND, BUSY)."""
+    found = await list_linked(pool, name)
+    if not found:
+        raise Refused(
+            Code.NOT_FOUND, f"no user {name} has single sign-on: cv admin sso show lists those who do"
+        )
+    if not await refresh_due(pool, name) and not found[0].suspended:
+        raise Refused(Code.BUSY, f"the provider is being asked about {name} right now: try again in a minute")
+
+
+async def refresh_due(pool: asyncpg.Pool, name: str | None = None) -> bool:
+    """Refresh some accounts whose time has come, or the one with this name; returns whether there were any."""
+    async with connection(pool) as connected:
+        rows = await connected.fetch(_CLAIM, name, AT_ONCE, REFRESH_EVERY, TRUSTED_FOR)
+    if not rows:
+        return False
+    claimed = [_Claimed(**dict(row)) for row in rows]
+    try:
+        settings = await ssosettings.needed(pool)
+        async with provider_of(settings) as provider:
+            asking = (_ask(pool, settings, provider, each) for each in claimed)
+            answers = await asyncio.gather(*asking, return_exceptions=True)
+    except CloudVergeError as error:
+        answers = [error for _ in claimed]
+    for account, answer in zip(claimed, answers, strict=True):
+        if isinstance(answer, BaseException):
+            await _failed(pool, account, answer)
+    return True
+
+
+async def _ask(pool: asyncpg.Pool, settings: Settings, provider: "Provider", account: _Claimed) -> None:
+    """Raises Denied if the user may not stay."""
+    if account.issuer != settings.issuer:
+        raise Unavailable(Code.UNAVAILABLE, f"the account belongs to the earlier provider {account.issuer}")
+    if not account.refresh_token:
+        raise Unavailable(Code.UNAVAILABLE, "the provider gave no refresh token: allow offline_access there")
+    try:
+        tokens = await provider.refresh(account.refresh_token)
+    except Denied:  # or it would suspend the user again after a sign-in that brings no new one
+        await _keep(pool, account, "")
+        raise
+    if tokens.refresh_token:  # first, because the old one may be used up
+        await _keep(pool, account, tokens.refresh_token)
+    person = await provider.person(tokens, subject=account.subject)
+    is_allowed = settings.allows(person.groups)
+    await _follow(pool, account, person, is_allowed)
+    if not is_allowed:
+        raise Denied(Code.FORBIDDEN, "the user is in no allowed group")
+
+
+async def _keep(pool: asyncpg.Pool, account: _Claimed, token: str) -> None:
+    async with connection(pool) as connected:
+        await connected.execute(_KEEP, account.user_id, account.refresh_token, token)
+
+
+async def _follow(pool: asyncpg.Pool, account: _Claimed, person: Person, is_allowed: bool) -> None:
+    async with transaction(pool) as connected:
+        await signins.lock_user(connected, account.user_id)
+        facts = (account.confirmed_at, list(person.groups), is_allowed)
+        if await connected.fetchval(_FOLLOW, account.user_id, *facts):
+            await members.follow_user(connected, account.user_id)
+
+
+async def _failed(pool: asyncpg.Pool, account: _Claimed, error: BaseException) -> None:
+    is_ours = isinstance(error, CloudVergeError)
+    why = str(error) if is_ours else "an internal error: see the log of auth"
+    log.warning(
+        "an account was not confirmed", user=account.name, reason=why, exc_info=None if is_ours else error
+    )
+    async with transaction(pool) as connected:
+        await signins.lock_user(connected, account.user_id)
+        is_same = await connected.fetchval(_TROUBLE, account.user_id, account.confirmed_at, why)
+        if is_same and (isinstance(error, Denied) or account.is_stale):
+            await connected.execute("update users set suspended_at = now() where id = $1", account.user_id)
+            await epochs.raise_spaces_of(connected, account.user_id)
+            await audit.record(connected, OPERATOR, ACCOUNTS, "sso.suspend", f"{account.name}: {why}")
+
+
+_LINKED = """
+select u.name as user, a.groups, a.confirmed_at, u.suspended_at is not null as suspended, a.trouble
+from sso_accounts a join users u on u.id = a.user_id where $1::text is null or u.name = $1 order by u.name
+"""
+# Disabled users are asked for, too: they must not come back with the groups of the past.
+_CLAIM = """
+with due as (
+    select a.user_id, u.name from sso_accounts a join users u on u.id = a.user_id
+    where u.suspended_at is null and a.busy_until <= now()
+        and (u.name = $1 or $1::text is null and a.due_at <= now())
+    order by a.due_at limit $2 for update of a skip locked
+)
+update sso_accounts a set due_at = now() + $3::interval, busy_until = now() + interval '1 min'
+from due where a.user_id = due.user_id
+returning a.user_id, due.name, issuer, subject, refresh_token, confirmed_at,
+    confirmed_at < now() - $4::interval as is_stale
+"""
+_KEEP = "update sso_accounts set refresh_token = $3 where user_id = $1 and refresh_token = $2"
+_FOLLOW = """
+update sso_accounts set groups = $3, confirmed_at = case when $4 then now() else confirmed_at end, trouble = '',
+    busy_until = now()
+where user_id = $1 and confirmed_at = $2 returning true
+"""
+_TROUBLE = """
+update sso_accounts set trouble = $3, busy_until = now() where user_id = $1 and confirmed_at = $2 returning true
+"""

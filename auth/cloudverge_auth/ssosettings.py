@@ -1,0 +1,93 @@
+"""The cluster's sign-in provider, as an administrator has set it, and what its claims mean here."""
+
+import re
+from collections.abc import Mapping
+from contextlib import AbstractAsyncContextManager
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any, Final
+
+import asyncpg
+import msgspec
+
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.typed import USER_NAME_CHARS, is_user, user_of
+from cloudverge_wire.database import connection
+
+if TYPE_CHECKING:
+    from cloudverge_auth.oidc import Provider
+
+GROUP_NAME: Final = r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{1,255}"
+MAX_GROUPS: Final = 5000  # of one user
+
+
+class Settings(msgspec.Struct, frozen=True):
+    """``allowed``: the groups whose users may sign in; none: all users of the provider."""
+
+    issuer: str
+    client_id: str
+    secret: str
+    allowed: tuple[str, ...]
+    groups_claim: str = "groups"
+    scopes: tuple[str, ...] = ()  # in addition to the usual ones
+    asks_consent: bool = True
+
+    def __repr__(self) -> str:
+        return f"Settings({self.issuer!r})"
+
+    def allows(self, groups: tuple[str, ...]) -> bool:
+        """Whether a user with these groups may sign in."""
+        return not self.allowed or not set(self.allowed).isdisjoint(groups)
+
+
+class Person(msgspec.Struct, frozen=True):
+    """What the provider says. ``name``: a wish for a new account. ``proved_at``: None if it does not say."""
+
+    subject: str
+    name: str
+    groups: tuple[str, ...]
+    proved_at: datetime | None
+
+
+def person_of(claims: Mapping[str, Any], groups_claim: str) -> Person:
+    """From verified claims. A missing claim means no groups."""
+    found = claims.get(groups_claim)
+    listed = found if isinstance(found, list) else [found]
+    groups = sorted({each for each in listed if isinstance(each, str) and re.fullmatch(GROUP_NAME, each)})
+    at = claims.get("auth_time")
+    proved_at = datetime.fromtimestamp(at, UTC) if isinstance(at, int | float) and 0 < at < 1 << 36 else None
+    return Person(claims["sub"], _name_in(claims), tuple(groups[:MAX_GROUPS]), proved_at)
+
+
+def _name_in(claims: Mapping[str, Any]) -> str:
+    for key in ("preferred_username", "email", "name"):
+        name = user_of(claims[key]) if isinstance(claims.get(key), str) else ""
+        name = name if is_user(name) else re.sub("[^a-z0-9._-]+", "-", name)[:USER_NAME_CHARS].strip("-")
+        if name.strip("."):
+            return name
+    return "user"
+
+
+def numbered(name: str, number: int) -> str:
+    """Another valid name for somebody whose name is taken."""
+    return f"{re.sub('[@+].*', '', name)[:50]}-{number}"
+
+
+async def load(pool: asyncpg.Pool) -> Settings | None:
+    """None: single sign-on is off."""
+    async with connection(pool) as connected:
+        found = await connected.fetchval("select settings from sso_provider")
+    return None if found is None else msgspec.json.decode(found, type=Settings)
+
+
+async def needed(pool: asyncpg.Pool) -> Settings:
+    """The same, or raises Refused(NOT_FOUND)."""
+    if (settings := await load(pool)) is None:
+        raise Refused(Code.NOT_FOUND, "single sign-on is off here: sign in with a password")
+    return settings
+
+
+def provider_of(settings: Settings) -> AbstractAsyncContextManager["Provider"]:
+    """See ``oidc.discover``. Clusters without a provider never pay for the import of its libraries."""
+    from cloudverge_auth.oidc import discover
+
+    return discover(settings)

@@ -1,0 +1,52 @@
+"""Sign-ins that take several requests: what the first one leaves for the next, under a random secret.
+
+Callers without a token can add rows. The rate for each address and the short life bound their number.
+"""
+
+from datetime import timedelta
+from typing import Final, TypeVar
+
+import asyncpg
+import msgspec
+
+from cloudverge_auth.passwords import hash_of
+from cloudverge_wire.database import connection
+
+LIFE: Final = timedelta(minutes=10)
+
+Facts = TypeVar("Facts", bound=msgspec.Struct)
+
+
+def _key(kind: type, secret: str) -> bytes:
+    """The secret of one kind of step continues no other kind."""
+    return hash_of(f"{kind.__name__} {secret}")
+
+
+async def put(pool: asyncpg.Pool, secret: str, facts: msgspec.Struct) -> None:
+    """Keep the facts for LIFE."""
+    async with connection(pool) as connected:
+        await connected.execute(_PUT, _key(type(facts), secret), msgspec.json.encode(facts).decode(), LIFE)
+
+
+async def look(pool: asyncpg.Pool, kind: type[Facts], secret: str) -> Facts | None:
+    """The facts, unless they are taken or too old."""
+    return await _fetch(pool, _LOOK, kind, secret)
+
+
+async def take(pool: asyncpg.Pool, kind: type[Facts], secret: str) -> Facts | None:
+    """The same, once: of several callers, only one gets them."""
+    return await _fetch(pool, _TAKE, kind, secret)
+
+
+async def _fetch(pool: asyncpg.Pool, query: str, kind: type[Facts], secret: str) -> Facts | None:
+    async with connection(pool) as connected:
+        found = await connected.fetchval(query, _key(kind, secret))
+    return None if found is None else msgspec.json.decode(found, type=kind)
+
+
+_PUT = """
+insert into steps (hash, facts, until) values ($1, $2, now() + $3::interval)
+on conflict (hash) do update set facts = excluded.facts, until = excluded.until
+"""
+_LOOK = "select facts from steps where hash = $1 and until > now()"
+_TAKE = "delete from steps where hash = $1 and until > now() returning facts"

@@ -1,0 +1,128 @@
+"""How the user of a command shows who they are: by password and code, or in a browser."""
+
+import io
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeVar
+
+import segno
+import trio
+import typer
+
+from cloudverge_cli.commands import prompts
+from cloudverge_cli.commands.tables import say
+from cloudverge_client.account.answers import Offer
+from cloudverge_client.account.authserver import Tokens
+from cloudverge_client.account.entrance import Entrance
+from cloudverge_client.account.serverapi import People
+from cloudverge_protocol.errors import (
+    NEEDS_CODE,
+    NEEDS_ENROLMENT,
+    NEEDS_PROOF,
+    Code,
+    Denied,
+    Refused,
+    Unavailable,
+)
+
+POLL_S: Final = 1.0
+TRIES: Final = 3
+
+T = TypeVar("T")
+
+
+async def by_password(
+    entrance: Entrance, user: str, password: str, device: str, *, from_stdin: bool
+) -> Tokens:
+    """Sign in. Asks for the code of a second factor, or sets one up, if auth wants that."""
+
+    async def with_code(code: str) -> Tokens:
+        return await entrance.with_password(user, password, device, code)
+
+    try:
+        return await with_code("")
+    except Denied as error:
+        if not error.message.startswith((NEEDS_CODE, NEEDS_ENROLMENT)):
+            raise
+        is_new = error.message.startswith(NEEDS_ENROLMENT)
+    if not is_new:
+        return await asking(
+            "code of your authenticator app, or recovery code", with_code, from_stdin=from_stdin
+        )
+    say(f"{NEEDS_ENROLMENT}.")
+    show_offer(await entrance.offer(user, password))
+    tokens = await asking("code of the app", with_code, from_stdin=from_stdin)
+    show_recovery_codes(tokens.recovery_codes)
+    return tokens
+
+
+async def asking(what: str, use: Callable[[str], Awaitable[T]], *, from_stdin: bool) -> T:
+    """The result of ``use`` with a code. At a terminal, a mistyped one may be typed again."""
+    for _ in range(TRIES - 1 if prompts.at_terminal() and not from_stdin else 0):
+        try:
+            return await use(prompts.code(what, from_stdin=from_stdin))
+        except Denied as error:
+            say(error.message)
+    return await use(prompts.code(what, from_stdin=from_stdin))
+
+
+def show_offer(offer: Offer) -> None:
+    """The secret for an authenticator app; at a terminal also as a QR code."""
+    if sys.stderr.isatty():
+        picture = io.StringIO()
+        segno.make(offer.uri, micro=False).terminal(picture, compact=True)
+        print(picture.getvalue(), file=sys.stderr)
+    say(
+        "Add this secret to an authenticator app" + (", or scan the picture:" if sys.stderr.isatty() else ":")
+    )
+    typer.echo(offer.secret)
+
+
+def show_recovery_codes(codes: Sequence[str]) -> None:
+    """Nothing if there are none."""
+    if codes:
+        say(
+            "Each of these recovery codes signs you in once without the app. They are not shown again: print them."
+        )
+        typer.echo("\n".join(codes))
+
+
+async def by_browser(entrance: Entrance, device: str) -> Tokens:
+    """Wait until the user has typed our code on the page."""
+    try:
+        begun = await entrance.begin_browser(device)
+    except Denied:  # the fixed answer to an unknown route
+        raise Refused(Code.NOT_SUPPORTED, "this cluster is too old for --browser: leave it out") from None
+    say(f"Open {begun.url} in a browser, on any device, and enter the code {begun.code}")
+    with trio.move_on_after(begun.expires_s):
+        while True:
+            await trio.sleep(POLL_S)
+            try:
+                if tokens := await entrance.poll_browser(begun.token):
+                    return tokens
+            except Unavailable:  # the user may be halfway through
+                pass
+    raise Refused(Code.NOT_FOUND, "nobody has confirmed the code in time: run cv login --browser again")
+
+
+async def proved(people: People, action: Callable[[], Awaitable[T]], *, from_stdin: bool) -> T:
+    """The result of an action for which auth may want a fresh sign-in."""
+    try:
+        return await action()
+    except Denied as error:
+        if not error.message.startswith(NEEDS_PROOF):
+            raise
+    if (await people.factors()).has_sso:
+        raise Denied(Code.FORBIDDEN, f"{NEEDS_PROOF}: run cv login --browser, then repeat it")
+    who, kept, sign_in = await people.whoami(), await people.sign_in.kept(), people.sign_in
+
+    async def again(password: str) -> None:
+        await sign_in.again(
+            await by_password(sign_in.entrance, who.user, password, who.device, from_stdin=from_stdin)
+        )
+
+    made_up = kept.password if kept else ""
+    await prompts.with_either(
+        made_up or prompts.password(f"password of {who.user}", from_stdin=from_stdin), again
+    )
+    return await action()

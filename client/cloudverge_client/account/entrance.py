@@ -1,0 +1,77 @@
+"""The routes of auth that need no sign-in, because they lead to one: second factors, passkeys, the provider."""
+
+from typing import Final, TypeVar
+
+import msgspec
+
+from cloudverge_client.account import answers as a
+from cloudverge_client.account.authserver import AuthClient, Tokens
+
+PROVIDER_WITHIN_S: Final = 30.0  # auth may wait for several answers of the provider
+
+T = TypeVar("T")
+
+
+class _Polled(msgspec.Struct, frozen=True):
+    signed_in: Tokens | None
+
+
+class Entrance:
+    """``headers``: with which the web server tells auth the address of the browser."""
+
+    def __init__(self, auth: AuthClient, headers: dict[str, str] | None = None) -> None:
+        self._auth, self._headers = auth, headers
+
+    async def _post(self, path: str, reply: type[T], **body: object) -> T:
+        return await self._auth.ask(
+            "POST",
+            f"/v1/{path}",
+            reply,
+            body=body or None,
+            headers=self._headers,
+            timeout_s=PROVIDER_WITHIN_S,
+        )
+
+    async def methods(self) -> a.Methods:
+        """The ways to sign in beside a password."""
+        return await self._auth.ask("GET", "/v1/login/methods", a.Methods)
+
+    async def with_password(self, user: str, password: str, device: str, code: str = "") -> Tokens:
+        """``code``: of a second factor."""
+        more = {"code": code} if code else {}
+        return await self._post("login", Tokens, user=user, password=password, device=device, **more)
+
+    async def sign_up(self, user: str, password: str, device: str, invite: str) -> Tokens:
+        """Create an account first."""
+        more = {"invite": invite} if invite else {}
+        return await self._post("signup", Tokens, user=user, password=password, device=device, **more)
+
+    async def offer(self, user: str, password: str) -> a.Offer:
+        """The secret for a user who must set up a second factor. ``with_password`` confirms it."""
+        return await self._post("login/totp", a.Offer, user=user, password=password)
+
+    async def begin_passkey(self) -> str:
+        """The options for the browser, as JSON."""
+        return (await self._post("login/passkey/begin", a.Options)).options
+
+    async def with_passkey(self, challenge: str, credential: str, device: str) -> Tokens:
+        """``credential``: the browser's answer, as JSON."""
+        return await self._post(
+            "login/passkey", Tokens, challenge=challenge, credential=credential, device=device
+        )
+
+    async def begin_sso(self, *, is_proof: bool, is_separate: bool) -> a.SsoBegun:
+        """``is_proof``: the provider asks the user again. ``is_separate``: a name that is taken gets a number."""
+        return await self._post("login/sso/begin", a.SsoBegun, is_proof=is_proof, is_separate=is_separate)
+
+    async def with_sso(self, state: str, code: str, binding: str, device: str) -> Tokens:
+        """With what the browser has brought from the provider."""
+        return await self._post("login/sso", Tokens, state=state, code=code, binding=binding, device=device)
+
+    async def begin_browser(self, device: str) -> a.BrowserBegun:
+        """Ask for a sign-in that the user confirms on the page."""
+        return await self._post("login/browser/begin", a.BrowserBegun, device=device)
+
+    async def poll_browser(self, token: str) -> Tokens | None:
+        """None until the user has confirmed it."""
+        return (await self._post("login/browser", _Polled, token=token)).signed_in
