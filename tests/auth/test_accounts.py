@@ -21,7 +21,7 @@ async def test_sign_up_creates_a_user_with_a_space_and_signs_in(auth):
     body = answer.json()
     assert set(body) == {
         "access_token", "access_expires_s", "refresh_token", "spare_token", "user_id", "device_id", "cluster",
-        "one_address",
+        "one_address", "user", "recovery_codes",
     }  # fmt: skip
     assert (body["access_expires_s"], body["cluster"]) == (ACCESS_LIFE_S, auth.cluster)
     headers = {"authorization": f"Bearer {body['access_token']}"}
