@@ -86,4 +86,4 @@ def test_file_managers_find_the_thumbnails_of_a_mount(make_cluster, tmp_path):
     assert made == [(128, 64), (256, 128)]
     assert command().startswith("0 new thumbnails")
     devices = json.loads(program("cv", "devices", "--json", "--cluster", cluster.home, "--user", mount.user))
-    assert len([device for device in devices if "thumbnails" in device["name"]]) == 1
+    assert not [device for device in devices if "thumbnails" in device["name"]]

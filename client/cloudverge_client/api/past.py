@@ -5,6 +5,7 @@ from typing import Any
 
 from cloudverge_client.space.openspace import OpenSpace
 from cloudverge_client.space.pastrequests import PastRequests
+from cloudverge_protocol.inodes import Inode
 
 Item = dict[str, Any]  # with the keys of ``cv history --json`` or ``cv trash --json``; ``item`` is its number
 
@@ -30,9 +31,14 @@ class Past:
         """Bring a listed version or deleted item back to its path; with 0, what was lost there last."""
         await self._requests["restore"]({"path": path, "item": item})
 
-    async def undelete(self, items: Sequence[tuple[str, int]]) -> list[str]:
-        """Bring items of the trash back to their paths. Returns the paths that newer files have: those stay."""
-        return await self._past.undelete(items)
+    async def undelete(
+        self, items: Sequence[tuple[str, int]], made: dict[int, Inode] | None = None
+    ) -> list[str]:
+        """Bring items of the trash back to their paths. Returns the paths that newer files have: those stay.
+
+        ``made`` gets the number of each new inode with the row that it copies, also if this fails halfway.
+        """
+        return await self._past.undelete(items, made)
 
     async def purge(self, items: Sequence[int]) -> None:
         """Delete these items of the trash for good. Named snapshots keep them."""

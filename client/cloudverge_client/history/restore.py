@@ -71,6 +71,7 @@ class Restoring:
         self._manner = manner
         self.count = 0
         self.stayed: list[str] = []
+        self.made: dict[int, Inode] = {}  # the source of each new inode
         self._changed: set[int] = set()  # files and folders that the kernel may know
         self._changed_names: set[tuple[int, bytes]] = set()
         self._new_folders: set[int] = set()
@@ -346,6 +347,7 @@ class Restoring:
             InodeId(source),
         )  # fmt: skip
         core.ledger.accept(op, newborn=ino, growth=_stored(row))
+        self.made[ino] = row
         if row.is_dir:
             core.leases.made(ino)
         if inherits:

@@ -159,7 +159,9 @@ class PastRequests:
             "stayed": restoring.stayed[:SHOWN_MAX],
         }
 
-    async def undelete(self, items: Sequence[tuple[str, int]]) -> list[str]:
+    async def undelete(
+        self, items: Sequence[tuple[str, int]], made: dict[int, Inode] | None = None
+    ) -> list[str]:
         """Bring items of the trash back to their paths, and replace nothing. Returns the paths that are in use."""
         await self._vfs.sync()
         restoring, jobs = self._restoring(Manner(replaces=False, relinks=True)), []
@@ -170,6 +172,8 @@ class PastRequests:
             left = await restoring.run(jobs)
         finally:
             restoring.finish()
+            if made is not None:
+                made.update(restoring.made)
         await self._commit(restoring, "restore", left)
         return restoring.stayed
 

@@ -10,6 +10,7 @@ from starlette.responses import RedirectResponse, Response
 from cloudverge_client.api.files import Files, Path, text_of
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import DELETED, moment_of
 from cloudverge_web.download import status_for
 from cloudverge_web.pages.forms import Form, form_of
@@ -56,9 +57,11 @@ async def versions_of(files: Files, path: Path) -> list[dict[str, Any]]:
     return [] if all(each["is_current"] for each in rows) else rows
 
 
-async def undelete(files: Files, items: Sequence[tuple[str, int]]) -> None:
+async def undelete(
+    files: Files, items: Sequence[tuple[str, int]], made: dict[int, Inode] | None = None
+) -> None:
     """Bring items of the trash back. If newer files have some of their names, raises Refused after the others."""
-    if stayed := await files.past.undelete(items):
+    if stayed := await files.past.undelete(items, made):
         names = ", ".join(stayed[:NAMED_MAX]) + " and more" * (len(stayed) > NAMED_MAX)
         raise Refused(
             Code.EXISTS,

@@ -39,15 +39,31 @@ async def undo(visit: Visit, upload_links: UploadLinks, selection: Selection) ->
     items = [
         (text_of((*selection.folder, name)), at_moment(ino, DELETED)) for name, ino in selection.items.items()
     ]
+    made: dict[int, Inode] = {}
     try:
-        await undelete(files, items)
+        await undelete(files, items, made)
     finally:  # also if only some are back
         for path in trashed:
             with unless_gone():
-                await files.delete(path)
+                if await _is_untouched(files, await files.find(path), made):
+                    await files.delete(path)
         await files.store(await files.find(()))
         resumed = [await _resume(visit, upload_links, files, *each) for each in shares]
     return sum(resumed) == len(selection.shares)
+
+
+async def _is_untouched(files: Files, top: Inode, made: dict[int, Inode]) -> bool:
+    """Whether all of it has come from the trash. Another device may have saved something there meanwhile."""
+    found = [top]
+    for inode in found:  # the list grows
+        source = made.get(inode.ino)
+        if source is None:
+            return False
+        if inode.is_dir:
+            found.extend(child for _, child in await files.children(inode))
+        elif (inode.size, inode.mtime_ns) != (source.size, source.mtime_ns):
+            return False
+    return True
 
 
 async def _at(files: Files, path: Path) -> Inode | None:
