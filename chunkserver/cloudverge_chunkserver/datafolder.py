@@ -17,6 +17,7 @@ from pathlib import Path
 
 import msgspec
 
+from cloudverge_protocol.databasekey import is_same_database
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import ServerId
 from cloudverge_protocol.receipts import KEY_BYTES
@@ -71,7 +72,11 @@ class Home:
                 f"{self.folder} belongs to cluster {known.cluster}, but the metaserver to {membership.cluster}: "
                 "use an empty data folder, or the metaserver of the first cluster",
             )
-        if known is not None and known.meta_keys and known.meta_keys.keys().isdisjoint(membership.meta_keys):
+        if (
+            known is not None
+            and known.meta_keys
+            and not is_same_database(known.meta_keys, membership.meta_keys)
+        ):
             raise ProtocolFault(
                 Code.WRONG_CLUSTER,
                 f"the contents in {self.folder} were stored with another database than the metaserver has now: put "

@@ -6,8 +6,8 @@ package may import this one; it imports no other.
 
 Reading order: ``ids``, ``errors``; ``inodes``, ``moments``, ``operations``; ``workset``, ``rules``, ``memoryset``;
 ``packedextents``, ``extents``; ``keys``, ``touched``, ``tracking``; ``lockrules``; ``bufferpool``, ``frames``,
-``messages``, ``codec``; ``checksum``, ``receipts``, ``refusals``, ``jsontext``, ``clocks``, ``typed``,
-``retention``.
+``messages``, ``codec``; ``checksum``, ``receipts``, ``databasekey``, ``refusals``, ``jsontext``, ``clocks``,
+``typed``, ``retention``.
 
 ``moved`` keeps the released names of modules that have moved.
 """
