@@ -15,6 +15,7 @@ from cloudverge_embedded.backup.folders import backups_in, place_of
 from cloudverge_embedded.binaries import major_of
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.settings import Settings
+from cloudverge_protocol.databasekey import is_same_database
 from cloudverge_protocol.errors import Code, Refused
 
 _MEMBERSHIPS: Final = "chunkserver-*/membership.json"
@@ -62,7 +63,8 @@ async def check_database(folder: Folder, settings: Settings, connection: asyncpg
         raise _refusal(
             folder, settings, "the database is empty, but this cluster has been used with another one"
         )
-    if known.isdisjoint(row["kid"] for row in await connection.fetch("select kid from meta.signing_keys")):
+    rows = await connection.fetch("select kid from meta.signing_keys")
+    if not is_same_database(known, [row["kid"] for row in rows]):
         raise _refusal(folder, settings, "the contents of this cluster were stored with another database")
 
 
