@@ -4,10 +4,15 @@ All auth servers of a cluster sign with the same key: the newest one that is alr
 ``PUBLISH_AHEAD_S`` before its first use. This is longer than the interval at which servers fetch the keys. An old key
 stays published until the last token that it signed has expired. While the database is away, the keys in memory are
 used.
+
+``replace`` takes the same steps within seconds, and deletes the old keys. Without the steps, one server would refuse
+what another one has just signed, and a device would take that for the end of its sign-in.
 """
 
 import asyncio
+import time
 from datetime import timedelta
+from typing import NamedTuple
 
 import asyncpg
 import structlog
@@ -19,10 +24,20 @@ from cloudverge_wire.database import connection
 from cloudverge_wire.migrate import locked
 
 PUBLISH_AHEAD_S = 180
-RELOAD_S = 60.0
+RELOAD_S = 0.5
+HURRIED_STEP_S = 2 * RELOAD_S  # every server has loaded the keys since the step before
+LOOK_AT_AGE_S = 60.0
 RETIRED_FOR = timedelta(seconds=ACCESS_LIFE_S + 60)
 
 log = structlog.get_logger("cloudverge.auth")
+
+
+class KeyIds(NamedTuple):
+    """``newest`` changes with each rotation, ``oldest`` only with ``replace``. Metaservers then do the same."""
+
+    oldest: str
+    newest: str
+    published: list[str]
 
 
 class SigningKeys:
@@ -32,6 +47,7 @@ class SigningKeys:
         self._pool = pool
         self._signer: SigningKey | None = None
         self._ring = KeyRing({})
+        self._loading = asyncio.Lock()  # a late answer must not bring a deleted key back
 
     @property
     def signer(self) -> SigningKey:
@@ -47,11 +63,15 @@ class SigningKeys:
 
     async def load(self) -> None:
         """Load the keys. If there is none, create the first one."""
+        async with self._loading:
+            await self._load()
+
+    async def _load(self) -> None:
         async with connection(self._pool) as connected:
             rows = await connected.fetch(_PUBLISHED, RETIRED_FOR)
         if not rows:
             await self._make_first()
-            await self.load()
+            await self._load()
             return
         keys = [(SigningKey.from_bytes(row["private"]), row["signs"]) for row in rows]
         self._signer = next((key for key, signs in keys if signs), self._signer)
@@ -83,18 +103,46 @@ class SigningKeys:
         await self.load()
         return fresh.kid
 
+    async def replace(self) -> str:
+        """Sign with a new key, and drop all others; returns its kid when all auth servers have done so."""
+        fresh, step = SigningKey.generate(), timedelta(seconds=HURRIED_STEP_S)
+        async with locked(self._pool) as connected:
+            await connected.execute(_DROP_WAITING, step)
+            await connected.execute(_RETIRE, step)
+            await connected.execute(_INSERT, *_row(fresh), step)
+        await asyncio.sleep(2 * HURRIED_STEP_S)
+        async with locked(self._pool) as connected:
+            await connected.execute(_DROP_OLDER, fresh.kid)
+        await self.load()
+        await asyncio.sleep(HURRIED_STEP_S)
+        return fresh.kid
+
+    async def ids(self) -> KeyIds:
+        """From the database, so that all servers give the same answer."""
+        async with connection(self._pool) as connected:
+            rows = await connected.fetch(_IDS, RETIRED_FOR)
+        return KeyIds(rows[0]["kid"], rows[-1]["kid"], [row["kid"] for row in rows if row["is_published"]])
+
     async def keep_fresh(self, days: int) -> None:
         """Load the keys regularly, and replace keys that are ``days`` old (0: never).
 
         While the database is away, nothing changes.
         """
+        looked_s = time.monotonic()
         while True:
             await asyncio.sleep(RELOAD_S)
+            looks = time.monotonic() > looked_s + LOOK_AT_AGE_S
             try:
-                await self.rotate_if_older(timedelta(days=days)) if days else None
+                if looks:
+                    looked_s = time.monotonic()
+                    await self.rotate_if_older(timedelta(days=days)) if days else None
                 await self.load()
             except Unavailable:
-                log.info("signing keys not reloaded: the database is away")
+                if looks:
+                    log.info("signing keys not reloaded: the database is away")
+            except asyncpg.PostgresError as error:  # if this task ended, dropped keys would stay valid here
+                if looks:
+                    log.error("signing keys not reloaded", why=str(error))
 
     async def rotate_if_older(self, age: timedelta) -> None:
         """Replace the keys if the newest one has this age."""
@@ -119,6 +167,14 @@ select private, signs_from <= now() and (retired_at is null or retired_at > now(
 from signing_keys
 where retired_at is null or retired_at > now() - $1::interval
 order by signs_from desc, kid
+"""
+_IDS = """
+select kid, retired_at is null or retired_at > now() - $1::interval as is_published
+from signing_keys order by created_at, kid
+"""
+_DROP_WAITING = "delete from auth.signing_keys where signs_from > clock_timestamp() + $1::interval"
+_DROP_OLDER = """
+delete from auth.signing_keys where created_at < (select created_at from auth.signing_keys where kid = $1)
 """
 _INSERT = "insert into auth.signing_keys (kid, private, signs_from) values ($1, $2, now() + $3::interval)"
 _RETIRE = "update auth.signing_keys set retired_at = now() + $1::interval where retired_at is null"

@@ -9,7 +9,7 @@ import asyncio
 import os
 import signal
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
@@ -18,10 +18,11 @@ import stamina
 import structlog
 from starlette.types import ASGIApp
 
-from cloudverge_auth.keys import SigningKey
+from cloudverge_metaserver.access import ownkeys
 from cloudverge_metaserver.access.authserver import Authority
-from cloudverge_metaserver.access.keys import PublishedKeys, ensure_signing_key
-from cloudverge_metaserver.access.revocations import Revocations
+from cloudverge_metaserver.access.keys import PublishedKeys
+from cloudverge_metaserver.access.ownkeys import KeySet, OwnKeys, load_keys
+from cloudverge_metaserver.access.revocations import POLL_S, Revocations
 from cloudverge_metaserver.access.sessions import Sessions
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.api.cluster import Cluster
@@ -68,18 +69,18 @@ from cloudverge_metaserver.upkeep.revokedtickets import Barring
 from cloudverge_metaserver.upkeep.thinning import Thinning
 from cloudverge_protocol.errors import CloudVergeError, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import PROTOCOL_VERSION
-from cloudverge_protocol.messages import FrameType, Hello, HelloReply
+from cloudverge_protocol.messages import FrameType, Hello, HelloReply, Message
 from cloudverge_wire.clusterid import ClusterIds, ensure_cluster, enter_history
 from cloudverge_wire.database import connect, database_errors, read_dsn
 from cloudverge_wire.frameserver import serve_frames
 from cloudverge_wire.httpserve import serve_http
 from cloudverge_wire.jointoken import read_join_token
 from cloudverge_wire.limits import Callers, Shares
-from cloudverge_wire.linkcookie import LinkCookies
 from cloudverge_wire.listen import bracketed, client_tls, server_tls
 from cloudverge_wire.marks import MarkFile
 from cloudverge_wire.metrics import RequestMeter
 from cloudverge_wire.migrate import migrate
+from cloudverge_wire.peer import Answer, Peer
 from cloudverge_wire.process import Endpoints, write_ready_file
 
 _log = structlog.get_logger("cloudverge.metaserver")
@@ -169,7 +170,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
     async with AsyncExitStack() as stack:
         lock, ids, database = await _prepared(stack, settings)
         continuity = await _continued(stack, settings, database, ids)
-        signing, ring = await ensure_signing_key(database)
+        signing = await load_keys(database)
         as_client = client_tls(settings.tls_ca) if settings.tls_ca else None
         keys = PublishedKeys(settings.auth_url, ids.cluster, database, as_client)
         stack.push_async_callback(keys.close)
@@ -177,7 +178,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         authority = Authority(settings.auth_url, join_token, settings.tls_ca)
         stack.push_async_callback(authority.close)
         revocations = Revocations(authority)
-        desk = TicketDesk(signing, ids.cluster)
+        desk = TicketDesk(signing.signer, ids.cluster)
         servers = Servers(database, settings.lost_after_s, settings.replicas)
         audit = AuditLog(database, Auditor(database, settings.audit_days, authority.replaced))
         links = Links(lambda: _hello(desk, ids), as_client, servers.is_admitted)
@@ -189,7 +190,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         suspicions = Suspicions(database, links, desk, sealer)
         health = FileHealth(database, links, desk, Paths(database), servers)
         cluster = Cluster(
-            ids, database, keys, ring, desk, servers, join_token, settings.replicas, suspicions.suspect,
+            ids, database, keys, signing.ring, desk, servers, join_token, settings.replicas, suspicions.suspect,
             Consistency(database, Inventory(database, links, desk), audit.check, servers, health), revocations.lately,
             meter=RequestMeter(settings.tls_certificate), certify=authority.certify, continuity=continuity,
         )  # fmt: skip
@@ -200,7 +201,8 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         _add_handlers(routes, database, settings, sealer, suspicions)
         routes.add(FrameType.PURGE, Purging(database, leasing.logged).purge)
         contents = Contents(database, links, desk, suspicions.suspect)
-        gateway = _gateway(settings, authority, contents, signing, revocations, audit)
+        own_keys = _rotating(stack, cluster, signing, revocations)
+        gateway = _gateway(settings, authority, contents, own_keys, revocations, audit)
         people = ForPeople(gateway, Paths(database), audit, health, Finding(database, NameIndex(database)))
         purge = Job("purge", Purger(database, authority, lambda: revocations.deleted).run, 5.0)
         revocations.on_deleted = purge.kick
@@ -211,6 +213,14 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         endpoints = await _listen(stack, settings, cluster, people, routes)
         stack.callback(leasing.close)  # first of all: the frame port waits for its requests
         yield endpoints
+
+
+def _rotating(stack: AsyncExitStack, cluster: Cluster, signing: KeySet, revocations: Revocations) -> OwnKeys:
+    """Keep our keys and those of auth up to date."""
+    own = OwnKeys(cluster.database, signing, lambda: revocations.keys, cluster.use_keys)
+    of_auth = Job("auth's keys", lambda: cluster.keys.follow(revocations.keys), POLL_S)
+    _keep_running(stack, Job("keys", own.run, ownkeys.EVERY_S).loop, of_auth.loop)
+    return own
 
 
 def _frame_routes(
@@ -269,12 +279,11 @@ def _gateway(
     settings: MetaSettings,
     authority: Authority,
     contents: Contents,
-    signing: SigningKey,
+    cookies: OwnKeys,
     revocations: Revocations,
     audit: AuditLog,
 ) -> LinkGateway:
     is_secure = bool(settings.tls or settings.links_port)
-    cookies = LinkCookies(signing.to_bytes())
     return LinkGateway(
         authority, contents, cookies, revocations.ended, audit.auditor.catch_up, secure=is_secure
     )
@@ -352,6 +361,11 @@ async def _listen(
     async def authenticate(hello: Hello) -> object:
         return await cluster.keys.identify(hello.token)
 
+    def handle(peer: Peer, kind: FrameType, message: Message, body: memoryview) -> Awaitable[Answer]:
+        assert peer.hello is not None
+        cluster.keys.check_signature(peer.hello.token)
+        return routes.handle(peer, kind, message, body)
+
     def hello_reply() -> HelloReply:
         return HelloReply(
             PROTOCOL_VERSION, cluster.ids.cluster, cluster.ids.history, "metaserver", time.time_ns()
@@ -363,7 +377,7 @@ async def _listen(
         settings.frame_port,
         authenticate=authenticate,
         hello_reply=hello_reply,
-        handle=routes.handle,
+        handle=handle,
         ssl=server_tls(tls) if tls else None,
         insecure=settings.insecure,
         shares=Shares(caller_of, USER_BYTES),

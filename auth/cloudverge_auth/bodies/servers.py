@@ -25,6 +25,14 @@ def _is_host(host: str) -> str:
 Host = Annotated[str, Field(pattern=HOST_PATTERN, max_length=253), AfterValidator(_is_host)]
 
 
+class KeyIds(BaseModel):
+    """Ids of signing keys. ``newest`` changes with each rotation, ``oldest`` when the old keys are dropped at once."""
+
+    oldest: str
+    newest: str
+    published: list[str]
+
+
 class Revocations(BaseModel):
     """Everything that ended within three minutes: raised epochs, links, and spaces to delete.
 
@@ -35,6 +43,7 @@ class Revocations(BaseModel):
     owners: dict[str, int]
     links: list[int]
     deleted: list[int]
+    keys: KeyIds | None = None
 
 
 class ReplacedFile(Body):

@@ -59,11 +59,15 @@ def make_admin_routes(services: Services) -> APIRouter:
 
 def _add_keys(router: APIRouter, services: Services) -> None:
     @router.post("/keys", responses=refusals(429))
-    async def rotate_keys(request: Request) -> bodies.KeyMade:
-        """Replace the signing key in three minutes. All users stay signed in."""
-        kid = await services.keys.rotate()
+    async def rotate_keys(request: Request, now: bool = False) -> bodies.KeyMade:
+        """Replace the signing keys of auth and the metaserver in three minutes. All users stay signed in.
+
+        With ``now``, all servers refuse the old keys within seconds.
+        """
+        kid = await (services.keys.replace() if now else services.keys.rotate())
+        action = "keys.replace" if now else "keys.rotate"
         async with transaction(services.pool) as connected:
-            await audit.record(connected, caller_of_request(request), audit.ACCOUNTS, "keys.rotate", kid)
+            await audit.record(connected, caller_of_request(request), audit.ACCOUNTS, action, kid)
         return bodies.KeyMade(kid=kid)
 
 

@@ -25,14 +25,15 @@ def make_server_routes(services: Services) -> APIRouter:
     router = APIRouter(responses=refusals(401))
     _add_links(router, services)
 
-    @router.get("/v1/revocations")
-    async def revocations() -> bodies.Revocations:
-        """Everything that ended within the last three minutes, and the spaces to delete."""
+    @router.get("/v1/revocations", response_model_exclude_none=True)
+    async def revocations(keys: bool = False) -> bodies.Revocations:
+        """Everything that ended within the last three minutes, and the spaces to delete; with ``keys``, their ids."""
+        ids = bodies.KeyIds(**(await services.keys.ids())._asdict()) if keys else None
         ended = await epochs.lately(services.pool)
         spaces = {str(space): int(epoch) for space, epoch in ended.spaces.items()}
         owners = {str(space): int(owner) for space, owner in ended.owners.items()}
         return bodies.Revocations(
-            spaces=spaces, owners=owners, links=list(ended.links), deleted=list(ended.deleted)
+            spaces=spaces, owners=owners, links=list(ended.links), deleted=list(ended.deleted), keys=ids
         )
 
     @router.post("/v1/spaces/{space}/purged", responses=refusals(404))

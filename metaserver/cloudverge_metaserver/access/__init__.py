@@ -3,5 +3,5 @@
 Reading order: ``leases``, ``opensession`` and ``sessions``; ``admission`` (may this session change the space now?);
 ``quotas`` and ``freespace``; ``subtree``, ``subtreenumbers`` and ``guestpast`` (sessions that are confined to one
 folder); ``keys``,
-``tickets``; ``authserver``, ``revocations``.
+``ownkeys``, ``tickets``; ``authserver``, ``revocations``.
 """

@@ -26,6 +26,14 @@ _CODE_OF_STATUS: Final = {403: Code.FORBIDDEN, 404: Code.NOT_FOUND, 429: Code.BU
 T = TypeVar("T")
 
 
+class AuthKeys(msgspec.Struct, frozen=True):
+    """Ids of auth's signing keys. ``newest`` changes with each rotation, ``oldest`` when old keys are dropped."""
+
+    oldest: str
+    newest: str
+    published: frozenset[str] = frozenset()
+
+
 class Ended(msgspec.Struct, frozen=True):
     """Everything that ended recently: raised epochs by space, links, and deleted spaces whose data must be removed.
 
@@ -36,6 +44,7 @@ class Ended(msgspec.Struct, frozen=True):
     owners: dict[int, int] = {}
     links: tuple[int, ...] = ()
     deleted: tuple[int, ...] = ()
+    keys: AuthKeys | None = None  # None: auth is of an older version
 
 
 class OpenedLink(msgspec.Struct, frozen=True):
@@ -73,7 +82,7 @@ class Authority:
 
     async def ended(self) -> Ended:
         """Everything that ended in the last three minutes."""
-        return await self._ask(self._own, "GET", "/v1/revocations", None, Ended)
+        return await self._ask(self._own, "GET", "/v1/revocations?keys=true", None, Ended)
 
     async def purged(self, space: SpaceId) -> None:
         """Report that all data of ``space`` has been removed here."""

@@ -1,8 +1,8 @@
-"""Keys: the metaserver's own signing key, and the published keys of auth, which verify identity tickets.
+"""The published keys of auth, which verify identity tickets. The metaserver's own keys are in ``ownkeys``.
 
-Auth's keys are fetched at start, once a minute, and when a ticket names an unknown key, but at most every few seconds.
-So tickets with invented key ids cause no load on auth. The last keys are stored in the database, so that users who are
-signed in can work while auth is away.
+Auth's keys are fetched at start, once a minute, and when auth lists others with its revocations. They are also fetched
+when a ticket names an unknown key, but at most every few seconds. So tickets with invented key ids cause no load on
+auth. The last keys are stored in the database, so that users who are signed in can work while auth is away.
 """
 
 import asyncio
@@ -16,6 +16,8 @@ import structlog
 
 from cloudverge_auth.keys import KeyRing, SigningKey
 from cloudverge_auth.tokens import Identity, VerifiedTokens, kid_of_token, verify_identity
+from cloudverge_metaserver.access.authserver import AuthKeys
+from cloudverge_metaserver.access.ownkeys import load_keys
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Unavailable
 from cloudverge_wire.listen import trust_for
@@ -60,6 +62,17 @@ class PublishedKeys:
         identity = self._tokens.verify(token, time.time())
         self.check(identity)
         return identity
+
+    def check_signature(self, token: str) -> None:
+        """Raise Denied(UNAUTHORIZED) if the key of a ticket has been dropped since its connection was opened."""
+        self._tokens.verify(token, time.time())
+
+    async def follow(self, listed: AuthKeys | None) -> bool:
+        """A job: fetch the keys if auth has listed others."""
+        if listed is not None and listed.published != self.ring.keys.keys():
+            async with self._fetching:
+                await self._adopt(await self._fetch())
+        return False
 
     async def load(self) -> None:
         """Load the last known keys from the database."""
@@ -110,23 +123,6 @@ class PublishedKeys:
 
 
 async def ensure_signing_key(database: Database) -> tuple[SigningKey, KeyRing]:
-    """The newest signing key of the cluster, and the ring of all published ones.
-
-    The first metaserver that starts makes the key.
-    """
-    async with database.transaction() as connection:
-        await connection.execute("lock table meta.signing_keys in share row exclusive mode")
-        rows = await connection.fetch(
-            "select private from meta.signing_keys where retired_at is null order by created_at desc, kid"
-        )
-        if rows:
-            keys = [SigningKey.from_bytes(row["private"]) for row in rows]
-        else:
-            keys = [SigningKey.generate()]
-            await connection.execute(
-                "insert into meta.signing_keys (kid, private) values ($1, $2)",
-                keys[0].kid,
-                keys[0].to_bytes(),
-            )
-    ring = {kid: key for signing in keys for kid, key in signing.ring().keys.items()}
-    return keys[0], KeyRing(ring)
+    """The key that signs now, and the ring of all published ones."""
+    present = await load_keys(database)
+    return present.signer, present.ring

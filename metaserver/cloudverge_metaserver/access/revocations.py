@@ -15,7 +15,7 @@ from typing import Final
 
 import structlog
 
-from cloudverge_metaserver.access.authserver import Authority, Ended
+from cloudverge_metaserver.access.authserver import Authority, AuthKeys, Ended
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import Epoch, SpaceId
 
@@ -38,6 +38,7 @@ class Revocations:
         self._links: dict[int, float] = {}
         self.deleted: frozenset[SpaceId] = frozenset()  # spaces to be purged
         self.owners: dict[int, int] = {}  # of the spaces in auth's last answer
+        self.keys: AuthKeys | None = None  # in auth's last answer
         self.learned_at_s = float("-inf")  # of the monotonic clock: the last answer
         self.on_raised: list[OnRaised] = []
         self.on_deleted: Callable[[], None] = lambda: None
@@ -71,7 +72,7 @@ class Revocations:
 
     def _note(self, ended: Ended, now_s: float) -> dict[SpaceId, Epoch]:
         raised = {}
-        self.owners = ended.owners
+        self.owners, self.keys = ended.owners, ended.keys
         for number, epoch in ended.spaces.items():
             space, known = SpaceId(number), self.epoch_of(SpaceId(number))
             if epoch > known:

@@ -37,6 +37,13 @@ class TicketDesk:
         self._read: OrderedDict[tuple[int, ...], tuple[str, float]] = OrderedDict()
         self._own: dict[str, tuple[str, float]] = {}
 
+    def use(self, key: SigningKey) -> None:
+        """Sign with this key from now on, and give out no ticket of another one."""
+        if key.kid != self.key.kid:
+            self.key = key
+            self._read.clear()
+            self._own.clear()
+
     def read(
         self, identity: Identity, session: SessionId, server: ServerId, now_s: float
     ) -> tuple[str, float]:

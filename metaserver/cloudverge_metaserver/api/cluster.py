@@ -11,6 +11,7 @@ from prometheus_client import CollectorRegistry, Gauge, generate_latest
 
 from cloudverge_auth.keys import KeyRing
 from cloudverge_metaserver.access.keys import PublishedKeys
+from cloudverge_metaserver.access.ownkeys import KeySet
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.counts import count_chunks
 from cloudverge_metaserver.chunks.servers import HEARTBEAT_S, Servers
@@ -23,6 +24,7 @@ from cloudverge_protocol.ids import ChunkId, Epoch, ServerId, SpaceId
 from cloudverge_wire.clusterid import ClusterIds
 from cloudverge_wire.metrics import RequestMeter
 
+HURRIED_HEARTBEAT_S: Final = 0.5  # while a key is about to end
 _HOSTS: Final = "select server, host from meta.servers where removed_at is null order by server"
 
 
@@ -62,6 +64,14 @@ class Cluster:
     def __post_init__(self) -> None:
         self._hosts = SharedQuery(self._read_hosts)
         self.counts = SharedQuery(partial(count_chunks, self.database))
+        self._database_key: dict[str, str] = {}
+        self._heartbeat_s = HEARTBEAT_S
+
+    def use_keys(self, present: KeySet) -> None:
+        """Sign with these keys, and publish them."""
+        self.desk.use(present.signer)
+        self.ring, self._database_key = present.ring, present.database_key
+        self._heartbeat_s = HURRIED_HEARTBEAT_S if present.is_changing else HEARTBEAT_S
 
     async def _read_hosts(self) -> Hosts:
         async with self.database.connection() as connection:
@@ -83,9 +93,9 @@ class Cluster:
             "cluster": self.ids.cluster,
             "history": self.ids.history,
             "auth_keys": self.keys.ring.to_public(),
-            "meta_keys": self.ring.to_public(),
+            "meta_keys": self.ring.to_public() | self._database_key,
             "server_ticket": self.desk.own(f"chunkserver:{server}", time.time()),
-            "heartbeat_s": HEARTBEAT_S,
+            "heartbeat_s": self._heartbeat_s,
             "epochs": self.epochs(),
             "hosts": None if hosts.version == known_hosts else hosts.of_server,
             "hosts_version": hosts.version,

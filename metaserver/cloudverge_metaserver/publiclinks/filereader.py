@@ -172,7 +172,8 @@ class Contents:
             return ZEROES[: piece.length]
         try:
             return await self._fetch_from(reading, piece)
-        except CloudVergeError:  # its replicas may have moved
+        except CloudVergeError:  # its replicas may have moved, or the signing key may have changed
+            reading.tickets.clear()
             reading.places.update(await self._locate(reading.space, {piece.chunk}))
             return await self._fetch_from(reading, piece)
 

@@ -22,6 +22,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from cloudverge_metaserver.access.authserver import Authority, OpenedLink
+from cloudverge_metaserver.access.ownkeys import OwnKeys
 from cloudverge_metaserver.publiclinks.filereader import Contents
 from cloudverge_metaserver.publiclinks.pages import (
     ABSENT,
@@ -64,7 +65,7 @@ class LinkGateway:
         self,
         authority: Authority,
         contents: Contents,
-        cookies: LinkCookies,
+        cookies: LinkCookies | OwnKeys,
         ended: Ended,
         catch_up: Callable[[SpaceId], Awaitable[None]],
         *,
