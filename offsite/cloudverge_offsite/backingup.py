@@ -8,7 +8,7 @@ import asyncio
 import shutil
 import tarfile
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Collection, Iterator
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -37,8 +37,8 @@ from cloudverge_offsite.tables import Dump
 from cloudverge_offsite.targets import Limited, open_target
 from cloudverge_offsite.vault import Damaged, Vault
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Refused, file_error
-from cloudverge_protocol.ids import PROTOCOL_VERSION
-from cloudverge_protocol.messages import Hello
+from cloudverge_protocol.ids import PROTOCOL_VERSION, ChunkId, SpaceId
+from cloudverge_protocol.messages import Hello, Place
 from cloudverge_wire.listen import client_tls
 
 AT_ONCE: Final = 3  # objects on their way
@@ -241,7 +241,12 @@ class Backup:
         desk = TicketDesk(await self._record.signing_key(), cluster)
         tls = client_tls(self._folder.ca_certificate) if self._settings.tls else None
         links = Links(lambda: Hello(PROTOCOL_VERSION, desk.own("metaserver", time.time()), cluster), tls)
-        reader, todo = ClusterReader(links, desk, self._record.places), self._to_send(needs)
+
+        async def locate(space: SpaceId, chunk: ChunkId) -> Collection[Place]:
+            desk.use(await self._record.signing_key())  # a backup can take longer than a rotation
+            return await self._record.places(space, chunk)
+
+        reader, todo = ClusterReader(links, desk, locate), self._to_send(needs)
 
         async def send() -> None:
             for need, ranges in todo:

@@ -12,7 +12,7 @@ from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.publiclinks.filereader import verified
 from cloudverge_offsite.needs import Need
 from cloudverge_offsite.ranges import Range, Ranges, merged, windows
-from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, ServerId, SpaceId
 from cloudverge_protocol.messages import Place, Read
 
@@ -67,7 +67,7 @@ class ClusterReader:
                 continue
             try:
                 data = await self._from(place, need, window)
-            except Unavailable:
+            except (Unavailable, Denied):  # Denied: the signing key has just changed
                 self._away[place.server] = away[0] if away else now_s, time.monotonic()
             except CloudVergeError as error:
                 self._away.pop(place.server, None)

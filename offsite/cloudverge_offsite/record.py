@@ -42,9 +42,9 @@ _COMPLETED: Final = "update meta.offsite set complete_at = to_timestamp($1), is_
 _ENDED: Final = """
     with held as (delete from meta.backups where name = $1) update meta.offsite set running_at = null, trouble = $2
 """
-_KEY: Final = (
-    "select private from meta.signing_keys where retired_at is null order by created_at desc, kid limit 1"
-)
+_KEY: Final = """
+    select private from meta.signing_keys where private <> '' order by signs_from > now(), signs_from desc, kid limit 1
+"""
 
 
 class State(NamedTuple):
