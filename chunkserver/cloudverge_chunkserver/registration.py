@@ -33,7 +33,7 @@ HEARTBEAT_S: Final = 3.0
 HTTP_TIMEOUT_S: Final = 10.0
 PAUSE_MIN_S: Final = 0.1
 PAUSE_MAX_S: Final = 5.0
-Joined = Callable[[Membership, str, Mapping[int, str] | None, Mapping[int, int]], None]
+Joined = Callable[[Membership, str, Mapping[int, str] | None, Mapping[int, int], list[int]], None]
 _REGISTER: Final = "/v1/servers/register"
 _REGISTER_AGAIN: Final = frozenset({401, 403, 404, 409, 410})
 
@@ -71,6 +71,7 @@ class _Keys(msgspec.Struct, frozen=True):
     hosts: dict[int, str] | None = None  # of all chunkservers, by id; None: as before
     hosts_version: str = ""
     epochs: dict[int, int] = {}  # membership epochs of spaces that were raised lately
+    removed: list[int] = []  # chunkservers
     mark: Mark | None = None
     now_s: float = 0.0
 
@@ -231,4 +232,4 @@ class Registration:
         if news.now_s:
             self._clock.compare(sent_s, news.now_s, time.time())
         self._hosts_version = news.hosts_version
-        self._joined(member, news.server_ticket, news.hosts, news.epochs)
+        self._joined(member, news.server_ticket, news.hosts, news.epochs, news.removed)

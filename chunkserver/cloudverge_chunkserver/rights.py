@@ -8,6 +8,8 @@ not exist.
 A ticket that is shown here must be useless elsewhere. So HELLO contains a chunk ticket for this server, never an
 identity ticket. The metaserver tells which epochs have ended (EPOCHS). They are forgotten when all older tickets have
 expired.
+
+Every ticket that a chunkserver is shown names that server. So tickets that name a removed one are refused.
 """
 
 from collections.abc import Callable, Iterable
@@ -44,6 +46,7 @@ class Rights:
         self._cluster = ""
         self._server = ServerId(0)
         self._meta = KeyRing({})
+        self.removed: frozenset[int] = frozenset()  # chunkservers
         # the lowest valid epoch of each space, and until when it must be remembered
         self._floors: dict[SpaceId, tuple[Epoch, float]] = {}
         self._tickets = VerifiedTokens(
@@ -70,7 +73,10 @@ class Rights:
         try:
             ticket = self._believed(token)
         except Denied:
-            return verify_server(self._meta, token, self._cluster, self._clock())
+            server = verify_server(self._meta, token, self._cluster, self._clock())
+            if server.server in self.removed:
+                raise
+            return server
         if not ticket.servers or ticket.right not in _ENTRY_RIGHTS:
             raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
         return ticket
@@ -80,6 +86,7 @@ class Rights:
         ticket = self._tickets.verify(token, self._clock())
         floor = self._floors.get(ticket.space)
         is_over = floor is not None and ticket.membership_epoch < floor[0]
+        is_over |= not self.removed.isdisjoint(ticket.servers)
         if is_over or (ticket.servers and self._server not in ticket.servers):
             raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
         return ticket

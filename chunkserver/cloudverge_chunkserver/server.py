@@ -6,7 +6,7 @@ answers HELLO with UNAVAILABLE.
 
 import ssl as tls
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
@@ -96,13 +96,15 @@ class ChunkServer:
         server_ticket: str,
         hosts: Mapping[int, str] | None = None,
         epochs: Mapping[int, int] = MappingProxyType({}),
+        removed: Collection[int] = (),
     ) -> None:
-        """From now on, use these keys, this ticket and these hosts, and refuse older epochs."""
+        """From now on, use these keys, this ticket and these hosts, and refuse older epochs and removed servers."""
         self.rights.trust(
             member.cluster,
             member.server,
             KeyRing.from_public(member.meta_keys),
         )
+        self.rights.removed = frozenset(removed)
         self.service.server = member.server
         self._server_ticket = server_ticket or self._server_ticket
         self.rights.raise_floors((SpaceId(space), Epoch(epoch)) for space, epoch in epochs.items())

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from cloudverge_auth.tokens import ChunkTicket
+from cloudverge_auth.tokens import ChunkTicket, ServerTicket
 from cloudverge_chunkserver import forwarding
 from cloudverge_chunkserver.blockchecks import (
     Span,
@@ -56,6 +56,7 @@ from cloudverge_protocol.messages import (
     ReplicaVerify,
 )
 from cloudverge_protocol.receipts import make_receipt
+from cloudverge_wire.admission import unauthorized
 from cloudverge_wire.peer import Answer, Peer
 
 log = structlog.get_logger("cloudverge.chunkserver")
@@ -103,6 +104,8 @@ class Service:
         self, peer: Peer, kind: FrameType, message: Message, body: memoryview
     ) -> Answer | Awaitable[Answer]:
         """Handle one request."""
+        if isinstance(peer.identity, ServerTicket) and peer.identity.server in self._rights.removed:
+            raise unauthorized()
         handler = self._handlers.get(kind)
         if handler is None:
             raise ProtocolFault(Code.BAD_REQUEST, f"a chunkserver does not answer {kind.name}")
@@ -235,6 +238,7 @@ class Service:
     def _raise_floors(self, message: Epochs, _body: memoryview) -> Answer:
         self._rights.control(message.ticket)
         self._rights.raise_floors(message.spaces)
+        self._rights.removed |= frozenset(message.removed)
         return Empty(), ()
 
     async def _fetch(self, message: ReplicaFetch, _body: memoryview) -> Answer:

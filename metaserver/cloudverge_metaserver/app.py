@@ -193,6 +193,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
             ids, database, keys, signing.ring, desk, servers, join_token, settings.replicas, suspicions.suspect,
             Consistency(database, Inventory(database, links, desk), audit.check, servers, health), revocations.lately,
             meter=RequestMeter(settings.tls_certificate), certify=authority.certify, continuity=continuity,
+            bar=barring.bar_servers,
         )  # fmt: skip
         chunks = Chunks(database, servers, desk)
         leasing, routes = _frame_routes(settings, cluster, chunks, barring)

@@ -79,3 +79,19 @@ def test_old_epochs_are_forgotten_when_all_older_tickets_have_expired():
     now_s += LEEWAY_S + 1
     rights.raise_floors([(9, 1)])
     assert set(rights._floors) == {9}
+
+
+async def test_tickets_that_a_removed_server_was_shown_are_refused_until_it_is_back(cluster):
+    server = await cluster.start(1)
+    client = await cluster.client(1)
+    await client.append(5, 0, b"mine")
+    seen, unseen = (cluster.ticket("read", 5, servers=(1, other)) for other in (2, 3))
+    assert not await is_refused(client, seen)
+    await client.call(FrameType.EPOCHS, Epochs(cluster.ticket("control", space=0), (), (2,)))
+    assert await is_refused(client, seen)
+    assert not await is_refused(client, unseen)
+    with pytest.raises(CloudVergeError) as caught:
+        await client.append(5, 4, b"no", ticket=cluster.ticket("append", 5, servers=(2, 1)))
+    assert caught.value.code == Code.UNAUTHORIZED
+    server.trust(server.home.membership, "", removed=[3])
+    assert (await is_refused(client, seen), await is_refused(client, unseen)) == (False, True)

@@ -81,6 +81,7 @@ class Greeting(pydantic.BaseModel):
     hosts: dict[int, str] | None
     hosts_version: str
     epochs: dict[int, int]
+    removed: list[int] = []
     mark: MarkBody | None = None
     now_s: float = 0.0
 

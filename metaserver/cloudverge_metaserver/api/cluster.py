@@ -25,7 +25,7 @@ from cloudverge_wire.clusterid import ClusterIds
 from cloudverge_wire.metrics import RequestMeter
 
 HURRIED_HEARTBEAT_S: Final = 0.5  # while a key is about to end
-_HOSTS: Final = "select server, host from meta.servers where removed_at is null order by server"
+_HOSTS: Final = "select server, host, removed_at is not null as is_removed from meta.servers order by server"
 
 
 class Hosts(NamedTuple):
@@ -33,10 +33,15 @@ class Hosts(NamedTuple):
 
     of_server: dict[int, str]
     version: str
+    removed: tuple[ServerId, ...] = ()
 
 
 async def _no_certificate(csr: str, host: str) -> str:
     return ""
+
+
+async def _tell_nobody(removed: tuple[ServerId, ...]) -> None:
+    pass
 
 
 @dataclass
@@ -60,6 +65,7 @@ class Cluster:
     meter: RequestMeter = field(default_factory=RequestMeter)
     certify: Callable[[str, str], Awaitable[str]] = _no_certificate  # signs a request for a host
     continuity: Continuity | None = None
+    bar: Callable[[tuple[ServerId, ...]], Awaitable[None]] = _tell_nobody  # has removed servers refused
 
     def __post_init__(self) -> None:
         self._hosts = SharedQuery(self._read_hosts)
@@ -76,15 +82,21 @@ class Cluster:
     async def _read_hosts(self) -> Hosts:
         async with self.database.connection() as connection:
             rows = await connection.fetch(_HOSTS)
-        of_server = {row["server"]: row["host"] for row in rows}
-        return Hosts(of_server, sha256(repr(of_server).encode()).hexdigest()[:16])
+        of_server = {row["server"]: row["host"] for row in rows if not row["is_removed"]}
+        removed = tuple(ServerId(row["server"]) for row in rows if row["is_removed"])
+        return Hosts(of_server, sha256(repr(of_server).encode()).hexdigest()[:16], removed)
+
+    async def announce_removal(self) -> None:
+        """Tell the chunkservers now, and not only with their next heartbeat."""
+        self._hosts = SharedQuery(self._read_hosts)
+        await self.bar((await self._hosts.get()).removed)
 
     async def greeting(self, server: ServerId, known_hosts: str = "") -> dict[str, object]:
         """The answer to a registration and to every heartbeat of a chunkserver.
 
         ``hosts``: the machines of all chunkservers. Chunkservers forward appends to these only, whatever a client
         says. They are left out if the server knows this version of them. ``epochs``: recently raised membership epochs;
-        tickets with lower ones are not valid.
+        tickets with lower ones are not valid, nor those that name a ``removed`` server.
         """
         hosts = await self._hosts.get()
         mark = self.continuity.confirmed_mark if self.continuity else None
@@ -97,6 +109,7 @@ class Cluster:
             "server_ticket": self.desk.own(f"chunkserver:{server}", time.time()),
             "heartbeat_s": self._heartbeat_s,
             "epochs": self.epochs(),
+            "removed": hosts.removed,
             "hosts": None if hosts.version == known_hosts else hosts.of_server,
             "hosts_version": hosts.version,
             "mark": asdict(mark) if mark else None,

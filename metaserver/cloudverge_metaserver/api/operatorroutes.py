@@ -72,7 +72,10 @@ def make_operator_routes(cluster: Cluster) -> APIRouter:
     @router.post("/v1/servers/{server}/remove", responses=problems(404, 409))
     async def remove(server: Bytes64, body: RemoveBody) -> LeftOut:
         """Have a storage server emptied, and remove it when nothing is left on it."""
-        return LeftOut(**asdict(await removal.remove(ServerId(server), dead=body.dead)))
+        left = await removal.remove(ServerId(server), dead=body.dead)
+        if left.removed:
+            await cluster.announce_removal()
+        return LeftOut(**asdict(left))
 
     @router.post("/v1/servers/{server}/drain", responses=problems(404, 409))
     async def drain(server: Bytes64) -> LeftOut:

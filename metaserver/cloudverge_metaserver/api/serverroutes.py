@@ -65,7 +65,8 @@ def make_server_routes(cluster: Cluster) -> APIRouter:
         "/v1/servers/{server}/heartbeat", response_model=Greeting, responses=_REFUSALS | problems(403, 404)
     )
     async def heartbeat(request: Request, server: Bytes64, body: HeartbeatBody) -> object:
-        _node_of(request)
+        if node := _node_of(request):
+            await cluster.servers.check_node(node)
         proof = request.headers.get(HEARTBEAT_HEADER, "")
         await cluster.servers.check_heartbeat(ServerId(server), await request.body(), proof)
         await _take_heartbeat(cluster, ServerId(server), body)

@@ -25,7 +25,7 @@ from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused
 from cloudverge_protocol.ids import ServerId
 from cloudverge_protocol.receipts import KEY_BYTES, heartbeat_is_genuine
-from cloudverge_wire.jointoken import may_be_at
+from cloudverge_wire.jointoken import INVALID_MESSAGE, may_be_at
 
 HEARTBEAT_S: Final = 3.0
 MISSED: Final = 3
@@ -55,7 +55,12 @@ _REMOVED: Final = """
     select exists (select from meta.removed_nodes where node = $2)
         or exists (select from meta.servers where uuid = $1 and removed_at is not null and $2 = '')
 """
-_ONE_AT_A_TIME: Final = "select pg_advisory_xact_lock(hashtext('cloudverge registration'))"
+ONE_AT_A_TIME: Final = "select pg_advisory_xact_lock(hashtext('cloudverge registration'))"
+# A machine that joins again still has its old token. The removal of its server would not end that one.
+_END_FORMER_TOKEN: Final = """
+    insert into meta.removed_nodes (node)
+    select node from meta.servers where uuid = $1 and receipt_key = $3 and node not in ('', $2) on conflict do nothing
+"""
 _HAS_ANOTHER: Final = """
     select $2 <> '' and exists (select from meta.servers where node = $2 and uuid <> $1 and removed_at is null)
         and not exists (select from meta.servers where node = $2 and uuid = $1 and removed_at is null)
@@ -184,7 +189,7 @@ class Servers:
         if len(said.receipt_key) != KEY_BYTES:
             raise ProtocolFault(Code.BAD_REQUEST, f"a receipt key has {KEY_BYTES} bytes")
         async with self._database.transaction() as connection:
-            await connection.execute(_ONE_AT_A_TIME)
+            await connection.execute(ONE_AT_A_TIME)
             if await connection.fetchval(_REMOVED, said.uuid, said.node):
                 raise Denied(
                     Code.FORBIDDEN,
@@ -195,6 +200,7 @@ class Servers:
                     Code.FORBIDDEN,
                     "this storage node already has another data folder: get a new code with cv add-node",
                 )
+            await connection.execute(_END_FORMER_TOKEN, said.uuid, said.node, said.receipt_key)
             server = await connection.fetchval(
                 _REGISTER,
                 said.uuid,
@@ -230,6 +236,12 @@ class Servers:
         if not heartbeat_is_genuine(key, server, body, proof):
             _log.warning("a heartbeat is not from its server", server=server)
             raise Denied(Code.FORBIDDEN, "this heartbeat is not proven to be from its server")
+
+    async def check_node(self, node: str) -> None:
+        """Raise Denied(UNAUTHORIZED) if the token of this storage node has ended."""
+        async with self._database.connection() as connection:
+            if await connection.fetchval(_REMOVED, "", node):
+                raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
 
     async def beat(self, server: ServerId, said: Heartbeat) -> None:
         """Store a heartbeat; raises Refused(NOT_FOUND) for a server that has never registered."""

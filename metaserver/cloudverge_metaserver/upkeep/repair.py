@@ -297,6 +297,8 @@ class Repairer:
             if not await self._note(chunk, server.server, state):
                 raise ChunkFault(Code.NO_CHUNK, "the chunk has been deleted")
             now_s = time.time()
+            # The ticket also names its holder, so that it ends with the removal of that server.
+            named = [*(place.server for place in others), server.server]
             return ReplicaFetch(
                 self._desk.control(server.server, now_s),
                 chunk.chunk,
@@ -304,7 +306,7 @@ class Repairer:
                 chunk.epoch,
                 chunk.length,
                 others,
-                self._desk.read_one(chunk.space, chunk.chunk, [place.server for place in others], now_s),
+                self._desk.read_one(chunk.space, chunk.chunk, named, now_s),
                 chunk.is_cleaned,
             )
 

@@ -18,7 +18,7 @@ from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied
-from cloudverge_protocol.ids import Epoch, SpaceId
+from cloudverge_protocol.ids import Epoch, ServerId, SpaceId
 from cloudverge_protocol.messages import Empty, Epochs, FrameType, Place
 
 _log = structlog.get_logger("cloudverge.metaserver")
@@ -57,12 +57,18 @@ class Barring:
         async with self._database.connection() as connection:
             await connection.execute(_RAISE, list(raised.keys()), list(raised.values()), owners)
 
-    async def _tell_chunkservers(self, raised: dict[SpaceId, Epoch]) -> None:
-        rows = [row.state for row in await self._servers.all() if not row.state.silent]
-        await asyncio.gather(*(self._tell(state.place, raised) for state in rows))
+    async def bar_servers(self, removed: tuple[ServerId, ...]) -> None:
+        """Have the chunkservers refuse the tickets that these servers hold."""
+        await self._tell_chunkservers({}, removed)
 
-    async def _tell(self, place: Place, raised: dict[SpaceId, Epoch]) -> None:
-        message = Epochs(self._desk.control(place.server, time.time()), tuple(raised.items()))
+    async def _tell_chunkservers(
+        self, raised: dict[SpaceId, Epoch], removed: tuple[ServerId, ...] = ()
+    ) -> None:
+        rows = [row.state for row in await self._servers.all() if not row.state.silent]
+        await asyncio.gather(*(self._tell(state.place, raised, removed) for state in rows))
+
+    async def _tell(self, place: Place, raised: dict[SpaceId, Epoch], removed: tuple[ServerId, ...]) -> None:
+        message = Epochs(self._desk.control(place.server, time.time()), tuple(raised.items()), removed)
         try:
             await self._links.call(place, FrameType.EPOCHS, message, Empty, timeout_s=TELL_WITHIN_S)
         except CloudVergeError as error:

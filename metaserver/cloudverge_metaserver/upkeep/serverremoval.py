@@ -11,7 +11,7 @@ from typing import Final
 
 import structlog
 
-from cloudverge_metaserver.chunks.servers import ServerRow, Servers
+from cloudverge_metaserver.chunks.servers import ONE_AT_A_TIME, ServerRow, Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ServerId
@@ -101,6 +101,9 @@ class Removal:
             if left.chunks:
                 return left
         async with self._database.transaction() as connection:
+            await connection.execute(
+                ONE_AT_A_TIME
+            )  # a registration that has passed its check would undo this
             found = await connection.fetchrow(_LEFT, server)
             assert found is not None
             removed = row.state.silent or not found["chunks"]

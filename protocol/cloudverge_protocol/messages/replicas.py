@@ -158,7 +158,11 @@ class ReplicaClean(Message, frozen=True):
 
 
 class Epochs(Message, frozen=True):
-    """Metaserver: from now on refuse tickets of these spaces with a lower membership epoch (a right was taken)."""
+    """Metaserver: from now on refuse tickets of these spaces with a lower membership epoch (a right was taken).
+
+    ``removed``: also refuse all tickets that name one of these chunkservers.
+    """
 
     ticket: str
     spaces: tuple[tuple[SpaceId, Epoch], ...]
+    removed: tuple[ServerId, ...] = ()

@@ -207,6 +207,18 @@ async def test_a_removed_node_is_refused_until_it_has_new_credentials(victim, ht
     assert victim.number == number
 
 
+async def test_a_node_that_joins_again_loses_its_former_token(http):
+    former, new = [f"Bearer {new_node_token(JOIN_TOKEN, '10.0.0.1')}" for _ in range(2)]
+    node = Server(http)
+    for token in (former, new):
+        http.headers["authorization"] = token
+        assert (await node.register()).status_code == 200
+    assert (await node.beat(node.number)).status_code == 200
+    http.headers["authorization"] = former
+    assert (await node.beat(node.number)).status_code == 401
+    assert (await Server(http).register(csr="x")).status_code == 403
+
+
 async def test_a_storage_node_has_one_server_at_the_host_with_which_it_joined(http):
     http.headers["authorization"] = f"Bearer {new_node_token(JOIN_TOKEN, '10.0.0.1')}"
     node, second = Server(http), Server(http)
