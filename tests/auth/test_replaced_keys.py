@@ -14,7 +14,7 @@ async def test_all_servers_drop_all_old_keys_and_no_user_is_signed_out(start_aut
     before = await one.services.keys.ids()
     new = await one.services.keys.replace()
     async with asyncio.timeout(30):
-        while set(two.services.keys.ring.keys) != {new}:
+        while set(two.services.keys.ring.keys) != {new}:  # noqa: ASYNC110
             await asyncio.sleep(0.05)
     assert not await ann.is_in()
     ann.take((await one.post("/v1/refresh", refresh_token=ann.refresh)).json())

@@ -15,7 +15,7 @@ from typing import Final
 
 import structlog
 
-from cloudverge_metaserver.access.authserver import Authority, AuthKeys, Ended
+from cloudverge_metaserver.access.authserver import AuthKeys, Authority, Ended
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import Epoch, SpaceId
 

@@ -57,7 +57,7 @@ _REMOVED: Final = """
 """
 ONE_AT_A_TIME: Final = "select pg_advisory_xact_lock(hashtext('cloudverge registration'))"
 # A machine that joins again still has its old token. The removal of its server would not end that one.
-_END_FORMER_TOKEN: Final = """
+_END_FORMER_NODE: Final = """
     insert into meta.removed_nodes (node)
     select node from meta.servers where uuid = $1 and receipt_key = $3 and node not in ('', $2) on conflict do nothing
 """
@@ -200,7 +200,7 @@ class Servers:
                     Code.FORBIDDEN,
                     "this storage node already has another data folder: get a new code with cv add-node",
                 )
-            await connection.execute(_END_FORMER_TOKEN, said.uuid, said.node, said.receipt_key)
+            await connection.execute(_END_FORMER_NODE, said.uuid, said.node, said.receipt_key)
             server = await connection.fetchval(
                 _REGISTER,
                 said.uuid,
