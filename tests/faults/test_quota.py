@@ -1,5 +1,6 @@
 """Quotas on real mounts: told by df, refused before anything is accepted, shared by all spaces of an owner."""
 
+import contextlib
 import errno
 import hashlib
 import os
@@ -9,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.faults.test_sharing import Someone
-from tests.fixtures.cluster import Mount
+from tests.fixtures.cluster import Mount, wait_until
 
 MIB = 1 << 20
 
@@ -96,3 +97,33 @@ def test_spaces_of_one_owner_share_his_quota_and_accept_no_more_than_can_be_stor
     assert 24 <= total <= 48, total
     for mount in mounts:
         mount.umount()
+
+
+def test_extended_attributes_beyond_their_limit_are_refused_and_stored_ones_stay_usable(ann):
+    _set_quota(ann, space_bytes=MIB)
+    mount, value = ann.mount(), b"v" * 60_000
+    for name in ("old", "new"):
+        (mount / name).touch()
+    os.setxattr(mount / "old", "user.large", value)
+    mount.umount()
+    ann.cluster.sql(
+        "update meta.attribute_use set bytes = $2 where space = (select id from auth.spaces where name = $1)",
+        ann.name,
+        64 * MIB - 100_000,
+    )
+    mount = ann.mount()
+    os.setxattr(mount / "old", "user.last", value)
+    with pytest.raises(OSError, match="Disk quota exceeded"):
+        os.setxattr(mount / "new", "user.large", value)
+    os.setxattr(mount / "new", "user.label", b"small")
+    assert os.getxattr(mount / "old", "user.large") == value
+    os.setxattr(mount / "old", "user.large", value.upper())
+    os.removexattr(mount / "old", "user.last")
+
+    def fits():
+        with contextlib.suppress(OSError):
+            os.setxattr(mount / "new", "user.large", value)
+        return "user.large" in os.listxattr(mount / "new")
+
+    wait_until(fits, 60, "the removal has made room")
+    _assert_kept(mount, {})

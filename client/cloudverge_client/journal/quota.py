@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from cloudverge_client.servers.sessioninfo import Rights
+from cloudverge_protocol import attributelimit
 from cloudverge_protocol.errors import Code, NoRoom
 
 SPARE_BYTES: Final = 16 << 20  # claimed above the used bytes, for growth until the next renewal
@@ -37,6 +38,7 @@ class Quota:
         self.entered_bytes = 0  # growth in entries that are not committed
         self.entered_inodes = 0
         self.dirty_bytes = 0  # growth of files in dirty bytes
+        self.attribute_bytes = 0  # growth of extended attributes that the last renewal may not have counted
 
     @property
     def used_bytes(self) -> int:
@@ -51,6 +53,8 @@ class Quota:
     def claims(self, wants: bool) -> tuple[int, int]:
         """The levels of bytes and inodes to claim: slightly above the used ones, or higher if ``wants``."""
         rights, used = self._rights, (self.used_bytes, self.used_inodes)
+        if self.attribute_bytes and self._is_settled():  # the answer to this renewal has them all
+            self.attribute_bytes = 0
         if wants:
             return used[0] + AHEAD_BYTES, used[1] + AHEAD_INODES
         return (
@@ -67,6 +71,17 @@ class Quota:
         """Raise NoRoom or Spent if this many bytes do not fit."""
         rights = self._rights
         self._check(self.used_bytes + more, rights.quota_bytes, rights.promised_bytes, "bytes")
+
+    def check_attributes(self, before: int, after: int) -> None:
+        """Raise NoRoom or Spent if the extended attributes of an inode may not get this weight."""
+        rights = self._rights
+        if not rights.quota_bytes or not attributelimit.is_limited(before, after):
+            return
+        level = rights.attribute_bytes + self.attribute_bytes + after - before
+        if level > attributelimit.limit_of(rights.quota_bytes):
+            if self.attribute_bytes or not self._is_settled():
+                raise Spent
+            raise attributelimit.no_room(rights.quota_bytes)
 
     def has_room(self, more: int) -> bool:
         """Whether another file with this many bytes fits, without what uncommitted operations may free."""

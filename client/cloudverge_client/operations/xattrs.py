@@ -12,8 +12,9 @@ from cloudverge_client.operations.acl import ACCESS, DEFAULT
 from cloudverge_client.operations.aclupdates import remove_list, set_list, shown_list
 from cloudverge_client.operations.attributes import with_folder
 from cloudverge_client.operations.context import Core
+from cloudverge_protocol.attributelimit import weight_of
 from cloudverge_protocol.errors import Code, Refused
-from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.ids import XATTR_VALUE_MAX, InodeId
 from cloudverge_protocol.operations import Removexattr, Setxattr
 
 LISTS: Final = (ACCESS, DEFAULT)
@@ -73,9 +74,15 @@ class Xattrs:
     def _setxattr(self, ino: int, name: bytes, value: bytes, flags: int, kill_sgid: bool) -> None:
         core = self.core
         core.check_writable(*with_folder(core, ino))
+        values, quota = self._values(ino), core.ledger.quota
+        before, after = weight_of(values), weight_of({**values, name: value})
+        if len(value) <= XATTR_VALUE_MAX:  # else the rule has the better error
+            quota.check_attributes(before, after)
         if name in LISTS:
-            return set_list(core, ino, name, value, flags, kill_sgid)
-        core.ledger.accept(Setxattr(InodeId(ino), name, value, flags, core.clock_ns()))
+            set_list(core, ino, name, value, flags, kill_sgid)
+        else:
+            core.ledger.accept(Setxattr(InodeId(ino), name, value, flags, core.clock_ns()))
+        quota.attribute_bytes += max(0, after - before)
 
     async def removexattr(self, ino: int, name: bytes) -> None:
         """Remove a value."""

@@ -83,7 +83,7 @@ class Session:
         self._resumed: tuple[str, str] | None = None  # cluster and history, until the session has been opened
         self.quota_bytes = self.quota_inodes = 0
         self.promised_bytes = self.promised_inodes = 0
-        self.used_bytes = self.used_inodes = 0
+        self.used_bytes = self.used_inodes = self.attribute_bytes = 0
         self._used_seq = 0  # the seq that the used bytes and inodes belong to
         self._free_then = self._used_then = 0  # free and used bytes, when the servers reported the free ones
         self._peak_bytes = 0  # the most used bytes since then
@@ -239,6 +239,7 @@ class Session:
         self._lease = Lease(asked_at, reply.lease_s)
         self.quota_bytes, self.quota_inodes = reply.quota_bytes, reply.quota_inodes
         self.promised_bytes, self.promised_inodes = reply.promised_bytes, reply.promised_inodes
+        self.attribute_bytes = reply.attribute_bytes
         self._seq_now = reply.seq
 
     async def close(self) -> None:

@@ -64,6 +64,9 @@ class Rights(Protocol):
     def used_inodes(self) -> int: ...
     @property
     def free_bytes(self) -> int: ...
+    @property
+    def attribute_bytes(self) -> int:
+        """What the extended attributes of the space weighed at the last renewal."""
 
     def take_id(self) -> int:
         """One id of the local range; raises Unavailable when it is empty."""

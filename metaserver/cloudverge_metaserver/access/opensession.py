@@ -27,7 +27,7 @@ from cloudverge_metaserver.access.admission import (
     terms_of,
 )
 from cloudverge_metaserver.access.leases import Held, fence, in_the_way, in_use, wait_to_open
-from cloudverge_metaserver.access.quotas import alone_of, promise, tell
+from cloudverge_metaserver.access.quotas import alone_of, attribute_use, promise, tell
 from cloudverge_metaserver.access.subtree import check_root
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
@@ -251,6 +251,7 @@ class SessionOpener:
             promised_bytes=told.promised_bytes,
             promised_inodes=told.promised_inodes,
             alone=not shares,
+            attribute_bytes=(await attribute_use(connection, identity.space, told.allowed_bytes))[0],
         )
 
     async def _open_reader(

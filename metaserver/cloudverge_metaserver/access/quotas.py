@@ -56,6 +56,7 @@ _STANDING: Final = """
 _PROMISE: Final = """
     update meta.leases set promised_bytes = $3, promised_inodes = $4 where space = $1 and session = $2
 """
+_ATTRIBUTES: Final = "select bytes, before_bytes from meta.attribute_use where space = $1"
 
 
 class Measure(NamedTuple):
@@ -149,6 +150,12 @@ async def promise(
     levels = promised[0] - row["base_bytes"], promised[1] - row["base_inodes"]
     await connection.execute(_PROMISE, space, session, *levels)
     return Told(measures[0].allowed, measures[1].allowed, *promised)
+
+
+async def attribute_use(connection: Connection, space: SpaceId, quota_bytes: int) -> tuple[int, int]:
+    """What its extended attributes weigh now, and did before they had a limit. Without a quota, nobody needs that."""
+    row = await connection.fetchrow(_ATTRIBUTES, space) if quota_bytes else None
+    return (row["bytes"], row["before_bytes"]) if row else (0, 0)
 
 
 def _is_limited(row: asyncpg.Record) -> bool:

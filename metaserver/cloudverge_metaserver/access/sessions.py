@@ -11,7 +11,7 @@ from cloudverge_metaserver.access.admission import admit, check_writer, fenced, 
 from cloudverge_metaserver.access.freespace import placeable_now
 from cloudverge_metaserver.access.leases import add_range, close_incarnation
 from cloudverge_metaserver.access.opensession import IDS_AT_OPEN, NO_LEASE, READER, SessionOpener
-from cloudverge_metaserver.access.quotas import Told, alone_of, promise, tell
+from cloudverge_metaserver.access.quotas import Told, alone_of, attribute_use, promise, tell
 from cloudverge_metaserver.access.subtree import check_root
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
@@ -79,6 +79,7 @@ class Sessions:
             await connection.execute(_QUOTA, identity.space, identity.membership_epoch, *terms_of(identity))
             told, sharer = await tell(connection, identity.space)
             free_bytes = await placeable_now(connection, row["replicas"])
+            attribute_bytes, _ = await attribute_use(connection, identity.space, told.allowed_bytes)
         if sharer and _may_write(identity, message):
             told = await self._promise(sharer, identity, message)
         return SessionRenewed(
@@ -91,6 +92,7 @@ class Sessions:
             free_bytes,
             told.promised_bytes,
             told.promised_inodes,
+            attribute_bytes,
         )
 
     async def _promise(self, sharer: UserId, identity: Identity, message: SessionRef) -> Told:

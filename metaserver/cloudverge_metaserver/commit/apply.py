@@ -7,7 +7,7 @@ This module checks everything that the shared rules cannot know:
 - New ids are from the ranges of this session.
 - A write names durable bytes of the session's own chunks. Chunks of others and chunks that never existed get the same
   answer.
-- The quota is sufficient.
+- The quota is sufficient, and so is the limit for extended attributes.
 
 Invariants: a refused entry leaves no trace in the rows, and the entries after it are not looked at. Each applied
 entry has its own seq, one more than the entry before. A batch that needs too much work ends early, but never before
@@ -25,7 +25,7 @@ from cloudverge_metaserver.access.admission import NO_HISTORY, Admitted, LastMom
 from cloudverge_metaserver.access.subtree import Confinement
 from cloudverge_metaserver.chunks.durability import ChunkFacts, ChunkState
 from cloudverge_metaserver.commit.workingset import PIECES_PER_REGION, BatchSet
-from cloudverge_protocol import rules
+from cloudverge_protocol import attributelimit, rules
 from cloudverge_protocol.errors import (
     ChunkFault,
     CloudVergeError,
@@ -58,8 +58,10 @@ from cloudverge_protocol.operations import (
     Entry,
     Link,
     Operation,
+    Removexattr,
     Rename,
     Setattr,
+    Setxattr,
     Unlink,
     Write,
     preserved_by,
@@ -169,7 +171,9 @@ class Applier:
         standing: Standing,
         chunks: Mapping[ChunkId, ChunkFacts],
         confinement: Confinement | None = None,
+        attribute_room: int | None = None,
     ) -> None:
+        self._attribute_room = attribute_room  # None: this batch needs no check
         self._ws, self._standing, self._chunks = ws, standing, chunks
         self._confinement = confinement
         self._bytes_bound = standing.used_bytes  # at least the used bytes
@@ -227,8 +231,10 @@ class Applier:
             check_chunks(op.extents, self._chunks, self._standing.session)
         else:
             self._check_ids(op)
+        weighed = self._weight_of_attributes(op)
         before = self._ws.work
         rules.apply(op, self._ws)
+        room = self._attribute_room_after(op, weighed)
         if type(op) in (CloneRange, Create):
             self._ws.work += CLONED_WEIGHS * (self._ws.work - before)
         elif type(op) is Write and self._bytes_exact is None:
@@ -246,8 +252,21 @@ class Applier:
             self._count_bytes(self._ws.inodes[op.ino].size)
         elif self._bytes_exact is not None:
             self._bytes_exact += self._ws.bytes_grown()
-        self.result.used_inodes = used
+        self.result.used_inodes, self._attribute_room = used, room
         self._note(op)
+
+    def _weight_of_attributes(self, op: Operation) -> int:
+        if self._attribute_room is None or not isinstance(op, Setxattr | Removexattr | Create):
+            return 0
+        return attributelimit.weight_of(self._ws.xattrs(op.ino))
+
+    def _attribute_room_after(self, op: Operation, before: int) -> int | None:
+        if self._attribute_room is None:
+            return None
+        after = self._weight_of_attributes(op)
+        if attributelimit.is_limited(before, after) and after - before > self._attribute_room:
+            raise attributelimit.no_room(self._standing.quota_bytes)
+        return self._attribute_room - (after - before)
 
     def _note(self, op: Operation) -> None:
         """Record what else the transaction must write for ``op``. After this, the entry must not be refused."""

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import Admitted, admit, check_writer, is_limited, sharer_of
 from cloudverge_metaserver.access.guestpast import visible_past
+from cloudverge_metaserver.access.quotas import attribute_use
 from cloudverge_metaserver.access.subtree import Confinement, Openers, confinement_of
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.chunks.durability import count_receipts
@@ -53,11 +54,21 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.restored import ADOPT, ID_RANGES
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.database.statement import Statement
+from cloudverge_protocol.attributelimit import ceiling_of
 from cloudverge_protocol.errors import ChunkFault, Code
 from cloudverge_protocol.ids import ID_MAX, ChunkId, EntryNumber, Incarnation, InodeId, Seq
 from cloudverge_protocol.keys import Keys
 from cloudverge_protocol.messages import Batch, BatchReply, Receipt
-from cloudverge_protocol.operations import ChunkDone, Create, Link, Operation, Rename, Setattr, Write
+from cloudverge_protocol.operations import (
+    ChunkDone,
+    Create,
+    Link,
+    Operation,
+    Rename,
+    Setattr,
+    Setxattr,
+    Write,
+)
 from cloudverge_protocol.touched import inodes_met
 from cloudverge_wire.misconduct import misconduct
 
@@ -168,11 +179,26 @@ async def _commit(
             ops = ops[: error.fits]
             await _load(connection, kept, ops)
         kept.admitted, unpreserved = await record(connection, ops, kept.ws, kept.admitted)
-        applied, statement, used_bytes = _apply(kept, batch, open_elsewhere, confinement, unpreserved)
+        room = await _attribute_room(connection, admitted, ops)
+        applied, statement, used_bytes = _apply(kept, batch, open_elsewhere, confinement, unpreserved, room)
         write_space(statement, applied, used_bytes)
         await statement.run(connection)
     kept.settle(applied, used_bytes, admitted.revision)
     return kept, applied
+
+
+def _needs_attribute_room(admitted: Admitted, ops: Sequence[Operation]) -> bool:
+    return admitted.quota_bytes > 0 and any(
+        type(op) is Setxattr or (type(op) is Create and op.like) for op in ops
+    )
+
+
+async def _attribute_room(connection: Connection, admitted: Admitted, ops: Sequence[Operation]) -> int | None:
+    """By how much extended attributes may grow; None if that does not matter for these operations."""
+    if not _needs_attribute_room(admitted, ops):
+        return None
+    used_bytes, before_bytes = await attribute_use(connection, admitted.space, admitted.quota_bytes)
+    return ceiling_of(admitted.quota_bytes, before_bytes) - used_bytes
 
 
 async def _adopt(connection: Connection, admitted: Admitted, lost: set[Incarnation]) -> Admitted:
@@ -216,6 +242,8 @@ def _presumed_absent(kept: Kept, batch: Batch) -> Keys | None:
     ops = fresh(batch.entries, kept.admitted.high_water)
     if (kept.ids is None and _brings_ids(ops)) or unrecorded(ops, kept.ws, kept.admitted):
         return None
+    if _needs_attribute_room(kept.admitted, ops):
+        return None
     return presumed_absent(ops, kept.ws) if _chunks_of(batch, ops) <= kept.chunks.keys() else None
 
 
@@ -242,6 +270,7 @@ def _apply(
     open_elsewhere: OpenElsewhere,
     confinement: Confinement | None = None,
     unpreserved: frozenset[InodeId] = frozenset(),
+    attribute_room: int | None = None,
 ) -> tuple[Applied, Statement, int]:
     """Apply the entries to the rows in memory; returns the result, the statement, and by how much the used bytes have
     grown.
@@ -251,7 +280,7 @@ def _apply(
     forged: list[Receipt] = []
     counted = count_receipts(chunks, batch.receipts, forged)
     standing = Standing.of(admitted, kept.ids or _NO_IDS, unpreserved)
-    applied = Applier(ws, standing, chunks, confinement).run(batch.entries)
+    applied = Applier(ws, standing, chunks, confinement, attribute_room).run(batch.entries)
     applied.forged = len(forged)
     for entry in applied.entries:
         if type(entry.op) is Create:

@@ -62,6 +62,7 @@ class SessionReply(Message, frozen=True):
     promised_inodes: int = 0
     alone: bool = True  # no other mount can change the space; False: the mount needs leases
     spare: Spare | None = None  # not in ``high_water``
+    attribute_bytes: int = 0  # see ``attributelimit``; 0 without a quota of bytes
 
 
 class SessionRef(Message, frozen=True):
@@ -92,6 +93,7 @@ class SessionRenewed(Message, frozen=True):
     free_bytes: int  # that the chunkservers could still take, divided by R
     promised_bytes: int = 0  # as in SessionReply
     promised_inodes: int = 0
+    attribute_bytes: int = 0
 
 
 class IncarnationClose(Message, frozen=True):
