@@ -34,7 +34,7 @@ class MetaSettings(DatabaseSettings):
     lost_after_s: float = Field(
         300.0, gt=0, description="seconds without a heartbeat after which a server's replicas are replaced"
     )
-    audit_days: float = Field(0.0, ge=0, description="days to keep the log of changes (0: forever)")
+    audit_days: float = Field(730.0, ge=0, description="days to keep the log of changes (0: forever)")
     retention: str = Field(
         POLICY,
         description="which earlier states to keep, for spaces without a rule of their own (none: nothing)",
