@@ -224,6 +224,8 @@ class Spaces:
         self, user: str, place: Place, identity: TicketKeeper | None, payer: str, device: Device | None
     ) -> Slot:
         def devices() -> Sequence[Device]:  # with the others, the session can be closed after a sign-out
+            if device is not None and slot is not None and slot.files is None:
+                return [device]  # the session gets the name of the device that opens it
             return [*filter(None, [device]), *(each for each in self._devices(user) if each is not device)]
 
         holder = _holder(user, device)

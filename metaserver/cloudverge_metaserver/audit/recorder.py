@@ -17,6 +17,8 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from cloudverge_metaserver.audit.lines import COLUMNS, Gathering, Line, Who, row_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection, unpack_operation
@@ -49,11 +51,18 @@ _BEGIN: Final = "insert into meta.audited (space) values ($1) on conflict do not
 _HEAD: Final = "select seq, n, hash from meta.audited where space = $1 for update"
 _SEQ: Final = "select seq from meta.spaces where space = $1"
 _NEXT: Final = """
-    select seq, session, at, op from meta.oplog where space = $1 and seq > $2 and seq <= $3 order by seq limit $4
+    select seq, session, at, op, incarnation from meta.oplog
+    where space = $1 and seq > $2 and seq <= $3 order by seq limit $4
 """
 _WHO: Final = """
     select ss.session, ss.user_id, ss.user_name, ss.device, ss.device_name from unnest($1::bigint[]) k(session)
     cross join lateral (select * from meta.sessions where session = k.session offset 0) ss
+"""
+# A session can have got another device since its operations were made.
+_FORMER: Final = """
+    select i.session, i.incarnation, i.former_device, i.former_name from unnest($1::bigint[]) k(incarnation)
+    cross join lateral (select * from meta.incarnations where incarnation = k.incarnation offset 0) i
+    where i.former_name is not null
 """
 _NAMED: Final = "select ino from meta.inodes where space = $1 and ino = any($2::bigint[]) and nlink > 0"
 _TOLD: Final = "update meta.audited set seq = $2, n = $3, hash = $4 where space = $1"
@@ -106,8 +115,9 @@ class Auditor:
             if head is None or last is None:
                 return False
             upto = min(last, head["seq"] + PASS_MAX)
-            gathered = await _gather(connection, space, head["seq"], upto)
-            records = await _chain(connection, space, gathered.lines, head["n"], head["hash"])
+            gathered, born = await _gather(connection, space, head["seq"], upto)
+            authors = await _authors(connection, gathered.lines, born)
+            records = await _chain(space, gathered.lines, authors, head["n"], head["hash"])
             if records:
                 await connection.copy_records_to_table(
                     "audit", schema_name="meta", columns=COLUMNS, records=records
@@ -140,29 +150,45 @@ class Auditor:
         return True
 
 
-async def _gather(connection: Connection, space: SpaceId, after: int, upto: int) -> Gathering:
-    gathering = Gathering()
+async def _gather(
+    connection: Connection, space: SpaceId, after: int, upto: int
+) -> tuple[Gathering, dict[int, int]]:
+    """The lines, and the incarnation of each seq."""
+    gathering, born = Gathering(), dict[int, int]()
     while after < upto:
         rows = await connection.fetch(_NEXT, space, after, upto, PAGE)
         if not rows:  # pruned before the audit log existed
             break
-        for seq, session, at, op in rows:
+        for seq, session, at, op, incarnation in rows:
+            born[seq] = incarnation
             gathering.add(seq, SessionId(session), at, unpack_operation(op))
         after = rows[-1]["seq"]
-    return gathering
+    return gathering, born
 
 
-async def _chain(
-    connection: Connection, space: SpaceId, lines: list[Line], n: int, prev: bytes
-) -> list[tuple[Any, ...]]:
+async def _authors(connection: Connection, lines: list[Line], born: Mapping[int, int]) -> list[Who]:
     sessions = list({line.session for line in lines})
     known = {row[0]: Who(row[1], row[2], row[3], row[4]) for row in await connection.fetch(_WHO, sessions)}
     ourselves = Who(user_name="", device_name="the metaserver")
+    former = {
+        (session, incarnation): replace(known[session], device=device, device_name=name)
+        for session, incarnation, device, name in await connection.fetch(_FORMER, list(set(born.values())))
+        if session in known
+    }
+    return [
+        former.get((line.session, born[line.seq_first])) or known.get(line.session, ourselves)
+        for line in lines
+    ]
+
+
+async def _chain(
+    space: SpaceId, lines: list[Line], authors: list[Who], n: int, prev: bytes
+) -> list[tuple[Any, ...]]:
     records = []
     for index, line in enumerate(lines):
         if index % PAGE == PAGE - 1:
             await asyncio.sleep(0)
-        row = row_of(space, n + index + 1, line, known.get(line.session, ourselves), prev)
+        row = row_of(space, n + index + 1, line, authors[index], prev)
         prev = row[-1]
         records.append(row)
     return records
