@@ -50,8 +50,7 @@ def test_two_browsers_an_app_and_a_link_of_one_user_each_have_their_own_lines(cl
         second,
         phone,
     ]
-    assert named[b"guest"][0] == 0
-    assert "token" in named[b"guest"][1]
+    assert named[b"guest"] == (0, "link for uploads")
 
 
 @pytest.mark.trio
