@@ -60,7 +60,8 @@ async def schemathesis(folder: Path, url: str, token: str, *arguments: str) -> t
 
 
 FOR_SERVERS = "^/v1/(revocations|nodes|(links|invites)/open|spaces/[^/]+/purged)$"
-OWN_END = "^(POST /v1/logout|DELETE /v1/devices/.*|PATCH /v1/admin/users/.*)$"  # may sign out the caller
+# They may end the token of the caller.
+OWN_END = "^(POST /v1/logout|DELETE /v1/devices/.*|PATCH /v1/admin/users/.*|POST /v1/admin/keys)$"
 
 
 async def test_requests_of_an_administrator_get_the_declared_replies(auth, tmp_path):
