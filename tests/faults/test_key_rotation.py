@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import json
 import os
+import signal
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +18,7 @@ from tests.fixtures.accounts import settle
 from tests.fixtures.cluster import Mount, assert_consistent, program, try_program, wait_until
 from tests.fixtures.framecaller import calling
 from tests.fixtures.signups import ensure_account
+from tests.offsite.backups import Site
 from tests.releases.installed import FIRST, LATEST, install
 from tests.web.browsing import Visitor, mount_of, web_server
 
@@ -152,11 +154,14 @@ def test_keys_rotate_while_mounts_write_without_an_error_for_any_program(make_cl
     assert_consistent(lambda: try_program("cv", "fsck", "--dir", cluster.home))
 
 
-def test_now_ends_old_tickets_on_open_connections_too(make_cluster):
+def test_now_ends_old_tickets_on_open_connections_too_and_a_running_backup_goes_on(make_cluster, request):
     cluster = make_cluster(1, 1)
     cluster.up()
     thief = settle(cluster, "thief")
-    admin = cluster.mount().user
+    admin, site = cluster.mount().user, Site(cluster)
+    site.set()
+    backup = site.paused_run("cloudverge_offsite.clusterreader:ClusterReader.read")
+    request.addfinalizer(backup.kill)
     old, ticket = set.union(*published(cluster)), thief.read_ticket(1)
     with (
         calling(cluster.address("metaserver-1"), thief.identity()) as meta,
@@ -175,6 +180,9 @@ def test_now_ends_old_tickets_on_open_connections_too(make_cluster):
         assert thief.post("/v1/tickets", {"space": ""}).status_code == 401
         wait_for_the_end_of(cluster, old, ["chunkserver-1"])
         wait_until(lambda: refusals() == [Code.UNAUTHORIZED] * 2, 15, "both servers refuse")
+    backup.send_signal(signal.SIGCONT)
+    assert backup.wait(WITHIN_S) == 0
+    assert [each["is_complete"] for each in site.listed()] == [True]
 
 
 def test_servers_that_were_away_and_an_older_backup_still_belong_to_the_cluster(make_cluster):
