@@ -11,6 +11,7 @@ from prometheus_client import CollectorRegistry, Gauge, generate_latest
 
 from cloudverge_auth.keys import KeyRing
 from cloudverge_metaserver.access.keys import PublishedKeys
+from cloudverge_metaserver.access.ownkeys import KeySet
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.counts import count_chunks
 from cloudverge_metaserver.chunks.servers import HEARTBEAT_S, Servers
@@ -23,7 +24,8 @@ from cloudverge_protocol.ids import ChunkId, Epoch, ServerId, SpaceId
 from cloudverge_wire.clusterid import ClusterIds
 from cloudverge_wire.metrics import RequestMeter
 
-_HOSTS: Final = "select server, host from meta.servers where removed_at is null order by server"
+HURRIED_HEARTBEAT_S: Final = 0.5  # while a key is about to end
+_HOSTS: Final = "select server, host, removed_at is not null as is_removed from meta.servers order by server"
 
 
 class Hosts(NamedTuple):
@@ -31,10 +33,15 @@ class Hosts(NamedTuple):
 
     of_server: dict[int, str]
     version: str
+    removed: tuple[ServerId, ...] = ()
 
 
 async def _no_certificate(csr: str, host: str) -> str:
     return ""
+
+
+async def _tell_nobody(removed: tuple[ServerId, ...]) -> None:
+    pass
 
 
 @dataclass
@@ -58,23 +65,38 @@ class Cluster:
     meter: RequestMeter = field(default_factory=RequestMeter)
     certify: Callable[[str, str], Awaitable[str]] = _no_certificate  # signs a request for a host
     continuity: Continuity | None = None
+    bar: Callable[[tuple[ServerId, ...]], Awaitable[None]] = _tell_nobody  # has removed servers refused
 
     def __post_init__(self) -> None:
         self._hosts = SharedQuery(self._read_hosts)
         self.counts = SharedQuery(partial(count_chunks, self.database))
+        self._database_key: dict[str, str] = {}
+        self._heartbeat_s = HEARTBEAT_S
+
+    def use_keys(self, present: KeySet) -> None:
+        """Sign with these keys, and publish them."""
+        self.desk.use(present.signer)
+        self.ring, self._database_key = present.ring, present.database_key
+        self._heartbeat_s = HURRIED_HEARTBEAT_S if present.is_changing else HEARTBEAT_S
 
     async def _read_hosts(self) -> Hosts:
         async with self.database.connection() as connection:
             rows = await connection.fetch(_HOSTS)
-        of_server = {row["server"]: row["host"] for row in rows}
-        return Hosts(of_server, sha256(repr(of_server).encode()).hexdigest()[:16])
+        of_server = {row["server"]: row["host"] for row in rows if not row["is_removed"]}
+        removed = tuple(ServerId(row["server"]) for row in rows if row["is_removed"])
+        return Hosts(of_server, sha256(repr(of_server).encode()).hexdigest()[:16], removed)
+
+    async def announce_removal(self) -> None:
+        """Tell the chunkservers now, and not only with their next heartbeat."""
+        self._hosts = SharedQuery(self._read_hosts)
+        await self.bar((await self._hosts.get()).removed)
 
     async def greeting(self, server: ServerId, known_hosts: str = "") -> dict[str, object]:
         """The answer to a registration and to every heartbeat of a chunkserver.
 
         ``hosts``: the machines of all chunkservers. Chunkservers forward appends to these only, whatever a client
         says. They are left out if the server knows this version of them. ``epochs``: recently raised membership epochs;
-        tickets with lower ones are not valid.
+        tickets with lower ones are not valid, nor those that name a ``removed`` server.
         """
         hosts = await self._hosts.get()
         mark = self.continuity.confirmed_mark if self.continuity else None
@@ -83,10 +105,11 @@ class Cluster:
             "cluster": self.ids.cluster,
             "history": self.ids.history,
             "auth_keys": self.keys.ring.to_public(),
-            "meta_keys": self.ring.to_public(),
+            "meta_keys": self.ring.to_public() | self._database_key,
             "server_ticket": self.desk.own(f"chunkserver:{server}", time.time()),
-            "heartbeat_s": HEARTBEAT_S,
+            "heartbeat_s": self._heartbeat_s,
             "epochs": self.epochs(),
+            "removed": hosts.removed,
             "hosts": None if hosts.version == known_hosts else hosts.of_server,
             "hosts_version": hosts.version,
             "mark": asdict(mark) if mark else None,
