@@ -51,7 +51,7 @@ def share(told, ann, bob):
 
 
 def hollow_out(path):
-    """Each chunk keeps a page, so cleaning has work. A wholly unused one would be deleted, unless the backup holds it."""
+    """Each chunk keeps a page, so cleaning has work. An unused one would be deleted, unless the backup holds it."""
     for start in range(0, EARLY, 4 * MIB):
         hole = ("--offset", str(start + 4096), "--length", str(4 * MIB - 4096))
         subprocess.run(["fallocate", "--punch-hole", *hole, path], check=True)
@@ -62,7 +62,11 @@ def back_up_during_work(told):
     cluster, other = told.cluster, told.cluster.mount()
     program("cv", "retention", "none", "--path", other.path)
     told.other, told.doomed = other.user, os.urandom(2 * MIB)
-    for name, data in (("early", bytes(range(256)) * (EARLY // 256)), ("doomed", told.doomed), ("rest", b"rest")):
+    for name, data in (
+        ("early", bytes(range(256)) * (EARLY // 256)),
+        ("doomed", told.doomed),
+        ("rest", b"rest"),
+    ):
         save(other / name, data)
     other = cluster.remount_cold(other)
     writers = [Numbering(mount / "numbers") for mount in (told.mount, other)]
