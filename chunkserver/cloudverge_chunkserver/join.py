@@ -24,8 +24,10 @@ import typer
 from cloudverge_chunkserver.datafolder import check_unused
 from cloudverge_chunkserver.enrolment import enrol, fetch_authority
 from cloudverge_chunkserver.nodefolder import Node, NodeFolder, address_towards, free_port
+from cloudverge_chunkserver.nodeuser import Start, start_for
 from cloudverge_protocol.clocks import difference_in_words
 from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
+from cloudverge_wire.handover import OF_NODE, take_back
 from cloudverge_wire.listen import bracketed, client_tls
 
 READY_WITHIN_S: Final = 30.0
@@ -89,21 +91,30 @@ def join(
         _run_in_background(place, node)
         return
     typer.echo(f"joined cluster {node.cluster}: serving {place.data} at {node.host}", err=True)
-    command = server_command(place, node)
-    os.execv(command[0], command)  # noqa: S606  no shell is needed
+    start = _prepare(place, node)
+    os.chdir("/")
+    os.execve(start.command[0], start.command, start.environment)  # noqa: S606  no shell is needed
+
+
+def _prepare(place: NodeFolder, node: Node) -> Start:
+    start = start_for(place, server_command(place, node))
+    if start.as_root:
+        typer.echo(start.as_root, err=True)
+    return start
 
 
 def _run_in_background(place: NodeFolder, node: Node) -> None:
+    token = place.join_token.read_text().strip()  # while the server cannot put a link in its place
     pid = _start(place, node)
     typer.echo(f"joined cluster {node.cluster}: process {pid} at {node.host}, {place.log}")
     typer.echo(f"to start it with this machine: cv autostart {place.root}")
-    if words := difference_in_words(_clock_ahead_s(place, node)):
+    if words := difference_in_words(_clock_ahead_s(place, node, token)):
         typer.echo(f"the clock of this machine {words}", err=True)
 
 
-def _clock_ahead_s(place: NodeFolder, node: Node) -> float:
+def _clock_ahead_s(place: NodeFolder, node: Node, token: str) -> float:
     """What the running chunkserver has measured; 0 if it does not tell."""
-    headers = {"authorization": f"Bearer {place.join_token.read_text().strip()}"}
+    headers = {"authorization": f"Bearer {token}"}
     url = f"https://{bracketed(node.host)}:{node.port}/v1/status"
     try:
         answer = httpx.get(url, headers=headers, verify=client_tls(place.authority), trust_env=False)
@@ -120,6 +131,7 @@ def default_folder() -> Path:
 def settle(place: NodeFolder, wanted: Wanted) -> Node:
     """This machine as a member of the cluster. Enrols it if necessary. Raises Unavailable(BUSY) while it runs."""
     try:
+        take_back(place.root, OF_NODE)
         check_unused(place.data)
     except Unavailable as error:
         raise Unavailable(error.code, f"{error.message}: run cv down --dir {place.root} first") from None
@@ -205,8 +217,9 @@ def _start(place: NodeFolder, node: Node) -> int:
     place.ready.unlink(missing_ok=True)
     log = os.open(place.log, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
+        start = _prepare(place, node)
         process = subprocess.Popen(
-            server_command(place, node), stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/",
+            start.command, env=start.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/",
             umask=0o077, start_new_session=True,
         )  # fmt: skip
     finally:

@@ -7,7 +7,8 @@ Reading order:
 
 1. The cluster's folder: ``folder``, ``settings``, ``clusterfile``, ``secretfiles``, ``atomicfile``, ``locks``, ``logs``
 2. ``plan`` (which processes shall run, as values), ``restarts`` (when to start one, pure)
-3. ``processes``, ``child``, ``children``, ``supervisor`` (the loop that keeps them running)
+3. ``processes``, ``child``, ``children``, ``supervisor`` (the loop that keeps them running),
+   ``privileges`` and ``givenfiles`` (the users of root's servers, and their secrets)
 4. ``postgres``, with ``binaries``, ``postgresuser``, ``database`` and ``owndatabase``
 5. ``updown`` (``cv up``, ``cv down``), ``launcher``, ``openmounts``, ``ports``, ``certificates``,
    ``browsercertificate``, ``systemd``, ``retentionchange``

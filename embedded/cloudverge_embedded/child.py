@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from cloudverge_embedded.atomicfile import read_optional
+from cloudverge_embedded.atomicfile import read_foreign, read_optional
 from cloudverge_embedded.folder import lacks_disk
 from cloudverge_embedded.logs import tail
 from cloudverge_embedded.plan import HOLD, PASSED_FOLDER, ChildSpec, Finished, PostmasterFile, ReadyFile
@@ -23,6 +23,7 @@ from cloudverge_embedded.restarts import PROVEN_AFTER_S, Phase, Standing, pause_
 
 _REPLACE_LIMIT_S = 15.0  # for a clean end of a process whose command has changed
 _KILL_LIMIT_S = 10.0  # only a process stuck in the kernel outlives SIGKILL
+_READY_BYTES_MAX = 4096
 
 
 class _ReadyNote(msgspec.Struct):
@@ -187,7 +188,7 @@ class Child:
 def _is_ready(spec: ChildSpec, pid: int) -> bool:
     match spec.ready:
         case ReadyFile(path):
-            content = read_optional(path)
+            content = read_foreign(path, _READY_BYTES_MAX)
             try:
                 return content is not None and msgspec.json.decode(content, type=_ReadyNote).pid == pid
             except msgspec.DecodeError:
@@ -203,6 +204,7 @@ def _spawn(spec: ChildSpec, is_held: bool) -> subprocess.Popen[bytes]:
     log = os.open(spec.log, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
     shared = _open_folder(spec.shared_folder)
     account = spec.account
+    inherited = _environment() if spec.inherits_environment else {}
     try:
         return subprocess.Popen(
             _with_folder(spec.argv, shared),
@@ -210,13 +212,13 @@ def _spawn(spec: ChildSpec, is_held: bool) -> subprocess.Popen[bytes]:
             stdout=log,
             stderr=log,
             cwd=spec.working_folder,
-            env=_environment() | spec.environment | ({HOLD: "1"} if is_held else {}),
+            env=inherited | spec.environment | ({HOLD: "1"} if is_held else {}),
             pass_fds=shared,
             user=account.uid if account else None,
             group=account.gid if account else None,
             extra_groups=[] if account else None,
             umask=0o077,
-            preexec_fn=leash(spec.stop_signal),
+            preexec_fn=leash(spec.stop_signal, is_confined=account is not None),
         )
     finally:
         for descriptor in (log, *shared):

@@ -65,6 +65,11 @@ def load_report(folder: Folder) -> Report | None:
         return None
 
 
+def reasons_for_root(report: Report) -> list[str]:
+    """Why servers run as root. The supervisor of an older version does not say."""
+    return msgspec.convert(report.get("as_root", []), list[str])
+
+
 def save_report(folder: Folder, report: Report) -> None:
     """Write the file. Only its owner can read it, because the DSN contains a password."""
     write_json(folder.cluster_file, report)

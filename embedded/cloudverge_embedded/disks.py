@@ -16,6 +16,7 @@ import typer
 from msgspec.structs import replace
 
 from cloudverge_embedded.atomicfile import read_optional, sync_path, write_atomically, write_json
+from cloudverge_embedded.clusterfile import reasons_for_root
 from cloudverge_embedded.folder import Folder, chosen_folder, lacks_disk
 from cloudverge_embedded.launcher import bring_up
 from cloudverge_embedded.locks import holder_of, wait_for_lock
@@ -60,7 +61,8 @@ def add_disk(
         attach_disk(cluster, disk)
         is_running = holder_of(cluster.supervisor_lock) is not None
     if is_running:
-        bring_up(cluster.root, Wish())
+        for reason in reasons_for_root(bring_up(cluster.root, Wish())):
+            typer.echo(reason, err=True)
     typer.echo(f"{disk} is now {name} of the cluster in {cluster.root}")
     when = "now" if is_running else "after cv up"
     typer.echo(

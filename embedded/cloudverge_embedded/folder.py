@@ -99,6 +99,11 @@ class Folder:
         return self.secrets / f"{role}-dsn"
 
     @property
+    def given(self) -> Path:
+        """For each server that has a user of its own, copies of its secrets."""
+        return self.root / "given"
+
+    @property
     def logs(self) -> Path:
         return self.root / "logs"
 

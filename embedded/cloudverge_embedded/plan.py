@@ -69,6 +69,7 @@ class ChildSpec:
     loads_early: bool = (
         False  # it obeys HOLD, so it can load its modules before those that it needs are ready
     )
+    inherits_environment: bool = True
 
 
 def server_plan(folder: Folder, settings: Settings, python: str) -> list[ChildSpec]:

@@ -13,6 +13,8 @@ from typing import Self
 
 import msgspec
 
+from cloudverge_wire.serviceusers import forbid_new_privileges
+
 _PR_SET_PDEATHSIG = 1
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _POLL_S = 0.02
@@ -86,16 +88,18 @@ def stop(processes: Iterable[tuple[Identity, signal.Signals]], grace_s: float) -
         _wait_gone([identity for identity, _ in left], grace_s)
 
 
-def leash(death_signal: signal.Signals) -> Callable[[], None]:
+def leash(death_signal: signal.Signals, *, is_confined: bool = False) -> Callable[[], None]:
     """A preexec function: unblocks all signals, and makes the kernel send ``death_signal`` when the parent dies.
 
     It must run after the change of user, which would clear the death signal. The supervisor has only one thread, so
-    Python code between fork and exec is safe here.
+    Python code between fork and exec is safe here. ``is_confined``: setuid programs give the child nothing.
     """
     parent = os.getpid()
 
     def bind() -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        if is_confined:
+            forbid_new_privileges()
         _LIBC.prctl(_PR_SET_PDEATHSIG, int(death_signal), 0, 0, 0)
         if os.getppid() != parent:  # it died before prctl took effect
             os._exit(1)

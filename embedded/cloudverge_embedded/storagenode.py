@@ -4,6 +4,8 @@ The files belong to the chunkserver: ``node.json`` names the cluster, and the ru
 which contains its pid.
 """
 
+import contextlib
+import os
 import signal
 from pathlib import Path
 from typing import Final
@@ -33,7 +35,16 @@ def stop_node(root: Path) -> bool:
     """Stop the chunkserver of a storage node; returns False if it was not running."""
     pid = holder_of(root / "data" / "lock")
     identity = Identity.of(pid) if pid else None
-    if identity is None:
+    if identity is None or not _has_open(identity, root / "data" / "lock"):
         return False
     stop([(identity, signal.SIGTERM)], STOP_WITHIN_S)
     return True
+
+
+def _has_open(process: Identity, lock: Path) -> bool:
+    """The node writes the pid itself, and must not make root end just any process."""
+    for descriptor in Path(f"/proc/{process.pid}/fd").glob("*"):
+        with contextlib.suppress(OSError):  # closed meanwhile
+            if os.path.samestat(descriptor.stat(), lock.lstat()):
+                return True
+    return False

@@ -29,6 +29,7 @@ from cloudverge_embedded.plan import POSTGRES, ChildSpec, server_plan
 from cloudverge_embedded.ports import Reserved
 from cloudverge_embedded.postgres import create_data_folder, evict_leftovers, postgres_spec
 from cloudverge_embedded.postgresuser import postgres_account
+from cloudverge_embedded.privileges import Privileges
 from cloudverge_embedded.processes import Identity, stop
 from cloudverge_embedded.restarts import Phase
 from cloudverge_embedded.secretfiles import read_dsn
@@ -42,6 +43,7 @@ _BUSY_TICK_S = 0.02
 _RESTART_TICK_S = 0.2
 _IDLE_TICK_S = 1.0
 _LOGS_EVERY_S = 5.0
+_COPIES_EVERY_S = 5.0
 _CERTIFICATES_EVERY_S = 6 * 3600.0
 
 log = structlog.get_logger("supervisor")
@@ -75,6 +77,9 @@ class Supervisor:
         self._folder = folder
         self._fleet = Fleet()
         self._reserved = Reserved()
+        self._privileges = Privileges(folder)
+        self._specs: list[ChildSpec] = []  # before ``Privileges`` has changed them
+        self._copies_due_s = 0.0
         self._settings: Settings | None = None
         self._pending: str | None = None
         self._fault: str | None = None  # why there is no plan for the pending request
@@ -95,6 +100,7 @@ class Supervisor:
                 break
             if number == signal.SIGUSR1:
                 self._take_request()
+            self._tend_privileges()
             self._fleet.tick(time.monotonic())
             with contextlib.suppress(OSError):  # disk full: try again at the next tick
                 self._note_changes()
@@ -116,13 +122,26 @@ class Supervisor:
         self._pending = msgspec.json.decode(content, type=Request).number if content else None
         self._fault = None
         try:
-            self._settings, specs = load_plan(self._folder)
+            self._settings, self._specs = load_plan(self._folder)
+            specs = self._privileges.apply(self._settings, self._specs)
         except (CloudVergeError, OSError) as error:
             self._fault = str(error)
             return
         self._reserved.keep(self._settings.ports.values())
         self._fleet.follow(specs, self._settings.restart)
         self._fleet.request()
+
+    def _tend_privileges(self) -> None:
+        if self._settings is not None and self._privileges.has_new_disk:
+            try:
+                self._fleet.follow(
+                    self._privileges.apply(self._settings, self._specs), self._settings.restart
+                )
+            except (CloudVergeError, OSError) as error:
+                log.error("the user for a disk cannot be chosen", why=str(error))
+        if time.monotonic() >= self._copies_due_s:
+            self._copies_due_s = time.monotonic() + _COPIES_EVERY_S
+            self._privileges.refresh()
 
     def _answer(self) -> None:
         if self._pending is None:
@@ -154,6 +173,7 @@ class Supervisor:
             return
         specs = [child.spec for child in self._fleet.children.values()]
         report = build_report(self._settings, read_dsn(self._folder, "owner"), specs, pids, supervisor)
+        report["as_root"] = self._privileges.as_root
         if report == self._report:
             return
         save_survivors(self._folder, self._fleet)

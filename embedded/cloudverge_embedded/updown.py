@@ -9,7 +9,7 @@ import typer
 
 from cloudverge_embedded.browsercertificate import with_addresses
 from cloudverge_embedded.certificates import fingerprint
-from cloudverge_embedded.clusterfile import Report
+from cloudverge_embedded.clusterfile import Report, reasons_for_root
 from cloudverge_embedded.disks import missing_disks
 from cloudverge_embedded.folder import Folder, default_root
 from cloudverge_embedded.launcher import bring_down, bring_up
@@ -145,6 +145,8 @@ def up(
     confirm_retention(root, wish)
     report = bring_up(root, wish)
     _warn(Folder(root), old, replicas)
+    for reason in reasons_for_root(report):
+        typer.echo(reason, err=True)
     if as_json:
         typer.echo(msgspec.json.encode(report).decode())
     else:

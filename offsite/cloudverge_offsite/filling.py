@@ -28,6 +28,7 @@ from cloudverge_offsite.ranges import Range, common, size_of, without
 from cloudverge_protocol.errors import Code, NoRoom
 from cloudverge_protocol.ids import CHUNK_BYTES
 from cloudverge_wire.clusterid import raised
+from cloudverge_wire.handover import OF_CHUNKSERVER, take_back
 
 OVERHEAD_BYTES: Final = 16 * 1024  # of a replica: its table, and partly used pages
 DESCRIPTORS: Final = 32  # of each disk
@@ -125,6 +126,7 @@ class Filling:
         for name in chunkserver_names(settings):
             path = folder.home_of(name)
             if not lacks_disk(path):
+                take_back(path, OF_CHUNKSERVER)
                 home = self._stack.enter_context(closing(Home(path)))
                 disk = self._stack.enter_context(closing(PosixDisk(path, DESCRIPTORS)))
                 self._stores.append(Store(name, home, disk))

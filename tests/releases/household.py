@@ -5,8 +5,11 @@ import os
 import random
 import subprocess
 
+import httpx
+
 from tests.fixtures.cluster import Cluster
-from tests.releases.installed import CURRENT, FIRST, Device
+from tests.fixtures.serviceusers import Operator
+from tests.releases.installed import CURRENT, FIRST, PASSWORD, Device
 
 WITH_ACLS = ("-o", "fuse=direct,acl")  # the releases need this for root
 ODD_NAMES = ("caf\udce9", "line\nbreak", "x" * 255)
@@ -53,6 +56,7 @@ class Household:
         self.folder, self._devices = self.cluster.folder, []
         self.at = ("--dir", self.cluster.home)
         self.stored, self.changed = self.folder / "stored", self.folder / "changed"
+        self.browser = httpx.Client(trust_env=False, timeout=60)
         self.laptop, self.desktop, self.bob = (self.device(programs) for _ in range(3))
 
     def device(self, programs=CURRENT):
@@ -92,6 +96,8 @@ class Household:
         if self.has_history:
             self._make_conflict()
             self._make_history(self.laptop, self.laptop.cloud / "thesis")
+        if page := self.cluster.report.get("web_url"):
+            self.browser.post(f"{page}/sign-in", data={"user": "ann", "password": PASSWORD})
 
     def _share(self, ann, folder):
         ann.cv("admin", "claim", "--invite-file", self.cluster.home / "secrets" / "admin-invitation")
@@ -147,9 +153,10 @@ class Household:
         assert any(self.laptop.home.glob("cache/cloudverge/*/journal/*"))
         self.laptop.programs = CURRENT
         self.laptop.cv("down", "--force", *self.at)
-        self.up()
+        self.after_upgrade = Operator(self.cluster).up()  # other users cannot run the Python of the tests
 
     def close(self):
+        self.browser.close()
         for device in self._devices:
             device.crash()
         self.cluster.close()

@@ -6,11 +6,13 @@ Each release fills one cluster. The tests share it, and the last one restores it
 import contextlib
 import os
 import stat
+import subprocess
 
 import httpx
 import pytest
 
 from tests.fixtures.cluster import assert_consistent
+from tests.fixtures.serviceusers import assert_unprivileged
 from tests.posix.test_beyond_pyfuse3 import AT_FDCWD, called, libc
 from tests.releases.household import QUOTA_BYTES, WITH_ACLS, Household, differences
 from tests.releases.installed import CURRENT, LATEST, RELEASES, install
@@ -78,6 +80,16 @@ def test_sign_ins_and_rights_of_a_release_stay_as_they_were(home):
     with httpx.Client(trust_env=False, timeout=60) as http:
         assert http.get(home.answers["link"]["url"] + "/file").text == "first shared"
         assert http.get(home.revoked_link["url"] + "/file").is_client_error
+
+
+def test_the_cluster_of_a_release_starts_without_a_listener_of_root_and_all_old_sign_ins_work(home):
+    report = home.after_upgrade
+    assert_unprivileged(report)
+    assert f"pid={report['supervisor_pid']}," not in subprocess.check_output(["ss", "-ltnp"], text=True)
+    for device, user in ((home.laptop, "ann"), (home.desktop, "ann"), (home.bob, "bob")):
+        assert user in device.cv("devices") + device.cv("whoami")
+    if home.has_history:  # the first release had no page
+        assert "thesis" in home.browser.get(report["web_url"], follow_redirects=True).text
 
 
 def test_a_released_client_reads_and_writes_on_the_new_servers(home):

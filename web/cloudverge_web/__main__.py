@@ -39,6 +39,7 @@ from cloudverge_wire.logging import set_up_logging
 from cloudverge_wire.process import Endpoints as Ready
 from cloudverge_wire.process import raise_file_limit, write_ready_file
 from cloudverge_wire.publicurl import Networks, networks_in, public_url
+from cloudverge_wire.serviceusers import drop_capabilities
 
 EXPIRE_EVERY_S: Final = 600.0
 
@@ -118,6 +119,7 @@ async def serve(settings: WebSettings) -> None:
     """Serve until a signal comes."""
     base = remote(settings.auth_url, None, settings.tls_ca)
     ports = _listen(settings)
+    drop_capabilities()  # before there are threads, which would keep theirs
     proof = read_join_token(settings.join_token_file) if settings.join_token_file else ""
 
     def locate(ticket: Ticket) -> Endpoints:

@@ -14,6 +14,7 @@ Reading order:
 5. ``database``, ``migrate``, ``clusterid``, ``marks``: PostgreSQL
 6. ``process``, ``arguments``, ``logging``, ``listen``, ``accept``, ``jointoken``, ``certificatenames``
 7. ``publicurl``, ``relayed``: the one address
+8. ``serviceusers``, ``handover``, ``unprivileged``, ``reach``: how root starts a server as another user
 """
 
 from cloudverge_protocol.moved import keep_released_names

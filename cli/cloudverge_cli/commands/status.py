@@ -1,5 +1,6 @@
 """``cv status`` and ``cv sync``."""
 
+import contextlib
 import json
 import time
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ from cloudverge_cli.commands.cvumount import synced
 from cloudverge_cli.commands.inmount import located, through_link
 from cloudverge_cli.commands.terminal import clean
 from cloudverge_cli.commands.verdict import name_of, problems_of, verdict
+from cloudverge_client.account.clusteraddress import REPORT, default_cluster_folder, supervisor_runs
 from cloudverge_client.words.pendingwork import pending_in_words, pinned_in_words, size_in_words
 from cloudverge_client.words.protection import backup_state, disk_warning
 from cloudverge_mount.process.controlclient import ask
@@ -43,18 +45,29 @@ def status(
         left = [] if path else unmounted()
         lines = [each.in_words() for each in left]
         found = verdict(mounts, lines)
+        as_root = _reasons_for_root(records, has_default=not path)
         if watch and not as_json:
             typer.echo(CLEAR_SCREEN, nl=False)
         if as_json:
-            told = {"well": found.well, "verdict": found.text, "mounts": mounts}
+            told = {"well": found.well, "verdict": found.text, "mounts": mounts, "as_root": as_root}
             typer.echo(json.dumps(told | {"unmounted": [each._asdict() for each in left]}))
         else:
             rest = [clean(line) for line in lines if line != found.text]
             shown = [_in_words(mount, verbose) for mount in mounts if verbose or _is_worth_showing(mount)]
-            typer.echo("\n\n".join([clean(found.text), *shown, *rest]))
+            typer.echo("\n\n".join([clean(found.text), *shown, *rest, *map(clean, as_root)]))
         if not watch:
             return
         time.sleep(WATCH_EVERY_S)
+
+
+def _reasons_for_root(records: list[MountRecord], *, has_default: bool) -> list[str]:
+    """Why servers of the clusters on this machine run as root. The files are well, so this is not in the verdict."""
+    folders = [Path(record.cluster_folder) for record in records if record and record.cluster_folder]
+    reasons: list[str] = []
+    for folder in filter(supervisor_runs, [*folders, *([default_cluster_folder()] if has_default else [])]):
+        with contextlib.suppress(OSError, ValueError):
+            reasons += json.loads((folder / REPORT).read_bytes()).get("as_root", [])
+    return list(dict.fromkeys(reasons))
 
 
 def status_of(record: MountRecord) -> dict[str, Any]:

@@ -10,8 +10,9 @@ import msgspec
 
 from cloudverge_embedded.atomicfile import read_optional, write_atomically
 from cloudverge_embedded.folder import CA_NAME, Folder
-from cloudverge_embedded.settings import Settings
+from cloudverge_embedded.settings import WEB, Settings
 from cloudverge_protocol.errors import Code, ProtocolFault
+from cloudverge_wire.handover import take_back
 
 INFO: Final = "backup.json"
 DUMP: Final = "database.dump"
@@ -80,6 +81,7 @@ def drop_old_backups(place: Path, cluster: str) -> None:
 
 def restore_files(folder: Folder, backup: Path) -> None:
     """Copy the settings and secrets of a backup to a folder that lacks them."""
+    take_back(folder.home_of(WEB))
     for path in backup.rglob("*"):
         target = folder.root / path.relative_to(backup)
         if path.is_file() and path.name not in (INFO, DUMP) and not target.exists():

@@ -24,7 +24,7 @@ from urllib.parse import unquote, urlsplit, urlunsplit
 
 import asyncpg
 
-from cloudverge_embedded.atomicfile import sync_path, write_json
+from cloudverge_embedded.atomicfile import read_foreign, sync_path, write_json
 from cloudverge_embedded.backup.folders import DUMP, INFO, MAKING_LIMIT_S, Info, drop_old_backups, place_of
 from cloudverge_embedded.binaries import Binaries, find_binaries, how_to_install, installed, remember
 from cloudverge_embedded.folder import CA_NAME, Folder
@@ -101,12 +101,28 @@ def _copy_files(folder: Folder, backup: Path) -> None:
 
     This must follow the dump: auth takes a refresh token that is older than its database for a stolen one.
     """
-    for source in (folder.secrets, *(folder.home_of(WEB) / name for name in _OF_THE_WEB)):
-        if source.exists():
-            target = backup / source.relative_to(folder.root)
-            shutil.copytree(source, target, ignore=shutil.ignore_patterns(".*", "*.new"), copy_function=_copy)
+    ignored = shutil.ignore_patterns(".*", "*.new")
+    shutil.copytree(folder.secrets, backup / folder.secrets.name, ignore=ignored, copy_function=_copy)
+    for name in _OF_THE_WEB:
+        _copy_foreign(folder.home_of(WEB) / name, backup / WEB / name)
     for path in (folder.settings_file, folder.root / CA_NAME):
         _copy(str(path), str(backup))
+
+
+def _copy_foreign(source: Path, target: Path) -> None:
+    """Copy the plain files of a folder. Its server has fewer rights than we, and so its links are not followed."""
+    if not source.is_dir():
+        return
+    if source.is_symlink() and source.lstat().st_uid == os.geteuid():
+        source = source.parent / source.readlink()  # the operator's own link
+    for above, folders, files, descriptor in os.fwalk(source):
+        folders[:] = [name for name in folders if not name.startswith(".")]
+        place = target / Path(above).relative_to(source)
+        place.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for name in (name for name in files if not name.startswith(".") and not name.endswith(".new")):
+            if (content := read_foreign(name, folder=descriptor)) is not None:
+                (place / name).touch(0o600)
+                (place / name).write_bytes(content)
 
 
 def _copy(source: str, target: str) -> None:

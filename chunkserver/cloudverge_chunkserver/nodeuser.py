@@ -1,0 +1,32 @@
+"""Under root, a storage node runs as the user ``cloudverge-store``, which has the node's folder meanwhile."""
+
+import os
+from typing import NamedTuple
+
+from cloudverge_chunkserver.nodefolder import NodeFolder
+from cloudverge_protocol.errors import Refused
+from cloudverge_wire.handover import OF_NODE, offer
+from cloudverge_wire.reach import able_user
+from cloudverge_wire.serviceusers import STORE
+from cloudverge_wire.unprivileged import command_as, environment_for
+
+
+class Start(NamedTuple):
+    """How to start the chunkserver. ``as_root``: why it cannot leave root; "": it does, or we are not root."""
+
+    command: list[str]
+    environment: dict[str, str]
+    as_root: str = ""
+
+
+def start_for(place: NodeFolder, command: list[str]) -> Start:
+    """Call this last: afterwards the folder may belong to the server. Raises Unavailable."""
+    if os.geteuid() != 0:
+        return Start(command, dict(os.environ))
+    try:
+        user = able_user(STORE, place.root.resolve().parent)
+        offer(place.root, user)
+    except Refused as obstacle:
+        again = f"Then run cv down --dir {place.root} and cv join"
+        return Start(command, dict(os.environ), f"the storage node runs as root: {obstacle.message}. {again}")
+    return Start(command_as(user, place.root, OF_NODE, command), environment_for("chunkserver", os.environ))

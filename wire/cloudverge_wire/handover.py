@@ -1,0 +1,143 @@
+"""Root gives a data folder to the user of its server, and takes it back.
+
+That user may have put links into the folder, also while root walks through it. So root follows none of them, and
+works only on descriptors. No marker says that the work is done: each start looks at all files, and changes those
+that have another owner. This also mends an interrupted move, and files that root has written since.
+"""
+
+import errno
+import fcntl
+import os
+import stat
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Final
+
+from cloudverge_protocol.errors import Code, Refused, Unavailable
+from cloudverge_wire.serviceusers import User, service_uids
+
+ALL: Final = ("*",)
+# The folder of a chunkserver or a node can be the top of a disk, which may have other things, such as backups.
+OF_CHUNKSERVER: Final = ("chunks", "lost", "lock", "uuid", "rejoin", "receipt.key", "*.json", "*.tmp")
+OF_NODE: Final = ("data", "ca.pem", "node.pem", "node.key", "join-token", "*.tmp")
+
+_LARGE: Final = ("chunks", "data", "spaces", "thumbnails", "uploads")  # an operator may have moved these
+_FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_PROTECTED_HARDLINKS: Final = Path("/proc/sys/fs/protected_hardlinks")
+_LINKS_MAX: Final = 8
+
+
+def real_home(home: Path) -> Path:
+    """Where root's links lead. ``..`` counts as text, because the folder before it belongs to the server."""
+    for _ in range(_LINKS_MAX):
+        if not home.is_symlink() or home.lstat().st_uid:
+            break
+        home = Path(os.path.normpath(home.parent.resolve() / home.readlink()))
+    return home
+
+
+def offer(home: Path, user: User) -> None:
+    """Give away only the top of a folder, which shows whether the rest can follow. Raises Refused with the remedy."""
+    home = real_home(home)
+    for link in (home / name for name in _LARGE):
+        if link.is_symlink() and not link.lstat().st_uid:
+            raise Refused(
+                Code.INVALID, f"{link} is a link, and owners do not change through links: use a bind mount"
+            )
+    try:
+        with _opened(home) as top:
+            _own_top(top, user.uid, user.gid)
+    except OSError as error:
+        raise Refused(
+            Code.NOT_PERMITTED,
+            f"{home} cannot be given to the user {user.name} ({error.strerror}): move it to a file system "
+            "on which root can change owners",
+        ) from error
+
+
+def hand_over(home: Path, user: User, names: Sequence[str] = ALL) -> None:
+    """Give away a folder, and those of its entries that match ``names``, with all below them. Raises OSError."""
+    with _opened(real_home(home)) as top:
+        _own_top(top, user.uid, user.gid)
+        for folder, entry in _below(top, names):
+            found = entry.stat(follow_symlinks=False)
+            if not entry.is_symlink() and (found.st_uid, found.st_gid) != (user.uid, user.gid):
+                _give(folder, entry.name, user)
+
+
+def take_back(home: Path, names: Sequence[str] = ALL) -> None:
+    """Before root works in a folder that was given away: lock its user out, and delete that user's links.
+
+    Raises Unavailable(BUSY) while a chunkserver runs there.
+    """
+    home, ours = real_home(home), service_uids()
+    if os.geteuid() != 0 or not ours or home.is_symlink() or not home.is_dir():
+        return
+    with _opened(home) as top:
+        if os.fstat(top).st_uid in ours:
+            _check_unlocked(home / "lock")
+            _check_unlocked(home / "data" / "lock")
+            _own_top(top, 0, 0)
+        for folder, entry in _below(top, names, has_all_links=True):
+            if entry.is_symlink() and entry.stat(follow_symlinks=False).st_uid in ours:
+                os.unlink(entry.name, dir_fd=folder)
+
+
+def _check_unlocked(lock: Path) -> None:
+    try:
+        with _opened(lock, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC) as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise Unavailable(Code.BUSY, f"{lock.parent} is in use by another chunkserver") from None
+    except OSError:
+        return  # it is missing, or it is no plain file
+
+
+def _own_top(top: int, uid: int, gid: int) -> None:
+    found = os.fstat(top)
+    if (found.st_uid, found.st_gid) != (uid, gid):
+        os.fchown(top, uid, gid)
+    if stat.S_IMODE(found.st_mode) != 0o700:
+        os.fchmod(top, 0o700)
+    if os.fstat(top).st_uid != uid:  # some file systems only pretend
+        raise OSError(errno.EPERM, "its file system has no owners")
+
+
+def _below(
+    folder: int, names: Sequence[str], *, has_all_links: bool = False
+) -> Iterator[tuple[int, "os.DirEntry[str]"]]:
+    """Each entry, with the descriptor of its folder. ``has_all_links``: also links that do not match."""
+    with os.scandir(folder) as listing:
+        entries = list(listing)
+    for entry in entries:
+        is_wanted = names is ALL or any(fnmatchcase(entry.name, name) for name in names)
+        if is_wanted or (has_all_links and entry.is_symlink()):
+            yield folder, entry
+        if is_wanted and entry.is_dir(follow_symlinks=False):
+            with _opened(entry.name, _FOLDER, folder) as inner:
+                yield from _below(inner, ALL)
+
+
+def _give(folder: int, name: str, user: User) -> None:
+    with _opened(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, folder) as file:
+        found = os.fstat(file)
+        is_file = stat.S_ISREG(found.st_mode)
+        if is_file and found.st_nlink > 1 and _PROTECTED_HARDLINKS.read_text().strip() == "0":
+            why = "it has a second name, which anybody could have made: run sysctl fs.protected_hardlinks=1"
+            raise OSError(errno.EMLINK, why, name)
+        if is_file or stat.S_ISDIR(found.st_mode):
+            try:
+                os.chown(f"/proc/self/fd/{file}", user.uid, user.gid)
+            except OSError as error:
+                raise OSError(error.errno, error.strerror, name) from None
+
+
+@contextmanager
+def _opened(path: Path | str, flags: int = _FOLDER, folder: int | None = None) -> Iterator[int]:
+    descriptor = os.open(path, flags, dir_fd=folder)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
