@@ -3,8 +3,9 @@
 import os
 import shlex
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -15,6 +16,7 @@ from cloudverge_client.words.pendingwork import count_in_words, size_in_words
 from cloudverge_client.words.units import show_when
 from cloudverge_embedded.backup import commands
 from cloudverge_embedded.backup.folders import DUMP, load_info
+from cloudverge_embedded.backup.restore import restore_database
 from cloudverge_embedded.folder import Folder, chosen_folder, default_root
 from cloudverge_offsite import exporting, formats
 from cloudverge_offsite.chunkfiles import DiskContents
@@ -34,6 +36,7 @@ from cloudverge_offsite.flags import (
 from cloudverge_offsite.formats import Head
 from cloudverge_offsite.namespace import files_with
 from cloudverge_offsite.progress import Progress
+from cloudverge_offsite.reapplying import Reapplying
 from cloudverge_offsite.restoring import Restore
 from cloudverge_offsite.tables import Dump
 from cloudverge_offsite.vault import Damaged, Vault
@@ -59,6 +62,12 @@ NoContents = Annotated[
     bool,
     typer.Option(
         "--no-contents", help="Restore only the metadata, because the storage servers have survived."
+    ),
+]
+OldRights = Annotated[
+    bool,
+    typer.Option(
+        "--old-rights", help="Do not revoke again what was revoked after the backup, such as by an intruder."
     ),
 ]
 To = Annotated[
@@ -92,16 +101,20 @@ def restore_backup(
     credentials_file: CredentialsFile = None,
     disks: Disks = None,
     no_contents: NoContents = False,
+    old_rights: OldRights = False,
 ) -> None:
     """Return the cluster to the state of a backup, and start it. All later changes are lost.
 
     An off-site backup makes the whole cluster anew on an empty machine. If that is interrupted, run it again.
+    Rights that were revoked since end again, where a record of that survives.
     The exit status is 0 only if all files can be read afterwards.
     """
+    cluster = chosen_folder(folder)
+    replace = partial(_replace, cluster, listen, yes=yes, old_rights=old_rights)
     if not _is_offsite(saved):
         _refuse_options(saved, at=at, key_file=key_file, endpoint=endpoint, disk=disks)
-        return commands.restore_backup(Path(saved), folder, listen, yes)
-    cluster = chosen_folder(folder)
+        backup = Path(saved).expanduser().absolute()
+        return commands.report_restore(cluster, backup, replace(backup, None, restore_database))
     address = address_for(cluster, saved, endpoint, region, credentials_file)
     vault = vault_at(cluster, address, key_file)
     head = chosen_head(vault, at)
@@ -110,7 +123,7 @@ def restore_backup(
         _say_former_disks(cluster, load_info(backup).disks, disks or ())
         complete_at_s = head.taken_at_s if head.is_complete else None
         restore = Restore(None if no_contents else contents, disks or (), again, complete_at_s)
-        old = commands.replace_cluster(cluster, backup, listen, yes, restore.run)
+        old = replace(backup, vault, restore.run)
         say_some(contents.faults)
         say(
             "off-site backups are paused: if this cluster replaces the old one, run cv offsite set --take-over"
@@ -124,6 +137,25 @@ def restore_backup(
                 "backup lacks the contents. An older backup may have them: see cv offsite list and cv export",
             )
         commands.report_restore(cluster, backup, old)
+
+
+def _replace(
+    cluster: Folder,
+    listen: str | None,
+    backup: Path,
+    vault: Vault | None,
+    restore: Callable[..., Path | None],
+    *,
+    yes: bool,
+    old_rights: bool,
+) -> Path | None:
+    """``replace_cluster``, with the revocations since the backup."""
+    rights = Reapplying(cluster, vault, is_wanted=not old_rights)
+    restore = partial(restore, adjust=partial(rights.adjust, backup))
+    old = commands.replace_cluster(cluster, backup, listen, yes, restore)
+    for line in rights.lines:
+        typer.echo(line)
+    return old
 
 
 def _say_former_disks(cluster: Folder, former: Sequence[str], given: Sequence[Path]) -> None:

@@ -6,8 +6,9 @@ new one refuses to start: no client ever sees a name without its contents.
 
 import asyncio
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from cloudverge_embedded.atomicfile import write_atomically
@@ -40,7 +41,9 @@ class Restore:
         self._complete_at_s = complete_at_s
         self.lacking: dict[int, list[Range]] = {}
 
-    def run(self, folder: Folder, backup: Path, wish: Wish) -> Path | None:
+    def run(
+        self, folder: Folder, backup: Path, wish: Wish, adjust: Callable[[str], None] = lambda dsn: None
+    ) -> Path | None:
         """Like ``restore_database``, for the metadata backup that was unpacked from the target."""
         if not folder.settings_file.exists() or folder.unfinished_restore.exists():
             write_atomically(folder.unfinished_restore, os.fsencode(self._again))
@@ -49,7 +52,7 @@ class Restore:
             attach_disk(folder, disk.expanduser().absolute())
         settings = settled(folder, wish)  # a wrong address fails before the long part
         if self._source is None:
-            return restore_database(folder, backup, wish, lambda dsn: asyncio.run(self._adjust(dsn, None)))
+            return restore_database(folder, backup, wish, partial(self._adjust_all, None, adjust))
         with (
             Progress() as progress,
             closing(Needs(Dump(backup / DUMP))) as needs,
@@ -58,7 +61,11 @@ class Restore:
             filling.write(progress)
             self.lacking = filling.lacking
             progress.begin("restoring the database")
-            return restore_database(folder, backup, wish, lambda dsn: asyncio.run(self._adjust(dsn, filling)))
+            return restore_database(folder, backup, wish, partial(self._adjust_all, filling, adjust))
+
+    def _adjust_all(self, filling: Filling | None, then: Callable[[str], None], dsn: str) -> None:
+        asyncio.run(self._adjust(dsn, filling))
+        then(dsn)
 
     async def _adjust(self, dsn: str, filling: Filling | None) -> None:
         if filling is not None:

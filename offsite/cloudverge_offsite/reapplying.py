@@ -1,0 +1,143 @@
+"""Ends again, in a restored database that no server uses yet, what was revoked after its backup, and says so.
+
+Where that cannot be known for sure, it lists who has access.
+"""
+
+import asyncio
+import secrets
+from pathlib import Path
+from typing import Final
+
+import asyncpg
+
+from cloudverge_cli.commands.terminal import clean
+from cloudverge_embedded.atomicfile import write_atomically
+from cloudverge_embedded.backup.make import connected
+from cloudverge_embedded.folder import Folder
+from cloudverge_offsite.revocations import Revocations, Step
+from cloudverge_offsite.rights import Rights, rights_in
+from cloudverge_offsite.vault import Vault
+from cloudverge_offsite.witnesses import Search
+from cloudverge_protocol.errors import Code, Unavailable
+
+REPORT: Final = "access-after-restore.txt"
+
+_IN_AUTH: Final = "set search_path to auth, public"
+# As in ``cloudverge_auth.audit``, whose code may need a newer schema than the backup has.
+_LOG: Final = """
+    with head as (
+        insert into audit_heads as h (space_id, seq, at, hash)
+        select $1, 1, t, audit_hash('', $1, 1, t, 0, '', 0, '', $2, $3) from clock_timestamp() t
+        on conflict (space_id) do update set seq = h.seq + 1, at = excluded.at,
+            hash = audit_hash(h.hash, $1, h.seq + 1, excluded.at, 0, '', 0, '', $2, $3)
+        returning seq, at, hash
+    ) insert into audit (space_id, seq, at, user_id, user_name, device_id, device_name, action, detail, hash)
+    select $1::bigint, seq, at, 0, '', 0, '', $2::text, $3::text, hash from head
+"""
+_WAYS_TO_ADMINISTER: Final = """
+    select exists (select from users where admin and disabled_at is null)
+        or exists (select from open_invites where admin)
+"""
+_ACCESS: Final = {
+    "users (an administrator ends one with cv admin user disable NAME)": """
+        select name || case when admin then ', administrator' else '' end from users
+        where disabled_at is null order by name
+    """,
+    "devices (its user ends one with cv devices revoke ID; cv admin user passwd NAME signs all of a user's out)": """
+        select format('%s  %s of %s', d.id, d.name, u.name)
+        from devices d join users u on u.id = d.user_id and u.disabled_at is null
+        where d.revoked_at is null and exists (select from families f where f.device_id = d.id and f.ended_at is null)
+        order by u.name, d.id
+    """,
+    "members (an owner ends one with cv member remove SPACE USER)": """
+        select format('%s  %s: %s is %s', s.id, s.name, u.name, m.role)
+        from members m join spaces s on s.id = m.space_id and s.deleted_at is null
+        join users u on u.id = m.user_id and u.disabled_at is null
+        where s.kind = 'team' or s.owner_id <> u.id order by s.id, u.name
+    """,
+    "grants, tokens and links (the author or an owner ends one with cv revoke ID)": """
+        select format('%s  %s to %s %s:%s, by %s', g.id,
+            case g.kind when 'user' then 'grant for ' || t.name when 'token' then 'token ' || g.label else g.kind end,
+            case when g.rw then 'change' else 'read' end, s.name, g.path, u.name)
+        from working_grants g join spaces s on s.id = g.space_id join users u on u.id = g.given_by
+        left join users t on t.id = g.to_user where t.disabled_at is null order by g.id
+    """,
+    "invitations (an administrator ends one with cv admin invite revoke ID)": """
+        select format('%s  for %s', id, case when admin then 'an administrator' else 'a user' end)
+        from open_invites order by id
+    """,
+}
+
+
+class Reapplying:
+    """``lines``: what to tell the operator after ``adjust``. ``is_wanted``: False only lists who has access."""
+
+    def __init__(self, folder: Folder, vault: Vault | None, *, is_wanted: bool) -> None:
+        self._folder, self._vault, self._is_wanted = folder, vault, is_wanted
+        self.lines: list[str] = []
+
+    def adjust(self, backup: Path, dsn: str) -> None:
+        """Change the restored database, in one transaction."""
+        restored, search = asyncio.run(_restored(dsn)), Search(self._folder, backup, self._vault)
+        if not restored.tables["auth.users"]:
+            return  # nobody had any right
+        if self._is_wanted:
+            search.run(restored, dsn)
+        steps = list(Revocations(restored, search.found))
+        told = [*search.faults, *_in_words(steps, search)]
+        if asyncio.run(_apply(dsn, steps)):
+            write_atomically(self._folder.admin_invitation, secrets.token_hex(32).encode())
+            claim = f"cv admin claim --invite-file {self._folder.admin_invitation}"
+            told.append(f"no administrator is left: become one with {claim}")
+        access, report = asyncio.run(_access(dsn)), self._folder.root / REPORT
+        write_atomically(report, "".join(f"{clean(line)}\n" for line in (*told, *access)).encode())
+        doubt = "later revocations may be missing" if search.found else "no later revocation was applied"
+        listed = [] if search.is_complete else [f"{doubt}, so check who has access now:", *access]
+        self.lines = list(map(clean, [*told, *listed, f"who has access is listed in {report}"]))
+
+
+def _in_words(steps: list[Step], search: Search) -> list[str]:
+    sources = " and ".join(each.rights.source for each in search.found)
+    if steps:
+        return [f"revoked again, according to {sources}:", *(f"  {step.words}" for step in steps)]
+    return [f"nothing was revoked after the backup, according to {sources}"] if sources else []
+
+
+async def _restored(dsn: str) -> Rights:
+    async with connected(dsn) as connection:
+        return await rights_in(connection, "the backup")
+
+
+async def _apply(dsn: str, steps: list[Step]) -> bool:
+    """Returns whether the steps have ended the last way to administer the cluster. auth raises all epochs itself."""
+    async with connected(dsn) as connection, connection.transaction():
+        await connection.execute(_IN_AUTH)
+        had_way = await connection.fetchval(_WAYS_TO_ADMINISTER)
+        for step in steps:
+            await _take(connection, step)
+        return bool(had_way and not await connection.fetchval(_WAYS_TO_ADMINISTER))
+
+
+async def _take(connection: asyncpg.Connection, step: Step) -> None:
+    try:
+        for statement, *arguments in step.statements:
+            await connection.execute(str(statement), *arguments)
+        if step.line:
+            space, action, detail = step.line
+            await connection.execute(_LOG, int(space), action, f"{detail} (again, after a restore)")
+    except asyncpg.PostgresError as error:
+        raise Unavailable(
+            Code.UNAVAILABLE,
+            f"the restored database has refused a revocation ({clean(step.words)}: {error}): restore with "
+            "--old-rights, and end the rights by hand",
+        ) from error
+
+
+async def _access(dsn: str) -> list[str]:
+    lines = []
+    async with connected(dsn) as connection:
+        await connection.execute(_IN_AUTH)
+        for title, query in _ACCESS.items():
+            if rows := await connection.fetch(query):
+                lines += [f"{title}:", *(f"  {row[0]}" for row in rows)]
+    return lines

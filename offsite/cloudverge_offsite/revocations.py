@@ -1,0 +1,295 @@
+"""Decides what a restored database must end again, from *witnesses*: other states of the same cluster. Pure.
+
+No id is used twice, so what has ended for ever in any witness has ended. Other rights come and go, and a witness can
+lack one just because it stems from an older backup. So it counts for those only if its log continues that of the
+backup, or has a later line about that right. The newest such witness decides.
+
+No step deletes a file or a space: a deleted user is only disabled.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from cloudverge_offsite.rights import Rights, Row, moment
+
+ACCOUNTS: Final = "0"  # the log of the accounts
+NOUNS: Final = {"user": "grant", "token": "token", "link": "link"}
+_RANKS: Final = {"": 0, "reader": 1, "editor": 2, "owner": 3}
+
+_END_SIGN_INS: Final = """
+    update families set ended_at = now(), end_reason = 'disabled'
+    where ended_at is null and device_id in (select id from devices where user_id = $1)
+"""
+_END_DEVICE: Final = (
+    "update families set ended_at = now(), end_reason = $2 where device_id = $1 and ended_at is null"
+)
+_END_FAMILY: Final = (
+    "update families set ended_at = now(), end_reason = $2 where id = $1 and ended_at is null"
+)
+_END_GRANT: Final = "update grants set ended_at = clock_timestamp(), end_reason = 'revoked' where id = $1"
+_END_GIVEN: Final = """
+    update grants set ended_at = clock_timestamp(), end_reason = 'membership'
+    where space_id = $1 and given_by = $2 and ended_at is null
+"""
+_MAKE_OWNER: Final = """
+    insert into members (space_id, user_id, role) values ($1, $2, 'owner')
+    on conflict (space_id, user_id) do update set role = 'owner'
+"""
+
+Statement = tuple[object, ...]  # SQL, then its arguments
+
+
+class Step(NamedTuple):
+    """``line``: the space, action and detail for the log, by which a later restore learns of this step."""
+
+    words: str
+    statements: Sequence[Statement] = ()
+    line: tuple[str, str, str] | None = None
+
+
+class Witness:
+    """Another state of the cluster, as seen from the restored one."""
+
+    def __init__(self, rights: Rights, restored: Rights) -> None:
+        self.rights = rights
+        self.rows = {
+            name: rights.by_id(name)
+            for name in ("users", "devices", "families", "spaces", "grants", "invites")
+        }
+        self.members = {(row["space_id"], row["user_id"]): row for row in rights.tables["auth.members"]}
+        heads = {row["space_id"]: row for row in restored.tables["auth.audit_heads"]}
+        self._lacked, self._told = set(heads), set[tuple[str, str, str]]()
+        for line in rights.tables["auth.audit"]:
+            head = heads.get(space := line["space_id"])
+            if head and line["hash"] == head["hash"]:
+                self._lacked.discard(space)
+            elif not head or moment(line["at"]) > moment(head["at"]):
+                subject = line["detail"].partition(" ")[0].rstrip(":,")
+                self._told.add((space, line["action"].partition(".")[0], subject))
+        self.knows_all = not self._lacked and rights.identity == restored.identity
+
+    def continues(self, space: str) -> bool:
+        """Whether it has all of the backup's log of a space."""
+        return space not in self._lacked
+
+    def tells_of(self, space: str, kind: str, subject: str) -> bool:
+        """Whether it has a later line such as ``member.remove`` about a name."""
+        return (space, kind, subject) in self._told
+
+
+class Revocations:
+    """Iterating gives the steps."""
+
+    def __init__(self, restored: Rights, witnesses: Sequence[Witness]) -> None:
+        self._restored = restored
+        self._witnesses = sorted(witnesses, key=lambda each: each.rights.changed_at, reverse=True)
+        self._users, self._spaces = restored.by_id("users"), restored.by_id("spaces")
+
+    def __iter__(self) -> Iterator[Step]:
+        for user in self._users.values():
+            yield from self._of_user(user)
+        yield from self._of_devices()
+        members: dict[str, dict[str, Row]] = {}
+        for row in self._restored.tables["auth.members"]:
+            members.setdefault(row["space_id"], {})[row["user_id"]] = row
+        for grant in self._restored.tables["auth.grants"]:
+            yield from self._of_grant(grant)
+        for space in self._spaces.values():
+            yield from self._of_space(space, members.get(space["id"], {}))
+        for invite in self._restored.tables["auth.invites"]:
+            yield from self._of_invite(invite)
+
+    def _states(self, table: str, row: Row) -> list[Row]:
+        return [each.rows[table][row["id"]] for each in self._witnesses if row["id"] in each.rows[table]]
+
+    def _latest(self, table: str, row: Row, space: str, kind: str, subject: str) -> Row:
+        """The row in the newest witness that counts for it, or else the row itself."""
+        for each in self._witnesses:
+            if row["id"] in each.rows[table] and (
+                each.continues(space) or each.tells_of(space, kind, subject)
+            ):
+                return each.rows[table][row["id"]]
+        return row
+
+    def _later_user(self, user: Row, kind: str = "user") -> Row:
+        return self._latest("users", user, ACCOUNTS, kind, user["name"])
+
+    def _is_deleted_since(self, space: Row) -> bool:
+        later = self._latest("spaces", space, space["id"], "space", space["name"].partition(" ")[0])
+        return bool(later["deleted_at"] and not space["deleted_at"])
+
+    def _of_user(self, user: Row) -> Iterator[Step]:
+        later, name, number = self._later_user(user), user["name"], int(user["id"])
+        if later["disabled_at"] and not user["disabled_at"]:
+            why = f", who was deleted since. The files stay until cv admin user delete {name}"
+            yield Step(
+                f"disabled the user {name}{why if later['deleted_at'] else ''}",
+                [("update users set disabled_at = now() where id = $1", number), (_END_SIGN_INS, number)],
+                (ACCOUNTS, "user.change", f"{name}: disabled true"),
+            )
+        if user["admin"] == "t" and later["admin"] == "f":
+            yield Step(
+                f"{name} is no administrator any more",
+                [("update users set admin = false where id = $1", number)],
+                (ACCOUNTS, "user.change", f"{name}: admin false"),
+            )
+        hashed = self._later_user(user, "password")["password_hash"]
+        if hashed and user["password_hash"] not in ("", hashed):
+            yield Step(
+                f"ended the old password of {name}: the one that was set since is valid",
+                [("update users set password_hash = $2 where id = $1", number, hashed)],
+                (ACCOUNTS, "password.reset", name),
+            )
+
+    def _of_devices(self) -> Iterator[Step]:
+        ended: dict[str, list[Row]] = {}
+        for family in self._restored.tables["auth.families"]:
+            later = next((each for each in self._states("families", family) if each["ended_at"]), None)
+            if later and not family["ended_at"]:
+                ended.setdefault(family["device_id"], []).append(later)
+        for device in self._restored.tables["auth.devices"]:
+            if device["revoked_at"]:
+                continue
+            number, name = int(device["id"]), device["name"]
+            which = f"device {number} ({name}) of {self._users[device['user_id']]['name']}"
+            ends: list[Statement] = [
+                (_END_FAMILY, int(each["id"]), each["end_reason"]) for each in ended.get(device["id"], [])
+            ]
+            if self._is_revoked(device):
+                ends += [("update devices set revoked_at = now() where id = $1", number)]
+                ends += [(_END_DEVICE, number, "revoked")]
+                yield Step(f"revoked {which}", ends, (ACCOUNTS, "device.revoke", name))
+            elif ends:
+                yield Step(f"ended {len(ends)} of the sign-ins of {which}", ends)
+
+    def _is_revoked(self, device: Row) -> bool:
+        """auth may also have deleted its row since."""
+        is_gone = any(each.knows_all and device["id"] not in each.rows["devices"] for each in self._witnesses)
+        return is_gone or any(each["revoked_at"] for each in self._states("devices", device))
+
+    def _of_grant(self, grant: Row) -> Iterator[Step]:
+        if grant["ended_at"] and grant["end_reason"] != "space":
+            return
+        noun, space, number = NOUNS.get(grant["kind"], "grant"), self._spaces[grant["space_id"]], grant["id"]
+        which = f"{noun} {number} for {space['name']}:{grant['path']}"
+        states = self._states("grants", grant)
+        # The end of a space can be undone, and ends its grants only so long.
+        if any(each["ended_at"] and each["end_reason"] != "space" for each in states) or (
+            space["kind"] == "team" and self._is_deleted_since(space)
+        ):
+            line = (space["id"], f"{noun}.end", f"{number}: {grant['path']}")
+            yield Step(f"ended {which}", [(_END_GRANT, int(number))], line)
+        elif limits := narrowed(grant, self._latest("grants", grant, space["id"], noun, number)):
+            told = ", ".join(limits)
+            line = (space["id"], f"{noun}.change", f"{number}: {told}")
+            yield Step(f"limited {which}: {told}", list(limits.values()), line)
+
+    def _of_space(self, space: Row, members: dict[str, Row]) -> Iterator[Step]:
+        if space["kind"] == "team" and self._is_deleted_since(space):
+            yield Step(
+                f"the space {space['name']} was deleted since, and is back for its members: "
+                f"cv space delete {space['id']} deletes it"
+            )
+        roles = {user: self._later_role(space, row) for user, row in members.items()}
+        payer = space["owner_id"]
+        if roles.get(payer, "owner") != "owner":
+            heir = self._heir(
+                space,
+                [user for user, row in members.items() if roles[user] == "owner" and row["accepted"] != "f"],
+            )
+            if heir:
+                numbers, name = (int(space["id"]), int(heir)), self._users[heir]["name"]
+                yield Step(
+                    f"the space {space['name']} counts for its owner {name}",
+                    [(_MAKE_OWNER, *numbers), ("update spaces set owner_id = $2 where id = $1", *numbers)],
+                    (space["id"], "space.owner", f"counts for {name} now"),
+                )
+            elif space["kind"] == "team":
+                name = self._users[payer]["name"]
+                yield Step(
+                    f"NOT ended: {name} still owns the space {space['name']}, because the backup "
+                    f"lacks its later owners. Add an owner, then: cv member remove {space['id']} {name}"
+                )
+            roles.pop(heir or payer, None)
+        for user, role in roles.items():
+            if role != members[user]["role"]:
+                yield _lowering(space, self._users[user], members[user]["role"], role)
+
+    def _later_role(self, space: Row, member: Row) -> str:
+        """Never a higher one. "": none."""
+        key, name = (space["id"], member["user_id"]), self._users[member["user_id"]]["name"]
+        for each in self._witnesses:
+            later = each.rows["spaces"].get(space["id"])
+            # A purge deletes all members, and says nothing about any of them.
+            if later and (
+                (each.continues(key[0]) and not later["purged_at"]) or each.tells_of(key[0], "member", name)
+            ):
+                role = each.members[key]["role"] if key in each.members else ""
+                return min(member["role"], role, key=_RANKS.__getitem__)
+        return member["role"]
+
+    def _heir(self, space: Row, owners: list[str]) -> str:
+        """An owner who stays, or else a later one whom the backup has as a user. "": there is none."""
+        for each in self._witnesses:
+            if each.continues(space["id"]) and space["id"] in each.rows["spaces"]:
+                owners += [
+                    user
+                    for (where, user), row in each.members.items()
+                    if where == space["id"]
+                    and row["role"] == "owner"
+                    and row["accepted"] != "f"
+                    and user in self._users
+                ]
+                break
+        able = [user for user in owners if not self._later_user(self._users[user])["disabled_at"]]
+        return next(iter(able or owners), "")
+
+    def _of_invite(self, invite: Row) -> Iterator[Step]:
+        if invite["used_at"] or invite["revoked_at"]:
+            return
+        maker = self._users.get(invite["made_by"])
+        is_orphan = maker and not maker["deleted_at"] and self._later_user(maker)["deleted_at"]
+        if is_orphan or any(
+            each["used_at"] or each["revoked_at"] for each in self._states("invites", invite)
+        ):
+            yield Step(
+                f"ended invitation {invite['id']}",
+                [("update invites set revoked_at = now() where id = $1", int(invite["id"]))],
+                (ACCOUNTS, "invite.revoke", invite["id"]),
+            )
+
+
+def narrowed(grant: Row, later: Row) -> dict[str, Statement]:
+    """The limits that a grant has got since, by their words."""
+    number, limits = int(grant["id"]), dict[str, Statement]()
+    if grant["rw"] == "t" and later["rw"] == "f":
+        limits["read only"] = ("update grants set rw = false where id = $1", number)
+    if later["until"] and (not grant["until"] or moment(later["until"]) < moment(grant["until"])):
+        limits["an earlier end"] = (
+            "update grants set until = $2 where id = $1",
+            number,
+            moment(later["until"]),
+        )
+    if later["password_hash"] not in ("", grant["password_hash"]):
+        change = "update grants set password_hash = $2 where id = $1"
+        limits["a new password"] = (change, number, later["password_hash"])
+    if grant["max_downloads"] and int(later["downloads"]) > int(grant["downloads"]):
+        change = "update grants set downloads = least($2, max_downloads) where id = $1"
+        limits["fewer downloads"] = (change, number, int(later["downloads"]))
+    return limits
+
+
+def _lowering(space: Row, user: Row, before: str, role: str) -> Step:
+    numbers, name = (int(space["id"]), int(user["id"])), user["name"]
+    given: list[Statement] = [] if role == "editor" else [(_END_GIVEN, *numbers)]
+    if not role:
+        return Step(
+            f"removed {name} from the space {space['name']}",
+            [("delete from members where space_id = $1 and user_id = $2", *numbers), *given],
+            (space["id"], "member.remove", name),
+        )
+    return Step(
+        f"{name} is {role} of the space {space['name']}, not {before}",
+        [("update members set role = $3 where space_id = $1 and user_id = $2", *numbers, role), *given],
+        (space["id"], "member.role", f"{name} from {before} to {role}"),
+    )

@@ -1,0 +1,82 @@
+"""What a database or a dump says about rights, as text. It works with each version of auth's schema: a column that is
+missing or null is "", and so are all rows of a missing table.
+"""
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Final
+
+import asyncpg
+
+from cloudverge_offsite.tables import NULL, Dump, text_in
+
+Row = dict[str, str]
+
+_COLUMNS: Final = {
+    "public.cluster": ("cluster", "history"),
+    "auth.users": ("id", "name", "password_hash", "admin", "disabled_at", "deleted_at"),
+    "auth.devices": ("id", "user_id", "name", "revoked_at"),
+    "auth.families": ("id", "device_id", "ended_at", "end_reason"),
+    "auth.spaces": ("id", "name", "kind", "owner_id", "deleted_at", "purged_at"),
+    "auth.members": ("space_id", "user_id", "role", "accepted"),
+    "auth.grants": (
+        "id", "kind", "space_id", "given_by", "path", "rw", "until", "password_hash", "downloads", "max_downloads",
+        "ended_at", "end_reason",
+    ),
+    "auth.invites": ("id", "admin", "made_by", "used_at", "revoked_at"),
+    "auth.audit": ("space_id", "at", "action", "detail", "hash"),
+    "auth.audit_heads": ("space_id", "at", "hash"),
+}  # fmt: skip
+_PRESENT: Final = (
+    "select attname::text from pg_attribute where attrelid = to_regclass($1) and not attisdropped"
+)
+
+
+@dataclass(frozen=True)
+class Rights:
+    """``source``: where they are from, for people."""
+
+    source: str
+    tables: dict[str, list[Row]]
+
+    def by_id(self, table: str) -> dict[str, Row]:
+        """The rows of a table of auth."""
+        return {row["id"]: row for row in self.tables[f"auth.{table}"]}
+
+    @property
+    def identity(self) -> Row:
+        """The cluster and the history."""
+        return next(iter(self.tables["public.cluster"]), {"cluster": "", "history": ""})
+
+    @property
+    def changed_at(self) -> datetime:
+        """The time of the newest line in the logs."""
+        times = (moment(row["at"]) for row in self.tables["auth.audit_heads"])
+        return max(times, default=datetime.fromtimestamp(0, UTC))
+
+
+def moment(text: str) -> datetime:
+    """The value of a column with a time."""
+    return datetime.fromisoformat(text)
+
+
+async def rights_in(connection: asyncpg.Connection, source: str) -> Rights:
+    """Those of a database."""
+    tables = {}
+    await connection.execute("set datestyle to iso")
+    for table, columns in _COLUMNS.items():
+        present = {row[0] for row in await connection.fetch(_PRESENT, table)}
+        # format gives the same text as a dump.
+        fields = ", ".join(f"format('%s', \"{name}\")" if name in present else "''" for name in columns)
+        rows = await connection.fetch(f"select {fields} from {table}") if present else []  # noqa: S608  our own text
+        tables[table] = [dict(zip(columns, row, strict=True)) for row in rows]
+    return Rights(source, tables)
+
+
+def rights_of(dump: Dump, source: str) -> Rights:
+    """Those of a backup. Raises ProtocolFault if it is damaged."""
+    tables: dict[str, list[Row]] = {table: [] for table in _COLUMNS}
+    for table, fields in dump.rows(_COLUMNS):
+        texts = ("" if field == NULL else text_in(field) for field in fields)
+        tables[table].append(dict(zip(_COLUMNS[table], texts, strict=True)))
+    return Rights(source, tables)

@@ -1,0 +1,137 @@
+"""Finds the states of a cluster that may know of revocations after a backup. None that is damaged stops a restore."""
+
+import asyncio
+import socket
+import tempfile
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import asyncpg
+from msgspec.structs import replace
+
+from cloudverge_embedded.backup.folders import DUMP, backups_in, load_info, place_of
+from cloudverge_embedded.backup.make import connected
+from cloudverge_embedded.backup.restore import only_postgres
+from cloudverge_embedded.binaries import find_binaries
+from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.plan import POSTGRES
+from cloudverge_embedded.postgresuser import postgres_account
+from cloudverge_embedded.secretfiles import DATABASE, ROLES, load_passwords, read_dsn
+from cloudverge_embedded.settings import LOOPBACK, Settings
+from cloudverge_offsite.revocations import Witness
+from cloudverge_offsite.rights import Rights, rights_in, rights_of
+from cloudverge_offsite.tables import Dump
+from cloudverge_offsite.vault import Vault
+from cloudverge_protocol.errors import CloudVergeError
+
+REPLACED: Final = "the replaced database"
+_READ_LIMIT_S: Final = 300.0
+_FAULTS: Final = (
+    CloudVergeError, OSError, ValueError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError,
+)  # fmt: skip
+
+
+class Search:
+    """``faults``: those that could not be read. ``is_complete``: the replaced database knows all that has happened."""
+
+    def __init__(self, folder: Folder, backup: Path, vault: Vault | None) -> None:
+        self._folder, self._backup, self._vault, self._info = folder, backup, vault, load_info(backup)
+        self.found: list[Witness] = []
+        self.faults: list[str] = []
+        self.is_complete = False
+
+    def run(self, restored: Rights, restored_dsn: str) -> None:
+        """The old database must still be in its place."""
+        settings = Settings.load(self._folder)
+        if settings is not None:
+            self._ask_databases(settings, restored, restored_dsn)
+        if self.is_complete:
+            return
+        for path in self._newer_backups(settings):
+            if self._ask(f"the backup {path}", partial(_saved, path), restored):
+                break
+        for name in self._newer_heads():
+            if self._ask(f"the off-site backup {name}", partial(self._sent, name), restored):
+                break
+
+    def _ask_databases(self, settings: Settings, restored: Rights, restored_dsn: str) -> None:
+        folder = self._folder
+        if not settings.external_database and folder.postgres_data.exists():
+            self._ask(REPLACED, partial(self._stopped, settings, folder.data_name), restored)
+        has_dsn = settings.external_database and folder.dsn_file("owner").exists()
+        if has_dsn and (dsn := read_dsn(folder, "owner")) != restored_dsn:
+            self._ask(REPLACED, partial(_running, dsn), restored)
+        self.is_complete = any(each.knows_all for each in self.found)
+        if not self.is_complete and (data := max(folder.postgres.glob("before-*"), default=None)):
+            # If it is older than the backup, an earlier restore has discarded its changes, perhaps on purpose.
+            self._ask(str(data), partial(self._stopped, settings, data.name), restored, must_be_newer=True)
+
+    def _ask(
+        self, source: str, read: Callable[[str], Rights], restored: Rights, *, must_be_newer: bool = False
+    ) -> bool:
+        """Returns whether it could be read."""
+        try:
+            rights = read(source)
+        except _FAULTS as error:
+            why = str(error).partition("\n")[0] or "no answer"
+            self.faults.append(f"{source} cannot be read: {why}")
+            return False
+        is_outdated = must_be_newer and rights.changed_at.timestamp() <= self._info.taken_at_s
+        if rights.identity["cluster"] == self._info.cluster and not is_outdated:
+            self.found.append(Witness(rights, restored))
+        return True
+
+    def _stopped(self, settings: Settings, data_name: str, source: str) -> Rights:
+        """On a port of its own, because the restored database has the cluster's."""
+        old = Folder(self._folder.root, data_name)
+        binaries = find_binaries(old.postgres_data, postgres_account(old.postgres))
+        with socket.socket() as reserved:  # as in ``cloudverge_embedded.ports``
+            reserved.bind((LOOPBACK, 0))
+            reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            port, password = reserved.getsockname()[1], load_passwords(old)["owner"]
+            with only_postgres(old, replace(settings, ports={POSTGRES: port}), binaries):
+                return _running(
+                    f"postgresql://{ROLES['owner']}:{password}@{LOOPBACK}:{port}/{DATABASE}", source
+                )
+
+    def _newer_backups(self, settings: Settings | None) -> list[Path]:
+        """The newest first: of the daily ones, and of those beside the restored one."""
+        places = {self._folder.backups, *([place_of(self._folder, settings)] if settings else [])}
+        times: dict[Path, float] = {}
+        for place in places if self._vault else {*places, self._backup.parent}:
+            try:
+                times |= {
+                    path: info.taken_at_s for path, info in backups_in(place, self._info.cluster).items()
+                }
+            except OSError as error:
+                self.faults.append(f"{place} cannot be read: {error.strerror}")
+        newer = [path for path in times if times[path] > self._info.taken_at_s]
+        return sorted(newer, key=times.__getitem__, reverse=True)
+
+    def _newer_heads(self) -> Iterator[str]:
+        try:
+            heads = self._vault.heads()[0] if self._vault else []
+        except _FAULTS as error:
+            self.faults.append(f"the newer off-site backups cannot be listed: {error}")
+            return
+        yield from (head.name for head in reversed(heads) if head.taken_at_s > self._info.taken_at_s)
+
+    def _sent(self, name: str, source: str) -> Rights:
+        assert self._vault is not None
+        with tempfile.TemporaryDirectory(prefix="cloudverge-") as folder:
+            self._vault.unpack_metadata(self._vault.head(name), Path(folder))
+            return _saved(Path(folder), source)
+
+
+def _saved(backup: Path, source: str) -> Rights:
+    return rights_of(Dump(backup / DUMP), source)
+
+
+def _running(dsn: str, source: str) -> Rights:
+    async def read() -> Rights:
+        async with asyncio.timeout(_READ_LIMIT_S), connected(dsn) as connection:
+            return await rights_in(connection, source)
+
+    return asyncio.run(read())
