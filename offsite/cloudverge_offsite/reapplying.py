@@ -79,8 +79,8 @@ class Reapplying:
     def adjust(self, backup: Path, dsn: str) -> None:
         """Change the restored database, in one transaction."""
         restored, search = asyncio.run(_restored(dsn)), Search(self._folder, backup, self._vault)
-        if not restored.tables["auth.users"]:
-            return  # nobody had any right
+        if not restored.tables["auth.audit_heads"]:
+            return  # no right had ever been given
         if self._is_wanted:
             search.run(restored, dsn)
         steps = list(Revocations(restored, search.found))
