@@ -34,7 +34,11 @@ class MetaSettings(DatabaseSettings):
     lost_after_s: float = Field(
         300.0, gt=0, description="seconds without a heartbeat after which a server's replicas are replaced"
     )
-    audit_days: float = Field(730.0, ge=0, description="days to keep the log of changes (0: forever)")
+    audit_days: float | None = Field(
+        None,
+        ge=0,
+        description="days to keep the log of changes (0: forever; default: 730, or 0 for a cluster begun with 0.1.0)",
+    )
     retention: str = Field(
         POLICY,
         description="which earlier states to keep, for spaces without a rule of their own (none: nothing)",

@@ -7,6 +7,6 @@ Reading order:
 3. A dump without PostgreSQL running: ``tables``, ``needs`` (the bytes that it refers to), ``namespace``
 4. Making backups: ``record``, ``clusterreader``, ``backingup``, ``pruning``, ``checking``, ``choosing``, ``daily``
 5. Getting files back: ``contents``, ``chunkfiles``, ``filling``, ``restoring``, ``trees``, ``exporting``
-6. Rights after a restore: ``rights``, ``revocations`` (pure), ``witnesses``, ``reapplying``
+6. Rights after a restore: ``rights``, ``revocations`` and ``waysin`` (pure), ``witnesses``, ``reapplying``
 7. ``flags``, ``commands`` (``cv offsite``), ``recoverycommands`` (``cv restore-backup``, ``cv export``)
 """

@@ -17,6 +17,7 @@ from cloudverge_embedded.folder import Folder
 from cloudverge_offsite.revocations import Revocations, Step
 from cloudverge_offsite.rights import Rights, rights_in
 from cloudverge_offsite.vault import Vault
+from cloudverge_offsite.waysin import steps_for
 from cloudverge_offsite.witnesses import Search
 from cloudverge_protocol.errors import Code, Unavailable
 
@@ -38,6 +39,7 @@ _WAYS_TO_ADMINISTER: Final = """
     select exists (select from users where admin and disabled_at is null)
         or exists (select from open_invites where admin)
 """
+_GROUPS: Final = "groups (an owner ends one with cv member remove SPACE group:NAME)"
 _ACCESS: Final = {
     "users (an administrator ends one with cv admin user disable NAME)": """
         select name || case when admin then ', administrator' else '' end from users
@@ -54,6 +56,10 @@ _ACCESS: Final = {
         from members m join spaces s on s.id = m.space_id and s.deleted_at is null
         join users u on u.id = m.user_id and u.disabled_at is null
         where s.kind = 'team' or s.owner_id <> u.id order by s.id, u.name
+    """,
+    _GROUPS: """
+        select format('%s  %s: group:%s is %s', s.id, s.name, g.name, g.role)
+        from member_groups g join spaces s on s.id = g.space_id and s.deleted_at is null order by s.id, g.name
     """,
     "grants, tokens and links (the author or an owner ends one with cv revoke ID)": """
         select format('%s  %s to %s %s:%s, by %s', g.id,
@@ -83,7 +89,7 @@ class Reapplying:
             return  # no right had ever been given
         if self._is_wanted:
             search.run(restored, dsn)
-        steps = list(Revocations(restored, search.found))
+        steps = [*Revocations(restored, search.found), *steps_for(restored, search.found)]
         told = [*search.faults, *_in_words(steps, search)]
         if asyncio.run(_apply(dsn, steps)):
             write_atomically(self._folder.admin_invitation, secrets.token_hex(32).encode())
@@ -138,6 +144,10 @@ async def _access(dsn: str) -> list[str]:
     async with connected(dsn) as connection:
         await connection.execute(_IN_AUTH)
         for title, query in _ACCESS.items():
+            if title == _GROUPS and not await connection.fetchval(
+                "select to_regclass('member_groups')::text"
+            ):
+                continue
             if rows := await connection.fetch(query):
                 lines += [f"{title}:", *(f"  {row[0]}" for row in rows)]
     return lines

@@ -24,6 +24,13 @@ _COLUMNS: Final = {
         "ended_at", "end_reason",
     ),
     "auth.invites": ("id", "admin", "made_by", "used_at", "revoked_at"),
+    "auth.totp": ("user_id", "secret"),
+    "auth.recovery_codes": ("user_id", "hash"),
+    "auth.passkeys": ("user_id", "name", "credential", "public_key", "sign_count"),
+    "auth.factors_required": ("one",),
+    "auth.sso_provider": ("settings",),
+    "auth.sso_accounts": ("user_id", "issuer", "subject"),
+    "auth.member_groups": ("space_id", "name", "role"),
     "auth.audit": ("space_id", "at", "action", "detail", "hash"),
     "auth.audit_heads": ("space_id", "at", "hash"),
 }  # fmt: skip
@@ -34,10 +41,11 @@ _PRESENT: Final = (
 
 @dataclass(frozen=True)
 class Rights:
-    """``source``: where they are from, for people."""
+    """``source``: where they are from, for people. ``missing``: the tables that a database does not have yet."""
 
     source: str
     tables: dict[str, list[Row]]
+    missing: frozenset[str] = frozenset()
 
     def by_id(self, table: str) -> dict[str, Row]:
         """The rows of a table of auth."""
@@ -62,7 +70,7 @@ def moment(text: str) -> datetime:
 
 async def rights_in(connection: asyncpg.Connection, source: str) -> Rights:
     """Those of a database."""
-    tables = {}
+    tables, missing = {}, set()
     await connection.execute("set datestyle to iso")
     for table, columns in _COLUMNS.items():
         present = {row[0] for row in await connection.fetch(_PRESENT, table)}
@@ -70,7 +78,8 @@ async def rights_in(connection: asyncpg.Connection, source: str) -> Rights:
         fields = ", ".join(f"format('%s', \"{name}\")" if name in present else "''" for name in columns)
         rows = await connection.fetch(f"select {fields} from {table}") if present else []  # noqa: S608  our own text
         tables[table] = [dict(zip(columns, row, strict=True)) for row in rows]
-    return Rights(source, tables)
+        missing |= set() if present else {table}
+    return Rights(source, tables, frozenset(missing))
 
 
 def rights_of(dump: Dump, source: str) -> Rights:

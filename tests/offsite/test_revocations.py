@@ -6,6 +6,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import httpx
+import pyotp
 import pytest
 
 from cloudverge_embedded.operatorclient import RunningCluster
@@ -15,6 +16,10 @@ from tests.offsite.backups import WITHIN_S, Site, burn
 
 pytestmark = pytest.mark.timeout(900)
 NEW_PASSWORD = "a new and long password"
+PASSKEY = """insert into auth.passkeys (user_id, name, credential, public_key, sign_count)
+select id, 'key', $2, '\\x005c', 1 from auth.users where name = $1"""
+LINK = """with linked as (update auth.users set password_hash = '' where name = $1 returning id)
+insert into auth.sso_accounts (user_id, issuer, subject) select id, 'https://id.invalid', '1' from linked"""
 
 
 def status(cluster, path, **body):
@@ -51,6 +56,16 @@ def give_rights(cluster):
         ann.ask("POST", "/v1/login", **ann._known, device=name) for name in ("stolen", "phone")
     )
     told.leaked = ann.ask("POST", "/v1/login", **told.lowered._known, device="leaked")
+    told.careful, told.linked = Sharer(cluster, "careful"), Sharer(cluster, "linked")
+    cluster.sql("update auth.families set proved_at = now() + interval '1 h'")  # backups take their time
+    secret = told.careful.ask("POST", "/v1/factors/totp/begin")["secret"]
+    told.old_codes = told.careful.ask("POST", "/v1/factors/totp", code=pyotp.TOTP(secret).now())[
+        "recovery_codes"
+    ]
+    cluster.sql(PASSKEY, told.careful.name, b"stolen")
+    cluster.sql(
+        "insert into auth.member_groups (space_id, name, role) values ($1, 'staff', 'editor')", told.team
+    )
     return told
 
 
@@ -73,6 +88,11 @@ def revoke(told):
         *(f"/v1/grants/{each['id']}" for each in (told.grant, told.token, told.link)),
     ):
         ann.end(path)
+    told.careful.end(f"/v1/passkeys/{told.careful.ask('GET', '/v1/factors')['passkeys'][0]['id']}")
+    told.cluster.sql(PASSKEY, told.careful.name, b"new")
+    told.new_codes = told.careful.ask("POST", "/v1/factors/recovery-codes")["recovery_codes"]
+    told.cluster.sql(LINK, told.linked.name)
+    ann.end(f"/v1/spaces/{told.team}/groups?group=staff")
 
 
 @pytest.fixture(scope="module")
@@ -98,6 +118,13 @@ def assert_revoked(told):
     assert [row[0] for row in admins] == [ann]
     assert [signs_in(user) for user in users] == [True, True, False, False, False]
     assert signs_in(told.lowered, NEW_PASSWORD)
+    assert not signs_in(told.linked)
+    codes = (told.old_codes.pop(), told.new_codes.pop())
+    assert [status(cluster, "/v1/login", **told.careful._known, code=code) for code in codes] == [401, 200]
+    assert list(map(tuple, cluster.sql("select credential, public_key from auth.passkeys"))) == [
+        (b"new", b"\0\\")
+    ]
+    assert cluster.sql("select from auth.member_groups") == []
     for ended in (told.stolen, told.leaked):
         assert status(cluster, "/v1/refresh", refresh_token=ended["refresh_token"]) in (401, 403)
     assert status(cluster, "/v1/refresh", refresh_token=told.phone["refresh_token"]) == 200
@@ -154,6 +181,7 @@ def test_old_rights_brings_all_back_and_lists_them_with_the_commands_that_end_th
         f"  {story.grant['id']}  grant for {story.forgiven.name} to change",
         f"  {story.token['id']}  token scanner",
         f"  {story.link['id']}  link",
+        "group:staff is editor",
         f"  {story.invite['id']}  for a user",
         *(
             "cv admin user disable",

@@ -30,6 +30,7 @@ BACKLOG_MAX: Final = 20_000
 PASS_MAX: Final = 20_000  # operations of one pass
 PASSES_AT_ONCE: Final = 10  # for a user who waits
 PAGE: Final = 1_000  # handled before other tasks may run
+KEEP_DAYS: Final = 730
 FORGET_EVERY_S: Final = 3600.0
 FORGET_AT_ONCE: Final = 5_000
 
@@ -83,15 +84,24 @@ async def _ignore(space: SpaceId, successors: Mapping[InodeId, InodeId]) -> None
 
 
 class Auditor:
-    """Runs one pass at a time. ``keep_days`` 0: keep all lines. ``on_replaced`` gets the successor of each file."""
+    """Runs one pass at a time. ``keep_days`` 0: keep all lines; None: the cluster's default.
 
-    def __init__(self, database: Database, keep_days: float = 0, on_replaced: OnReplaced = _ignore) -> None:
+    ``on_replaced`` gets the successor of each file.
+    """
+
+    def __init__(
+        self, database: Database, keep_days: float | None = 0, on_replaced: OnReplaced = _ignore
+    ) -> None:
         self._database, self._keep_days, self._on_replaced = database, keep_days, on_replaced
         self._forgot_at_s = float("-inf")
 
     async def run(self) -> bool:
         """Log what is due; returns whether there may be more."""
         async with self._database.connection() as connection:
+            if self._keep_days is None:
+                self._keep_days = (
+                    0 if await connection.fetchval("select one from meta.whole_log") else KEEP_DAYS
+                )
             due = await connection.fetch(_DUE, BACKLOG_MAX, QUIET_S, WAITING_S)
         more = False
         for row in due:

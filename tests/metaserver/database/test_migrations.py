@@ -44,3 +44,17 @@ async def test_holes_of_files_that_exist_are_counted(postgres, monkeypatch):
         mapped = 70_200 + sum(extent.length for extent in many)
         assert holes == {10: 1 << 40, 11: 0, 12: (1 << 33) - mapped, 13: 0}
         await connection.close()
+
+
+async def test_a_cluster_in_use_keeps_its_whole_log(postgres, monkeypatch):
+    migrations = migrate.load_migrations(PACKAGE)
+    with postgres.database() as dsn:
+        connection = await asyncpg.connect(dsn)
+        with monkeypatch.context() as patch:
+            patch.setattr(migrate, "load_migrations", lambda _: migrations[:27])
+            await migrate.migrate(connection, PACKAGE, "meta")
+        await connection.execute("insert into meta.spaces (space, replicas) values (1, 2)")
+        await migrate.migrate(connection, PACKAGE, "meta")
+        is_whole = await connection.fetchval("select one from meta.whole_log")
+        await connection.close()
+    assert is_whole

@@ -1,0 +1,116 @@
+"""The steps after a restore for second factors, single sign-on and groups. Pure; see ``revocations``.
+
+A stolen passkey must not return, and a new factor must not vanish. So users get the factors and the link to the
+provider that they have in the newest witness which continues the backup's log.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from cloudverge_offsite.revocations import ACCOUNTS, Statement, Step, Witness
+from cloudverge_offsite.rights import Rights, Row
+
+_FACTORS: Final = {
+    "totp": "insert into totp (user_id, secret) values ($1, $2)",
+    "recovery_codes": "insert into recovery_codes (user_id, hash) values ($1, $2::text::bytea)",
+    "passkeys": """
+        insert into passkeys (user_id, name, credential, public_key, sign_count)
+        values ($1, $2, $3::text::bytea, $4::text::bytea, $5::text::bigint) on conflict do nothing
+    """,
+}
+_LINK: Final = """
+    insert into sso_accounts (user_id, issuer, subject) values ($1, $2, $3)
+    on conflict (issuer, subject) do update set user_id = excluded.user_id
+"""
+_SET_PROVIDER: Final = "insert into sso_provider (settings) values ($1)"
+_SET_HASH: Final = "update users set password_hash = $2, suspended_at = null where id = $1"
+
+Values = list[tuple[str, ...]]
+
+
+def steps_for(restored: Rights, witnesses: Sequence[Witness]) -> Iterator[Step]:
+    """They come after those of ``Revocations``, which remove the members that a removed group gave."""
+    newest = sorted(witnesses, key=lambda each: each.rights.changed_at, reverse=True)
+    later = next((each.rights for each in newest if each.continues(ACCOUNTS)), None)
+    if later is not None:
+        steps = [*_of_rules(restored, later), *_of_users(restored, later)]
+        if steps and "auth.totp" in restored.missing:
+            yield Step("NOT restored: second factors and single sign-on, which this backup's version lacks")
+        else:
+            yield from steps
+    for group in restored.tables["auth.member_groups"]:
+        witness = next((each for each in newest if each.continues(group["space_id"])), None)
+        if witness is not None:
+            yield from _of_group(group, witness.rights, restored.by_id("spaces")[group["space_id"]]["name"])
+
+
+def _of_rules(restored: Rights, later: Rights) -> Iterator[Step]:
+    if later.tables["auth.factors_required"] and not restored.tables["auth.factors_required"]:
+        statement = ("insert into factors_required default values",)
+        yield Step("a second factor is required", [statement], (ACCOUNTS, "policy.factor", "required"))
+    if (providers := later.tables["auth.sso_provider"]) != restored.tables["auth.sso_provider"]:
+        statements = [("delete from sso_provider",), *((_SET_PROVIDER, row["settings"]) for row in providers)]
+        yield Step(
+            "single sign-on has its later settings", statements, (ACCOUNTS, "sso.set", "as it was last")
+        )
+
+
+def _by_user(rights: Rights, table: str) -> dict[str, Values]:
+    found: dict[str, Values] = {}
+    for row in rights.tables[f"auth.{table}"]:
+        user, *values = row.values()
+        if values[0]:  # an app that was never confirmed has no secret
+            found.setdefault(user, []).append(tuple(values))
+    return {user: sorted(rows) for user, rows in found.items()}
+
+
+def _of_users(restored: Rights, later: Rights) -> Iterator[Step]:
+    then, now = (
+        {table: _by_user(each, table) for table in (*_FACTORS, "sso_accounts")} for each in (restored, later)
+    )
+    later_users = later.by_id("users")
+    for key, user in restored.by_id("users").items():
+        if key not in later_users or later_users[key]["name"] != user["name"]:
+            continue  # a purge has removed all of it, and the user is only disabled here
+        name, number = user["name"], int(key)
+        if any(_identities(table, then, key) != _identities(table, now, key) for table in _FACTORS):
+            statements: list[Statement] = []
+            for table, insert in _FACTORS.items():
+                statements.append((f"delete from {table} where user_id = $1", number))  # noqa: S608  our own text
+                statements += [(insert, number, *values) for values in now[table].get(key, [])]
+            yield Step(f"{name} has the later second factors", statements, (ACCOUNTS, "factor.reset", name))
+        if (links := now["sso_accounts"].get(key, [])) != then["sso_accounts"].get(key, []):
+            statements = [("delete from sso_accounts where user_id = $1", number)]
+            statements += [(_LINK, number, *values) for values in links]
+            statements += [(_SET_HASH, number, later_users[key]["password_hash"])]
+            way = "single sign-on, and no password" if links else "the later password, and no single sign-on"
+            yield Step(f"{name} has {way}", statements, (ACCOUNTS, "password.reset", name))
+
+
+def _identities(table: str, rows: dict[str, dict[str, Values]], user: str) -> Values:
+    """Without the counter of a passkey, which rises with each use."""
+    return [values[:3] for values in rows[table].get(user, [])]
+
+
+def _of_group(group: Row, later: Rights, space_name: str) -> Iterator[Step]:
+    space, name = group["space_id"], group["name"]
+    roles = [
+        row["role"]
+        for row in later.tables["auth.member_groups"]
+        if (row["space_id"], row["name"]) == (space, name)
+    ]
+    if not roles:
+        statement = ("delete from member_groups where space_id = $1 and name = $2", int(space), name)
+        yield Step(
+            f"removed the group {name} from the space {space_name}",
+            [statement],
+            (space, "group.remove", name),
+        )
+    elif (group["role"], roles[0]) == ("editor", "reader"):
+        statement = (
+            "update member_groups set role = 'reader' where space_id = $1 and name = $2",
+            int(space),
+            name,
+        )
+        line = (space, "group.set", f"{name} as reader")
+        yield Step(f"the group {name} is reader of the space {space_name}", [statement], line)
