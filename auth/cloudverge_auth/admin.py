@@ -39,6 +39,7 @@ class User(msgspec.Struct, frozen=True):
     created_at: datetime
     spaces: int
     restorable_until: datetime | None  # of a deleted user
+    suspended: bool = False  # by the sign-in provider
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -129,6 +130,7 @@ async def change_space(
 _USERS = """
 select u.name as user, u.id as user_id, u.admin, u.disabled_at is not null as disabled,
     u.quota_bytes, u.quota_inodes, u.created_at, u.purge_from as restorable_until,
+    u.suspended_at is not null as suspended,
     (select count(*) from spaces s where s.owner_id = u.id and s.deleted_at is null) as spaces
 from users u
 """

@@ -115,6 +115,8 @@ async def check(connected: "PoolConnectionProxy", actor: Actor, code: str, now_s
         left = f"{factors.recovery_codes - 1} are left"
         await audit.record(connected, actor, ACCOUNTS, "factor.recover", f"a recovery code was used; {left}")
         return ()
+    if len(plain(code)) > len("000000") * 2:
+        raise Denied(Code.UNAUTHORIZED, f"{WRONG_CODE}: check it, or take another recovery code")
     secret = await connected.fetchval("select secret from totp where user_id = $1", actor.user)
     if not secret or not await connected.fetchval(_USE_STEP, actor.user, step_of(secret, code, now_s)):
         raise Denied(Code.UNAUTHORIZED, WRONG_MESSAGE)

@@ -140,7 +140,10 @@ class _Line:
             raise _fault(self._issuer, f"did not answer within {WITHIN_S:g} s: try again later") from None
         except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
             why = _shown(str(error) or type(error).__name__)
-            raise _fault(self._issuer, f"cannot be reached ({why}): try again later") from None
+            advice = (
+                "check its certificate, and whether it speaks HTTPS" if "SSL" in why else "try again later"
+            )
+            raise _fault(self._issuer, f"cannot be reached ({why}): {advice}") from None
         try:
             answer = json.loads(content)
         except (ValueError, RecursionError):

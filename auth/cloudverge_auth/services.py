@@ -34,9 +34,10 @@ from cloudverge_wire.migrate import migrate
 
 PACKAGE, SCHEMA = "cloudverge_auth", "auth"
 SWEEP_S = 600.0
-# After a restore: servers may know higher epochs than the backup contains.
+# After a restore: servers may know higher epochs than the backup contains, and the provider may have refused users.
 _RAISE_EPOCHS = f"""
-update spaces set membership_epoch = {raised("membership_epoch")}, epoch_raised_at = clock_timestamp()
+update spaces set membership_epoch = {raised("membership_epoch")}, epoch_raised_at = clock_timestamp();
+update sso_accounts set due_at = now()
 """  # noqa: S608  # our own number
 
 log = structlog.get_logger("cloudverge.auth")

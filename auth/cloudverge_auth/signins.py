@@ -94,6 +94,19 @@ def need_proof(caller: Caller) -> None:
         raise Denied(Code.FORBIDDEN, f"{NEEDS_PROOF}: sign in again, then repeat it")
 
 
+async def take_proof(pool: asyncpg.Pool, caller: Caller, fresh: Caller) -> None:
+    """Give the caller the proof of a new sign-in of the same device, and end that one. Raises Denied.
+
+    The device keeps its own sign-in, because only that one is in the backups.
+    """
+    if fresh.device != caller.device or fresh.family == caller.family:
+        raise Denied(Code.FORBIDDEN, "this is no other sign-in of this device: sign in again")
+    async with transaction(pool) as connected:
+        proved_at = await lock_caller(connected, fresh)
+        await connected.execute(_PROVE, caller.family, proved_at)
+        await end(connected, fresh.family, "superseded")
+
+
 async def begin(
     connected: "PoolConnectionProxy",
     user: UserId,
@@ -252,6 +265,8 @@ returning id, xmax = 0 as made
 """
 
 _FAMILY = "insert into families (device_id, proved_at) values ($1, least($2, now())) returning id"
+
+_PROVE = "update families set proved_at = greatest(proved_at, $2) where id = $1"
 
 _SIGNED_IN = """
 select count(*) from devices d where user_id = $1 and revoked_at is null and exists (

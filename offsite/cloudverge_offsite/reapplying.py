@@ -90,7 +90,7 @@ class Reapplying:
         if self._is_wanted:
             search.run(restored, dsn)
         steps = [*Revocations(restored, search.found), *steps_for(restored, search.found)]
-        told = [*search.faults, *_in_words(steps, search)]
+        told = [*search.faults, *_in_words([step for step in steps if step.words], search)]
         if asyncio.run(_apply(dsn, steps)):
             write_atomically(self._folder.admin_invitation, secrets.token_hex(32).encode())
             claim = f"cv admin claim --invite-file {self._folder.admin_invitation}"

@@ -14,7 +14,7 @@ Row = dict[str, str]
 
 _COLUMNS: Final = {
     "public.cluster": ("cluster", "history"),
-    "auth.users": ("id", "name", "password_hash", "admin", "disabled_at", "deleted_at"),
+    "auth.users": ("id", "name", "password_hash", "admin", "disabled_at", "deleted_at", "suspended_at"),
     "auth.devices": ("id", "user_id", "name", "revoked_at"),
     "auth.families": ("id", "device_id", "ended_at", "end_reason"),
     "auth.spaces": ("id", "name", "kind", "owner_id", "deleted_at", "purged_at"),
@@ -29,7 +29,7 @@ _COLUMNS: Final = {
     "auth.passkeys": ("user_id", "name", "credential", "public_key", "sign_count"),
     "auth.factors_required": ("one",),
     "auth.sso_provider": ("settings",),
-    "auth.sso_accounts": ("user_id", "issuer", "subject"),
+    "auth.sso_accounts": ("user_id", "issuer", "subject", "groups", "refresh_token"),
     "auth.member_groups": ("space_id", "name", "role"),
     "auth.audit": ("space_id", "at", "action", "detail", "hash"),
     "auth.audit_heads": ("space_id", "at", "hash"),

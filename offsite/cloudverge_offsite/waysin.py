@@ -19,9 +19,11 @@ _FACTORS: Final = {
     """,
 }
 _LINK: Final = """
-    insert into sso_accounts (user_id, issuer, subject) values ($1, $2, $3)
+    insert into sso_accounts (user_id, issuer, subject, groups, refresh_token)
+    values ($1, $2, $3, $4::text::text[], $5)
     on conflict (issuer, subject) do update set user_id = excluded.user_id
 """
+_FOLLOW: Final = "update sso_accounts set groups = $2::text::text[], refresh_token = $3 where user_id = $1"
 _SET_PROVIDER: Final = "insert into sso_provider (settings) values ($1)"
 _SET_HASH: Final = "update users set password_hash = $2, suspended_at = null where id = $1"
 
@@ -79,12 +81,26 @@ def _of_users(restored: Rights, later: Rights) -> Iterator[Step]:
                 statements.append((f"delete from {table} where user_id = $1", number))  # noqa: S608  our own text
                 statements += [(insert, number, *values) for values in now[table].get(key, [])]
             yield Step(f"{name} has the later second factors", statements, (ACCOUNTS, "factor.reset", name))
-        if (links := now["sso_accounts"].get(key, [])) != then["sso_accounts"].get(key, []):
-            statements = [("delete from sso_accounts where user_id = $1", number)]
-            statements += [(_LINK, number, *values) for values in links]
-            statements += [(_SET_HASH, number, later_users[key]["password_hash"])]
-            way = "single sign-on, and no password" if links else "the later password, and no single sign-on"
+        yield from _of_link(
+            user, later_users[key], then["sso_accounts"].get(key, []), now["sso_accounts"].get(key, [])
+        )
+
+
+def _of_link(user: Row, later: Row, then: Values, now: Values) -> Iterator[Step]:
+    """``then`` and ``now``: at most one row each, of issuer, subject, groups and refresh token."""
+    name, number = user["name"], int(user["id"])
+    if then != now:
+        statements: list[Statement] = [("delete from sso_accounts where user_id = $1", number)]
+        statements += [(_LINK, number, *values) for values in now]
+        if [values[:2] for values in then] == [values[:2] for values in now]:
+            yield Step("", [(_FOLLOW, number, *now[0][2:])])  # the older token may be used up
+        else:
+            way = "single sign-on, and no password" if now else "the later password, and no single sign-on"
+            statements += [(_SET_HASH, number, later["password_hash"])]
             yield Step(f"{name} has {way}", statements, (ACCOUNTS, "password.reset", name))
+    if later["suspended_at"] and not user["suspended_at"]:
+        statement = ("update users set suspended_at = now() where id = $1", number)
+        yield Step(f"suspended the user {name}", [statement], (ACCOUNTS, "sso.suspend", name))
 
 
 def _identities(table: str, rows: dict[str, dict[str, Values]], user: str) -> Values:

@@ -134,6 +134,21 @@ async def test_an_old_sign_in_changes_no_factor_and_cannot_make_itself_fresh(aut
     assert await auth.sql("select count(*) from recovery_codes") == 0
 
 
+async def test_a_sign_in_becomes_fresh_only_by_a_new_one_of_its_device_and_keeps_its_tokens(auth):
+    ann = await auth.sign_up()
+    await age(auth)
+    copy = (await ann.do("POST", "/v1/devices", name="laptop"))["access_token"]
+    await ann.do("POST", "/v1/proof", access_token=copy)
+    for other in (ann, await auth.sign_up("bob")):
+        assert (await ann.ask("POST", "/v1/proof", access_token=other.access)).status_code == 403
+    assert not (await ann.get("/v1/factors"))["is_proved"]
+    fresh = await auth.log_in()
+    await ann.do("POST", "/v1/proof", access_token=fresh.access)
+    assert (await ann.get("/v1/factors"))["is_proved"]
+    assert not await fresh.is_in()
+    assert (await auth.post("/v1/refresh", refresh_token=ann.refresh)).status_code == 200
+
+
 async def test_an_account_without_a_factor_needs_no_proof_for_an_app(auth):
     ann = await auth.sign_up()
     await age(auth)

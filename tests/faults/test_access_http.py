@@ -78,6 +78,7 @@ ROWS = {
         ("PATCH", "/v1/grants/{grant}"): ACCESS,
         ("POST", "/v1/links"): ACCESS,
         ("POST", "/v1/logout/others"): ACCESS,
+        ("POST", "/v1/proof"): ACCESS,
         ("POST", "/v1/devices/waiting"): ACCESS,
         ("GET", "/v1/factors"): ACCESS,
         ("POST", "/v1/factors/recovery-codes"): ACCESS,

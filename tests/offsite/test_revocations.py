@@ -19,7 +19,7 @@ NEW_PASSWORD = "a new and long password"
 PASSKEY = """insert into auth.passkeys (user_id, name, credential, public_key, sign_count)
 select id, 'key', $2, '\\x005c', 1 from auth.users where name = $1"""
 LINK = """with linked as (update auth.users set password_hash = '' where name = $1 returning id)
-insert into auth.sso_accounts (user_id, issuer, subject) select id, 'https://id.invalid', '1' from linked"""
+insert into auth.sso_accounts (user_id, issuer, subject) select id, 'https://id.invalid', $1 from linked"""
 
 
 def status(cluster, path, **body):
@@ -63,6 +63,8 @@ def give_rights(cluster):
         "recovery_codes"
     ]
     cluster.sql(PASSKEY, told.careful.name, b"stolen")
+    told.gone = Sharer(cluster, "gone")
+    cluster.sql(LINK, told.gone.name)
     cluster.sql(
         "insert into auth.member_groups (space_id, name, role) values ($1, 'staff', 'editor')", told.team
     )
@@ -92,6 +94,8 @@ def revoke(told):
     told.cluster.sql(PASSKEY, told.careful.name, b"new")
     told.new_codes = told.careful.ask("POST", "/v1/factors/recovery-codes")["recovery_codes"]
     told.cluster.sql(LINK, told.linked.name)
+    told.cluster.sql("update auth.users set suspended_at = now() where name = $1", told.gone.name)
+    told.cluster.sql("update auth.sso_accounts set groups = $1, refresh_token = 'newer'", ['a "b", c'])
     ann.end(f"/v1/spaces/{told.team}/groups?group=staff")
 
 
@@ -119,6 +123,11 @@ def assert_revoked(told):
     assert [signs_in(user) for user in users] == [True, True, False, False, False]
     assert signs_in(told.lowered, NEW_PASSWORD)
     assert not signs_in(told.linked)
+    assert [row[0] for row in cluster.sql("select name from auth.users where suspended_at is not null")] == [
+        told.gone.name
+    ]
+    linked = cluster.sql("select groups, refresh_token from auth.sso_accounts")
+    assert list(map(tuple, linked)) == [(['a "b", c'], "newer")] * 2
     codes = (told.old_codes.pop(), told.new_codes.pop())
     assert [status(cluster, "/v1/login", **told.careful._known, code=code) for code in codes] == [401, 200]
     assert list(map(tuple, cluster.sql("select credential, public_key from auth.passkeys"))) == [

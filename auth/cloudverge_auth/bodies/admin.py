@@ -24,6 +24,7 @@ class UserOut(BaseModel):
     created_at: datetime
     spaces: int
     restorable_until: datetime | None
+    suspended: bool = False
 
 
 class HandoverOut(BaseModel):

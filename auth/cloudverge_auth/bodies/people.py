@@ -53,6 +53,12 @@ class PasswordChange(Body):
     new: Password
 
 
+class Proof(Body):
+    """The access token of a new sign-in of the same device."""
+
+    access_token: Annotated[SecretStr, Field(max_length=4096)]
+
+
 class Claim(Body):
     """An administrator's invitation."""
 

@@ -32,6 +32,7 @@ def _user(user: User) -> bodies.UserOut:
         created_at=user.created_at,
         spaces=user.spaces,
         restorable_until=user.restorable_until,
+        suspended=user.suspended,
     )
 
 

@@ -2,12 +2,13 @@
 
 from fastapi import APIRouter, Request
 
-from cloudverge_auth import devices
+from cloudverge_auth import devices, signins
 from cloudverge_auth.bodies import people as bodies
 from cloudverge_auth.bodies.fields import Fine, PathId
 from cloudverge_auth.routes.entry import signed_in
 from cloudverge_auth.routes.requests import caller_of_request, refusals
 from cloudverge_auth.services import Services
+from cloudverge_auth.tokens import verify_access
 from cloudverge_protocol.ids import DeviceId
 
 
@@ -38,6 +39,16 @@ def make_device_routes(services: Services) -> APIRouter:
             services.pool, caller_of_request(request), body.name, is_app=body.is_app
         )
         return signed_in(services, added)
+
+    @router.post("/v1/proof", responses=refusals(403))
+    async def prove(request: Request, body: bodies.Proof) -> Fine:
+        """Make this sign-in as fresh as a new one, which ends."""
+        token = body.access_token.get_secret_value()
+        fresh = verify_access(services.keys.ring, token, services.ids.cluster, services.now_s())
+        await signins.take_proof(
+            services.pool, caller_of_request(request), await signins.caller_of(services.pool, fresh)
+        )
+        return Fine()
 
     @router.delete("/v1/devices/{device}", responses=refusals(404))
     async def revoke_device(request: Request, device: PathId) -> Fine:

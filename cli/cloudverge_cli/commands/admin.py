@@ -178,7 +178,7 @@ def _standing_of(account: UserAccount) -> str:
     told = ["administrator"] if account.admin else []
     if account.restorable_until:
         return ", ".join([*told, f"deleted, can be restored until {show_when(account.restorable_until)}"])
-    return ", ".join(told + (["disabled"] if account.disabled else []))
+    return ", ".join(told + (["disabled"] if account.disabled else ["suspended"] * account.suspended))
 
 
 @users.command("create")

@@ -145,6 +145,8 @@ def refresh(
         found = await people.refresh_sso(user_of(name) or None)
         none = "the refresh of all accounts begins within a minute: cv admin sso show has the results"
         show(found, _COLUMNS, as_json=as_json, none=none)
+        if any(each.suspended for each in found):
+            say(f"only a sign-in of {found[0].user} at the provider ends the suspension")
         if any(each.trouble and not each.suspended for each in found):
             raise Refused(Code.INVALID, f"{found[0].user} was not refreshed: {found[0].trouble}")
 

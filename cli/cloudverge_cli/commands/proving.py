@@ -44,11 +44,12 @@ async def by_password(
     except Denied as error:
         if not error.message.startswith((NEEDS_CODE, NEEDS_ENROLMENT)):
             raise
-        is_new = error.message.startswith(NEEDS_ENROLMENT)
+        is_new, has_app = error.message.startswith(NEEDS_ENROLMENT), "passkey" not in error.message
     if not is_new:
-        return await asking(
-            "code of your authenticator app, or recovery code", with_code, from_stdin=from_stdin
-        )
+        if not has_app:
+            say("to use your passkey, run cv login --browser")
+        what = "code of your authenticator app, or recovery code" if has_app else "recovery code"
+        return await asking(what, with_code, from_stdin=from_stdin)
     say(f"{NEEDS_ENROLMENT}.")
     show_offer(await entrance.offer(user, password))
     tokens = await asking("code of the app", with_code, from_stdin=from_stdin)
@@ -117,7 +118,7 @@ async def proved(people: People, action: Callable[[], Awaitable[T]], *, from_std
     who, kept, sign_in = await people.whoami(), await people.sign_in.kept(), people.sign_in
 
     async def again(password: str) -> None:
-        await sign_in.again(
+        await people.prove(
             await by_password(sign_in.entrance, who.user, password, who.device, from_stdin=from_stdin)
         )
 

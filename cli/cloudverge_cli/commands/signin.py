@@ -94,6 +94,7 @@ def signup(
         except Denied as error:
             if not error.message.startswith(NEEDS_ENROLMENT):
                 raise
+            say(f"the account {sign_in.user} is created; if you stop here, cv login goes on")
             await _with_password(sign_in, password, from_stdin=password_stdin)
 
     typer.echo(f"signed up at {_enter(wish_of(server, cluster, user), ca, fingerprint, device, sign_up)}")

@@ -186,6 +186,10 @@ def add_member(
         found = await people.space(name)
         await people.add_member(found.id, who, role.value)
         typer.echo(f"{who} is {role.value} of {found.name}: cvmount --space {found.id} DIR mounts it there")
+        if (group := group_in(who)) and all(each.group != group for each in await people.members(found.id)):
+            say(
+                f"this adds nobody yet: its users join when they have signed in. Check the spelling of {group}"
+            )
 
     run(wish_of(server, cluster, user), ask)
 

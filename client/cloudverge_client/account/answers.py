@@ -257,6 +257,7 @@ class UserAccount(msgspec.Struct, frozen=True):
     created_at: Moment = None
     spaces: object = None
     restorable_until: Moment = None  # of a deleted user
+    suspended: bool = False  # by the sign-in provider
 
 
 class Handover(msgspec.Struct, frozen=True):

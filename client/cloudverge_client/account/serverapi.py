@@ -73,6 +73,10 @@ class People(MetaRoutes):
         """``leave``: the device ends, too."""
         await self._ask("POST", "/v1/logout", a.Fine, leave=leave or None)
 
+    async def prove(self, fresh: Tokens) -> None:
+        """Make this sign-in as fresh as a new one of the same device."""
+        await self._ask("POST", "/v1/proof", a.Fine, {"access_token": fresh.access_token})
+
     async def log_out_others(self) -> None:
         await self._ask("POST", "/v1/logout/others", a.Fine)
 

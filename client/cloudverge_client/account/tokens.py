@@ -116,11 +116,6 @@ class SignIn:
         async with self._file_lock():
             await self._keep(self._new, tokens)
 
-    async def again(self, tokens: Tokens) -> None:
-        """The same for a user who is signed in already. A random password stays: nobody else knows it."""
-        async with self._file_lock():
-            await self._keep(await self.kept() or self._new, tokens)
-
     async def asked(self, action: Callable[[str], Awaitable[T]]) -> T:
         """The result of ``action`` with an access token. If auth refuses the token, it is renewed once."""
         try:

@@ -6,6 +6,7 @@ A browser that is signed in can sign in again, to show that its user is still th
 import re
 import secrets
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 from urllib.parse import urlencode
 
@@ -64,11 +65,8 @@ class Entering:
     async def methods(self, request: Request) -> Methods:
         """What to offer beside the password. The form appears also while auth is away."""
         with trio.move_on_after(METHODS_WITHIN_S):
-            try:
-                found = await self.entrance(request).methods()
-            except CloudVergeError:
-                return Methods()
-            return found if found.passkeys == own_address(request) else Methods(found.sso)
+            with suppress(CloudVergeError):
+                return await self.entrance(request).methods()
         return Methods()
 
     async def form(self, request: Request, status: int = 200, **values: object) -> Response:
@@ -84,6 +82,7 @@ class Entering:
             "has_sso": current is not None and (await current[0].people.factors()).has_sso,
             "offers_separate": False,
             "methods": await self.methods(request),
+            "address": own_address(request),
         }
         return self.pages.public("entry.html", status, **(known | values))
 
@@ -102,7 +101,7 @@ class Entering:
             )
             response.headers["cache-control"] = "no-store"
         if current and current[1].user == tokens.user:
-            await current[0].people.sign_in.by_tokens(tokens)
+            await current[0].people.prove(tokens)
             return response
         return await self.enter(request, await self.devices.adopt(tokens.user, tokens, BROWSER), response)
 

@@ -15,7 +15,7 @@ from cloudverge_web.pages.entering import Entering, proof_url
 from cloudverge_web.pages.forms import form_of, outdated
 from cloudverge_web.pages.methods import bind
 from cloudverge_web.pages.rendering import Pages, notice_in, notice_url, qr_code
-from cloudverge_web.visits import visit_of
+from cloudverge_web.visits import own_address, visit_of
 
 HERE = "/security"
 
@@ -35,6 +35,7 @@ def make_security_routes(entering: Entering) -> APIRouter:
             "security.html",
             factors=factors,
             methods=methods,
+            address=own_address(request),
             proof=proof_url(HERE),
             **notice_in(request),
         )
