@@ -8,7 +8,8 @@ even with several spaces of the same owner.
 
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from cloudverge_auth.tokens import Identity
@@ -21,13 +22,13 @@ from cloudverge_metaserver.access.admission import (
     sharer_of,
 )
 from cloudverge_metaserver.access.tickets import TicketDesk, life_left_s
-from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES, Placement, place_chunk
+from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES, Placement, ServerState, place_chunk
 from cloudverge_metaserver.chunks.rangetickets import RangeTickets
 from cloudverge_metaserver.chunks.rows import chunk_places
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
-from cloudverge_protocol.errors import Code, NoRoom, ProtocolFault
+from cloudverge_protocol.errors import Code, NoRoom, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import CHUNK_BYTES, ID_MAX, ChunkId, Epoch, ServerId
 from cloudverge_protocol.messages import (
     ChunkAllocate,
@@ -46,6 +47,7 @@ LOCATE_MAX: Final = 10_000
 SERVERS_MAX: Final = 1_000
 OVER_QUOTA_BYTES: Final = 2 * CHUNK_BYTES
 FREED_AFTER_S: Final = 1.0
+FEW_SERVERS: Final = 8  # reading them all costs no more than reading some
 FIRST_EPOCH: Final = Epoch(1)
 
 _HELD: Final = """
@@ -135,6 +137,10 @@ async def _held(connection: Connection, admitted: Admitted) -> _Held:
     return _Held(*held)
 
 
+def _sites(placement: Placement) -> set[tuple[ServerId, str, str, str]]:
+    return {(each.server, each.host, each.rack, each.disk) for each in placement.servers}
+
+
 class Chunks:
     """The handlers."""
 
@@ -187,15 +193,29 @@ class Chunks:
         )
         if most < CHUNK_AT_LEAST_BYTES:
             raise NoRoom(Code.QUOTA, f"the quota of {admitted.quota_bytes} bytes is used up")
-        servers = [row.state for row in await self._servers.snapshot(connection)]
         try:
-            placement = place_chunk(servers, admitted.replicas, avoid, random.random, most)
+            placement = await self._place(
+                connection,
+                lambda servers: place_chunk(servers, admitted.replicas, avoid, random.random, most),
+            )
         except NoRoom as error:
             is_freeing = self.free_space() or self._servers.will_report_more()
             if is_freeing or await connection.fetchval(_FREEABLE, admitted.space, admitted.session):
                 error.retry_after_s = FREED_AFTER_S
             raise
         return await self._grant(connection, identity, admitted, placement)
+
+    async def _place(
+        self, connection: Connection, among: Callable[[Sequence[ServerState]], Placement]
+    ) -> Placement:
+        """Choose by the recent state of all servers, and read only the chosen ones. If they have changed, read all."""
+        if len(recent := self._servers.recent()) > FEW_SERVERS:
+            with suppress(NoRoom, Unavailable):
+                guess = among(recent)
+                found = among(await self._servers.reread(connection, guess.servers))
+                if found.limit >= guess.limit and _sites(found) == _sites(guess):
+                    return found
+        return among([row.state for row in await self._servers.snapshot(connection)])
 
     async def _grant(
         self, connection: Connection, identity: Identity, admitted: Admitted, placement: Placement

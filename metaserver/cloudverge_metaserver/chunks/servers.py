@@ -38,6 +38,7 @@ FULL_SHARE: Final = 0.15  # of its size that a server needs free, to have room f
 WAIT_WHILE_FREEING_S: Final = 60.0
 GIVE_WAY_ANYWAY_S: Final = 15.0
 LOST_AFTER_S: Final = 300.0  # a server that was restarted or updated comes back sooner
+RECENT_S: Final = 10.0  # background jobs read all servers more often
 _log = structlog.get_logger("cloudverge.metaserver")
 _NOT_REGISTERED: Final = "this chunkserver is not registered: register it first"
 _REGISTER: Final = """
@@ -82,8 +83,9 @@ _SNAPSHOT: Final = """
             coalesce(sum(c.limit_bytes) filter (where c.created_at > s.last_seen), 0)::bigint as promised
         from meta.replicas r join meta.chunks c on c.chunk = r.chunk
         where r.server + 0 = s.server and r.state = 1
-    ) o where s.removed_at is null order by s.server
+    ) o where s.removed_at is null {} order by s.server
 """
+_OF_ALL, _OF_SOME = _SNAPSHOT.format(""), _SNAPSHOT.format("and s.server = any($1::bigint[])")
 
 
 def is_silent(unheard_s: float, steady_s: float) -> bool:
@@ -161,6 +163,7 @@ class Servers:
         self._receipt_keys: dict[ServerId, bytes] = {}  # they never change
         self._clocks: dict[ServerId, float] = {}  # of those that have reported to this process
         self._beating: set[ServerId] = set()  # have sent this process a heartbeat since they registered
+        self._recent: tuple[float, Sequence[ServerState]] = (0.0, ())
         self.copies_changed: Callable[[], None] = lambda: None  # called when a space keeps another number
 
     def admit(self, server: ServerId, clock_ahead_s: float = 0.0) -> None:
@@ -220,6 +223,7 @@ class Servers:
                 Code.FORBIDDEN, "a chunkserver with this uuid is registered under another receipt key"
             )
         self._beating.discard(server)
+        self._recent = (0.0, ())
         return ServerId(server)
 
     async def check_heartbeat(self, server: ServerId, body: bytes, proof: str) -> None:
@@ -297,8 +301,24 @@ class Servers:
 
     async def snapshot(self, connection: Connection) -> list[ServerRow]:
         """All servers, read through this connection."""
+        rows = self._rows(await connection.fetch(_OF_ALL))
+        self._recent = time.monotonic(), [row.state for row in rows]
+        return rows
+
+    def recent(self) -> Sequence[ServerState]:
+        """All servers as they were some seconds ago; none if that is not known."""
+        at_s, states = self._recent
+        return states if time.monotonic() < at_s + RECENT_S else ()
+
+    async def reread(self, connection: Connection, some: Sequence[ServerState]) -> list[ServerState]:
+        """The present state of some recent servers. Those that share their disks are read, too, for their claims."""
+        wanted, disks = {each.server for each in some}, {each.disk for each in some} - {""}
+        sharing = {each.server for each in self._recent[1] if each.disk in disks}
+        rows = self._rows(await connection.fetch(_OF_SOME, list(wanted | sharing)))
+        return [row.state for row in rows if row.state.server in wanted]
+
+    def _rows(self, records: Sequence[asyncpg.Record]) -> list[ServerRow]:
         steady_s = time.monotonic() - self._database.steady_since_s
-        records = await connection.fetch(_SNAPSHOT)
         free = shares([_room(record, steady_s) for record in records])
         return [
             self._row(record, steady_s, free_bytes) for record, free_bytes in zip(records, free, strict=True)
