@@ -3,10 +3,12 @@
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 from cloudverge_client.api.contenttags import NO_SHORT_TAGS, ContentTags, Cutoff
 from cloudverge_client.api.files import Files
 from cloudverge_client.api.upload import NewFile
+from cloudverge_client.space.revoked import Eviction
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.operations import CloneRange, Setattr
 from cloudverge_web.cutoffs import Cutoffs
@@ -18,7 +20,7 @@ mounts = test_two_browsers.mounts
 
 @pytest.fixture
 def files(mounts):
-    return Files(SimpleNamespace(vfs=mounts.vfs), 1)
+    return Files(SimpleNamespace(eviction=Eviction(), vfs=mounts.vfs), 1)
 
 
 async def save(files, data):
@@ -57,3 +59,19 @@ async def test_the_cutoff_for_old_tags_does_not_move_with_a_restart(tmp_path):
     assert await Cutoffs(tmp_path / "old", was_used=True).of(1, 20) == first
     for was_used in (False, True):
         assert await Cutoffs(tmp_path / "new", was_used=was_used).of(1, 10) == NO_SHORT_TAGS
+
+
+async def test_a_save_that_waits_for_the_servers_ends_with_the_right(mounts, files, monkeypatch):
+    eviction = files.space.eviction
+
+    async def lose_the_right(*_):
+        eviction.reason = "your right has ended"
+        for scope in eviction._waiting:
+            scope.cancel()
+        assert eviction._waiting, "it would wait for a sender that has stopped"
+        await trio.sleep_forever()
+
+    root = await files.find(())
+    monkeypatch.setattr(files.fs.core, "fsync", lose_the_right)
+    with pytest.raises(CloudVergeError, match="your right has ended"):
+        await files.store(root)

@@ -8,6 +8,7 @@ import trio
 
 from cloudverge_client.api.files import Files
 from cloudverge_client.api.upload import NewFile
+from cloudverge_client.space.revoked import Eviction
 from tests.client.conftest import Mounts
 
 pytestmark = pytest.mark.trio
@@ -27,7 +28,9 @@ async def mounts(tmp_path) -> AsyncIterator[Mounts]:
 @pytest.fixture
 def files(mounts) -> Files:
     """The same as the web server uses it for a guest, who has no trash."""
-    return Files(SimpleNamespace(vfs=mounts.vfs, session=SimpleNamespace(confined=True)), 1)
+    return Files(
+        SimpleNamespace(eviction=Eviction(), vfs=mounts.vfs, session=SimpleNamespace(confined=True)), 1
+    )
 
 
 async def test_two_uploads_with_one_name_both_succeed(mounts, files):

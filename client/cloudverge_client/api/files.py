@@ -356,8 +356,15 @@ class Files:
         return await self.fs.setattr(inode.ino, SetattrRequest(mtime_ns=mtime_ns), caller_in(inode))
 
     async def store(self, inode: Inode) -> None:
-        """Wait until all changes of a file or folder, and of all names, are on the servers."""
-        await self.fs.core.fsync(inode.ino)
+        """Wait until all changes of a file or folder, and of all names, are on the servers.
+
+        Raises Denied as soon as the right ends, because nothing is sent any more.
+        """
+        await self.space.eviction.unless_lost(lambda: self.fs.core.fsync(inode.ino))
+
+    async def store_open(self, fh: int) -> None:
+        """The same for an open file."""
+        await self.space.eviction.unless_lost(lambda: self.fs.fsync(fh, False))
 
 
 def caller_in(inode: Inode) -> Caller:

@@ -102,7 +102,7 @@ class NewFile:
     async def store(self) -> None:
         """Wait until all bytes are on the servers."""
         await self.settle()
-        await self._files.fs.fsync(self.fh, False)
+        await self._files.store_open(self.fh)
 
     async def read(self, offset: int) -> bytes:
         """Some of the settled bytes; none at the end."""
@@ -145,7 +145,7 @@ class NewFile:
 
         stored = await files.fs.core.change(attempt)
         await files.store(stored)
-        await files.fs.fsync(self.fh, False)
+        await files.store_open(self.fh)
         await self.close()
         return stored
 
