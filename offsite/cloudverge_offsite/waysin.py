@@ -40,10 +40,11 @@ def steps_for(restored: Rights, witnesses: Sequence[Witness]) -> Iterator[Step]:
             yield Step("NOT restored: second factors and single sign-on, which this backup's version lacks")
         else:
             yield from steps
+    spaces = restored.by_id("spaces")
     for group in restored.tables["auth.member_groups"]:
         witness = next((each for each in newest if each.continues(group["space_id"])), None)
         if witness is not None:
-            yield from _of_group(group, witness.rights, restored.by_id("spaces")[group["space_id"]]["name"])
+            yield from _of_group(group, witness.rights, spaces[group["space_id"]]["name"])
 
 
 def _of_rules(restored: Rights, later: Rights) -> Iterator[Step]:
@@ -89,15 +90,16 @@ def _of_users(restored: Rights, later: Rights) -> Iterator[Step]:
 def _of_link(user: Row, later: Row, then: Values, now: Values) -> Iterator[Step]:
     """``then`` and ``now``: at most one row each, of issuer, subject, groups and refresh token."""
     name, number = user["name"], int(user["id"])
-    if then != now:
-        statements: list[Statement] = [("delete from sso_accounts where user_id = $1", number)]
-        statements += [(_LINK, number, *values) for values in now]
-        if [values[:2] for values in then] == [values[:2] for values in now]:
-            yield Step("", [(_FOLLOW, number, *now[0][2:])])  # the older token may be used up
-        else:
-            way = "single sign-on, and no password" if now else "the later password, and no single sign-on"
-            statements += [(_SET_HASH, number, later["password_hash"])]
-            yield Step(f"{name} has {way}", statements, (ACCOUNTS, "password.reset", name))
+    if [values[:2] for values in then] != [values[:2] for values in now]:
+        statements: list[Statement] = [
+            ("delete from sso_accounts where user_id = $1", number),
+            *((_LINK, number, *values) for values in now),
+            (_SET_HASH, number, later["password_hash"]),
+        ]
+        way = "single sign-on, and no password" if now else "the later password, and no single sign-on"
+        yield Step(f"{name} has {way}", statements, (ACCOUNTS, "password.reset", name))
+    elif then != now:
+        yield Step("", [(_FOLLOW, number, *now[0][2:])])  # the older token may be used up
     if later["suspended_at"] and not user["suspended_at"]:
         statement = ("update users set suspended_at = now() where id = $1", number)
         yield Step(f"suspended the user {name}", [statement], (ACCOUNTS, "sso.suspend", name))

@@ -127,10 +127,10 @@ class AuthClient(JsonHttp):
             "POST", "/v1/signup", Tokens, body=body | ({"invite": invite} if invite else {})
         )
 
-    async def sign_in(self, user: str, password: str, device: str, code: str = "") -> Tokens:
-        """Sign in. ``code``: of a second factor."""
+    async def sign_in(self, user: str, password: str, device: str) -> Tokens:
+        """Sign in."""
         body: dict[str, object] = {"user": user, "password": password, "device": device}
-        return await self.ask("POST", "/v1/login", Tokens, body=body | ({"code": code} if code else {}))
+        return await self.ask("POST", "/v1/login", Tokens, body=body)
 
     async def refresh(self, refresh_token: str, next_token: str) -> Tokens:
         """New tokens for a signed-in device. Afterwards, ``refresh_token`` only serves to repeat this request."""
