@@ -9,5 +9,5 @@ Reading order:
 5. ``rights``, ``service``: tickets and requests; ``connections``, ``forwarding``: the next server of a chain
 6. ``replicas``, ``fetching``: requests of the metaserver: seal, verify, delete, copy; ``cleaning``
 7. ``settings``, ``datafolder``, ``registration``, ``clock``, ``scrub``, ``app``, ``server``, ``__main__``: the process
-8. ``join`` (``cv join``), ``enrolment``, ``nodefolder``, ``nodeuser``: a storage node on another machine
+8. ``join`` (``cv join``), ``enrolment``, ``nodefolder``, ``nodeuser``, ``metaservernode``: a node on another machine
 """

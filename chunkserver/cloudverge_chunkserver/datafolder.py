@@ -98,6 +98,12 @@ def check_unused(folder: Path) -> None:
         os.close(_locked(folder / "lock"))
 
 
+def keep_locked(folder: Path) -> None:
+    """Lock a data folder until this process ends, like ``Home``. Raises Unavailable(BUSY)."""
+    folder.mkdir(mode=0o700, exist_ok=True)
+    _locked(folder / "lock")
+
+
 def _locked(path: Path) -> int:
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:

@@ -2,7 +2,8 @@
 
 The first call enrols the machine (``enrolment``) and stores the credentials (``nodefolder``). Later calls only start
 the chunkserver again, so the same command can be repeated. In the foreground, this process becomes the chunkserver,
-and systemd can restart it. In the background, it is started once and not watched.
+and systemd can restart it. In the background, it is started once and not watched. With ``--metaserver``, the node runs
+a metaserver instead (``metaservernode``).
 """
 
 import hashlib
@@ -11,6 +12,7 @@ import socket
 import subprocess
 import sys
 import time
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 from urllib.parse import urlsplit
@@ -21,7 +23,8 @@ import msgspec
 import platformdirs
 import typer
 
-from cloudverge_chunkserver.datafolder import check_unused
+from cloudverge_chunkserver import metaservernode
+from cloudverge_chunkserver.datafolder import check_unused, write_private
 from cloudverge_chunkserver.enrolment import enrol, fetch_authority
 from cloudverge_chunkserver.nodefolder import Node, NodeFolder, address_towards, free_port
 from cloudverge_chunkserver.nodeuser import Start, start_for
@@ -42,14 +45,24 @@ class Wanted(msgspec.Struct, frozen=True):
     fingerprint: str = ""
     listen: str = ""
     rack: str = ""
+    metaserver_code: str = ""
+
+
+_Fingerprint = Annotated[
+    str, typer.Option(metavar="HEX", help="SHA-256 fingerprint of the cluster's certificate authority.")
+]
+_MetaserverCode = Annotated[
+    str,
+    typer.Option(
+        "--metaserver", metavar="CODE", help="Run a metaserver instead of storing files: its one-time code."
+    ),
+]
 
 
 def join(
     url: Annotated[str, typer.Argument(metavar="URL", help="URL of the cluster.")] = "",
     code: Annotated[str, typer.Argument(metavar="CODE", help="One-time code.")] = "",
-    fingerprint: Annotated[
-        str, typer.Option(metavar="HEX", help="SHA-256 fingerprint of the cluster's certificate authority.")
-    ] = "",
+    fingerprint: _Fingerprint = "",
     folder: Annotated[
         Path | None,
         typer.Option(
@@ -76,17 +89,19 @@ def join(
     background: Annotated[
         bool, typer.Option("--background", help="Return when the server is running.")
     ] = False,
+    metaserver: _MetaserverCode = "",
 ) -> None:
     """Add this machine's disk to a cluster. There, cv add-node prints the whole command.
 
     Later, cv join without URL and CODE starts the storage node again. For systemd, use ExecStart=cv join.
     """
-    place = NodeFolder(folder.expanduser().absolute() if folder else default_folder())
+    usual = default_folder().with_name("cloudverge-metaserver") if metaserver else default_folder()
+    place = NodeFolder(folder.expanduser().absolute() if folder else usual)
     if (place.root / "settings.json").exists():
         raise Refused(
             Code.INVALID, f"{place.root} contains a cluster: choose another --dir for the storage node"
         )
-    node = settle(place, Wanted(url.rstrip("/"), code, fingerprint, listen, rack))
+    node = settle(place, Wanted(url.rstrip("/"), code, fingerprint, listen, rack, metaserver))
     if background:
         _run_in_background(place, node)
         return
@@ -97,7 +112,7 @@ def join(
 
 
 def _prepare(place: NodeFolder, node: Node) -> Start:
-    start = start_for(place, server_command(place, node))
+    start = start_for(place, server_command(place, node), is_metaserver=node.is_metaserver)
     if start.as_root:
         typer.echo(start.as_root, err=True)
     return start
@@ -105,10 +120,14 @@ def _prepare(place: NodeFolder, node: Node) -> Start:
 
 def _run_in_background(place: NodeFolder, node: Node) -> None:
     token = place.join_token.read_text().strip()  # while the server cannot put a link in its place
+    authority = place.authority.read_text()
     pid = _start(place, node)
     typer.echo(f"joined cluster {node.cluster}: process {pid} at {node.host}, {place.log}")
     typer.echo(f"to start it with this machine: cv autostart {place.root}")
-    if words := difference_in_words(_clock_ahead_s(place, node, token)):
+    if node.is_metaserver:
+        if trouble := metaservernode.trouble_of(node, authority, token):
+            typer.echo(trouble, err=True)
+    elif words := difference_in_words(_clock_ahead_s(place, node, token)):
         typer.echo(f"the clock of this machine {words}", err=True)
 
 
@@ -169,10 +188,20 @@ def _enrol(place: NodeFolder, wanted: Wanted, known: Node | None) -> Node:
         raise Denied(
             Code.FORBIDDEN, f"{place.root} belongs to another cluster: choose another --dir for this one"
         )
+    is_metaserver = bool(wanted.metaserver_code)
+    if known is not None and known.is_metaserver != is_metaserver:
+        raise Refused(Code.INVALID, f"{place.root} belongs to a {_noun(known)}: choose another --dir")
     host = wanted.listen or (known.host if known else address_towards(urlsplit(wanted.url).hostname or ""))
-    frame_port = known.frame_port if known else free_port(host)
-    port = known.port if known else free_port(host, taken=frame_port)
+    find_port = (
+        partial(free_port, host, usual=metaservernode.PORTS) if is_metaserver else partial(free_port, host)
+    )
+    frame_port = known.frame_port if known else find_port()
+    port = known.port if known else find_port(taken=frame_port)
     enrolled = enrol(wanted.url, authority, wanted.code, place.ensure_key(), host, socket.gethostname())
+    if is_metaserver:
+        secrets = metaservernode.fetch_secrets(enrolled, authority, wanted.metaserver_code)
+        write_private(place.dsn, secrets.dsn.encode())
+        enrolled = msgspec.structs.replace(enrolled, join_token=secrets.join_token)
     rack = wanted.rack or (known.rack if known else "")
     node = Node(
         enrolled.cluster,
@@ -183,9 +212,14 @@ def _enrol(place: NodeFolder, wanted: Wanted, known: Node | None) -> Node:
         frame_port,
         rack,
         _hash_of(wanted.code),
+        is_metaserver,
     )
     place.save(enrolled, authority, node)
     return node
+
+
+def _noun(node: Node) -> str:
+    return "metaserver" if node.is_metaserver else "storage node"
 
 
 def _hash_of(code: str) -> str:
@@ -194,6 +228,8 @@ def _hash_of(code: str) -> str:
 
 def server_command(place: NodeFolder, node: Node) -> list[str]:
     """The command that starts the chunkserver. It contains no secrets, only the names of their files."""
+    if node.is_metaserver:
+        return metaservernode.keeper_command(place)
     options = {
         "--data-dir": place.data,
         "--metaserver-url": node.metaserver_url,
@@ -228,11 +264,14 @@ def _start(place: NodeFolder, node: Node) -> int:
     while not place.ready.exists():
         if process.poll() is not None:
             last = (place.log.read_text(errors="replace").splitlines() or [""])[-1]
-            raise Unavailable(Code.UNAVAILABLE, f"the storage node stopped: {last} (log: {place.log})")
+            raise Unavailable(Code.UNAVAILABLE, f"the {_noun(node)} stopped: {last} (log: {place.log})")
         if time.monotonic() > give_up_at:
             process.terminate()
-            raise Unavailable(
-                Code.TIMEOUT, f"the metaserver has not accepted this storage node yet: see {place.log}"
+            why = (
+                "this metaserver has not started. It must reach the cluster's database"
+                if node.is_metaserver
+                else "the metaserver has not accepted this storage node yet"
             )
+            raise Unavailable(Code.TIMEOUT, f"{why}: see {place.log}")
         time.sleep(0.05)
     return process.pid

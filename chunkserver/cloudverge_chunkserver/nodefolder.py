@@ -2,7 +2,8 @@
 
 node.json    the cluster, its addresses, and our ports; written last, when the enrolment is complete
 ca.pem node.pem node.key join-token
-data/        the data folder of the chunkserver
+dsn          only for a metaserver, which also has the cluster's own join token
+data/        the data folder of the server
 """
 
 import errno
@@ -38,6 +39,7 @@ class Node(msgspec.Struct, frozen=True):
     rack: str = ""
     # Hash of the code that the node enrolled with. The same code may be given again; a new one enrols the node anew.
     code_hash: str = ""
+    is_metaserver: bool = False
 
 
 class NodeFolder:
@@ -50,9 +52,14 @@ class NodeFolder:
         self.certificate = root / "node.pem"
         self.key = root / "node.key"
         self.join_token = root / "join-token"
-        self.log = root / "chunkserver.log"
+        self.dsn = root / "dsn"
         self.ready = root / "ready.json"
         self._node = root / "node.json"
+
+    @property
+    def log(self) -> Path:
+        """The log of a server that runs in the background."""
+        return self.root / ("metaserver.log" if self.dsn.exists() else "chunkserver.log")
 
     def load(self) -> Node | None:
         """The stored enrolment; None before the first one."""
@@ -104,13 +111,13 @@ def address_towards(host: str) -> str:
         return str(probe.getsockname()[0])
 
 
-def free_port(host: str, taken: int = 0) -> int:
+def free_port(host: str, taken: int = 0, usual: tuple[int, int] = _FIXED_PORTS) -> int:
     """A free port, which is stored and used from then on. The first ones are fixed, for firewalls.
 
     On loopback, there is no firewall, and several nodes may search at the same time, so the port is random.
     """
     family, kind, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
-    fixed = [] if address[0] == "127.0.0.1" else list(range(*_FIXED_PORTS))
+    fixed = [] if address[0] == "127.0.0.1" else list(range(*usual))
     for port in (*fixed, *(random.SystemRandom().randint(*_PORTS) for _ in range(_TRIES))):
         with socket.socket(family, kind) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

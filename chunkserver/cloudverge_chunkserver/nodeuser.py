@@ -1,4 +1,7 @@
-"""Under root, a storage node runs as the user ``cloudverge-store``, which has the node's folder meanwhile."""
+"""Under root, a storage node runs as the user ``cloudverge-store``, which has the node's folder meanwhile.
+
+A metaserver runs as ``cloudverge``, so that a storage node on the same machine cannot read its secrets.
+"""
 
 import os
 from typing import NamedTuple
@@ -7,7 +10,7 @@ from cloudverge_chunkserver.nodefolder import NodeFolder
 from cloudverge_protocol.errors import Refused
 from cloudverge_wire.handover import OF_NODE, offer
 from cloudverge_wire.reach import able_user
-from cloudverge_wire.serviceusers import STORE
+from cloudverge_wire.serviceusers import CORE, STORE
 from cloudverge_wire.unprivileged import command_as, environment_for
 
 
@@ -19,14 +22,17 @@ class Start(NamedTuple):
     as_root: str = ""
 
 
-def start_for(place: NodeFolder, command: list[str]) -> Start:
+def start_for(place: NodeFolder, command: list[str], *, is_metaserver: bool = False) -> Start:
     """Call this last: afterwards the folder may belong to the server. Raises Unavailable."""
     if os.geteuid() != 0:
         return Start(command, dict(os.environ))
+    name, server, noun = (
+        (CORE, "metaserver", "metaserver") if is_metaserver else (STORE, "chunkserver", "storage node")
+    )
     try:
-        user = able_user(STORE, place.root.resolve().parent)
+        user = able_user(name, place.root.resolve().parent)
         offer(place.root, user)
     except Refused as obstacle:
         again = f"Then run cv down --dir {place.root} and cv join"
-        return Start(command, dict(os.environ), f"the storage node runs as root: {obstacle.message}. {again}")
-    return Start(command_as(user, place.root, OF_NODE, command), environment_for("chunkserver", os.environ))
+        return Start(command, dict(os.environ), f"the {noun} runs as root: {obstacle.message}. {again}")
+    return Start(command_as(user, place.root, OF_NODE, command), environment_for(server, os.environ))

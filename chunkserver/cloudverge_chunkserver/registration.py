@@ -31,6 +31,9 @@ log = structlog.get_logger("cloudverge.chunkserver.registration")
 
 HEARTBEAT_S: Final = 3.0
 HTTP_TIMEOUT_S: Final = 10.0
+HURRIED_TIMEOUT_S: Final = (
+    4.0  # if there are other metaservers: they must hear of us before we count as silent
+)
 PAUSE_MIN_S: Final = 0.1
 PAUSE_MAX_S: Final = 5.0
 Joined = Callable[[Membership, str, Mapping[int, str] | None, Mapping[int, int], list[int]], None]
@@ -74,6 +77,7 @@ class _Keys(msgspec.Struct, frozen=True):
     removed: list[int] = []  # chunkservers
     mark: Mark | None = None
     now_s: float = 0.0
+    metaservers: list[str] = []  # their URLs, if they are several
 
 
 class _Registered(_Keys, frozen=True, kw_only=True):
@@ -116,6 +120,7 @@ class Registration:
         self._joined = joined
         self._renewal = renewal
         self._hosts_version = ""  # of the list of hosts that the metaserver sent last
+        self._metaservers = [""]  # URLs, of which the first is in use; "": that of ``client``
         self._wake = asyncio.Event()
         self.registered = asyncio.Event()
 
@@ -133,6 +138,7 @@ class Registration:
             except (httpx.HTTPError, Unavailable, Denied, OSError, msgspec.DecodeError) as error:
                 wait_s = pause_s(failures, random.random())  # noqa: S311 - spreads retries, no secret
                 failures += 1
+                self._metaservers.append(self._metaservers.pop(0))
                 log.log(30 if failures == 3 else 10, "the metaserver cannot be reached", why=str(error))
             await self._sleep(wait_s)
 
@@ -146,7 +152,9 @@ class Registration:
 
     async def _post(self, path: str, body: bytes, **headers: str) -> httpx.Response:
         headers |= {"authorization": f"Bearer {self._join_token()}", "content-type": "application/json"}
-        response = await self._client.post(path, content=body, headers=headers)
+        url, *others = self._metaservers
+        timeout = HURRIED_TIMEOUT_S if others else self._client.timeout
+        response = await self._client.post(url + path, content=body, headers=headers, timeout=timeout)
         if response.status_code == 400 and b'"WRONG_CLUSTER"' in response.content:
             raise ProtocolFault(
                 Code.WRONG_CLUSTER,
@@ -232,4 +240,6 @@ class Registration:
         if news.now_s:
             self._clock.compare(sent_s, news.now_s, time.time())
         self._hosts_version = news.hosts_version
+        named = [url for url in news.metaservers if url != str(self._client.base_url).rstrip("/")]
+        self._metaservers = list(dict.fromkeys([self._metaservers[0], "", *named]))
         self._joined(member, news.server_ticket, news.hosts, news.epochs, news.removed)

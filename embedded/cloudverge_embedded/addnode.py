@@ -13,6 +13,7 @@ import typer
 from cloudverge_embedded.certificates import fingerprint
 from cloudverge_embedded.clusterfile import load_report
 from cloudverge_embedded.folder import Folder, chosen_folder
+from cloudverge_embedded.metaservers import metaserver_code
 from cloudverge_embedded.operatorclient import ask
 from cloudverge_embedded.settings import Settings
 from cloudverge_protocol.errors import Code, Refused, Unavailable
@@ -27,9 +28,14 @@ def add_node(
         Path | None,
         typer.Option("--dir", metavar="DIR", help="The cluster's folder.", show_default="your data folder"),
     ] = None,
+    metaserver: Annotated[
+        bool, typer.Option("--metaserver", help="The other machine shall run a metaserver, not store files.")
+    ] = False,
 ) -> None:
     """Print the command that adds another machine's disk to this cluster. It works once, for 30 minutes."""
-    typer.echo(join_line(chosen_folder(folder)))
+    place = chosen_folder(folder)
+    line = join_line(place)
+    typer.echo(f"{line} --metaserver {metaserver_code(place)}" if metaserver else line)
 
 
 def join_line(folder: Folder) -> str:

@@ -122,7 +122,7 @@ def check_free(folder: Folder) -> None:
     if node is not None:
         raise Refused(
             Code.INVALID,
-            f"{folder.root} is the folder of a storage node of the cluster at {node.auth_url}. Start the node with "
+            f"{folder.root} is the folder of a {node.noun} of the cluster at {node.auth_url}. Start the node with "
             f"cv join --dir {folder.root}, or choose another folder for a cluster",
         )
     if strangers := folder.strangers():

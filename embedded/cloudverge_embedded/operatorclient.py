@@ -70,6 +70,11 @@ class RunningCluster:
         return ask(self._folder, method, f"{self._report['auth_url']}/v1/{path}", reply, body)
 
     @property
+    def settings(self) -> Settings:
+        """Those of ``cv up``."""
+        return self._settings
+
+    @property
     def own_servers(self) -> dict[str, str]:
         """The names of the servers on this machine, by their frame addresses."""
         found = {name: self._settings.frames(name) for name in self._settings.ports}

@@ -11,7 +11,15 @@ from pathlib import Path
 
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.postgresuser import Account
-from cloudverge_embedded.settings import FRONT, LINKS, LOOPBACK, WEB, Settings, chunkserver_names
+from cloudverge_embedded.settings import (
+    FRONT,
+    LINKS,
+    LOOPBACK,
+    WEB,
+    Settings,
+    chunkserver_names,
+    metaserver_names,
+)
 
 POSTGRES = "postgres"
 DATABASE = "database"
@@ -84,6 +92,9 @@ def server_plan(folder: Folder, settings: Settings, python: str) -> list[ChildSp
         needs,
     )
     servers = [_auth(folder, settings, python), _metaserver(folder, settings, python)]
+    servers += [
+        _further_metaserver(folder, settings, python, name) for name in metaserver_names(settings)[1:]
+    ]
     servers += [_web(folder, settings, python)] if settings.web else []
     return [
         database,
@@ -111,10 +122,7 @@ def _auth(folder: Folder, settings: Settings, python: str) -> ChildSpec:
 
 def _metaserver(folder: Folder, settings: Settings, python: str) -> ChildSpec:
     options = (
-        "--dsn-file", str(folder.dsn_file("meta")),
-        "--auth-url", settings.url(AUTH),
-        "--join-token-file", str(folder.join_token),
-        "--mark-file", str(folder.home_of(METASERVER) / "mark.json"),
+        *_metaserver_flags(folder, settings, METASERVER),
         "--replicas", str(settings.replicas),
         *(("--retention", settings.retention) if settings.retention else ()),
         *(("--links-port", str(settings.ports[LINKS])) if settings.has_links_port else ()),
@@ -124,6 +132,23 @@ def _metaserver(folder: Folder, settings: Settings, python: str) -> ChildSpec:
     return _server(
         folder, settings, METASERVER, (python, "-P", "-m", "cloudverge_metaserver", *options), (AUTH,)
     )
+
+
+def _further_metaserver(folder: Folder, settings: Settings, python: str, name: str) -> ChildSpec:
+    """It takes the other settings from the first one, through the database."""
+    options = ("--name", name, *_metaserver_flags(folder, settings, name))
+    return _server(
+        folder, settings, name, (python, "-P", "-m", "cloudverge_metaserver", *options), (METASERVER,)
+    )
+
+
+def _metaserver_flags(folder: Folder, settings: Settings, name: str) -> tuple[str, ...]:
+    return (
+        "--dsn-file", str(folder.dsn_file("meta")),
+        "--auth-url", settings.url(AUTH),
+        "--join-token-file", str(folder.join_token),
+        "--mark-file", str(folder.home_of(name) / "mark.json"),
+    )  # fmt: skip
 
 
 def _web(folder: Folder, settings: Settings, python: str) -> ChildSpec:

@@ -31,11 +31,13 @@ from cloudverge_protocol.errors import Code, Unavailable
 
 _INITDB_LIMIT_S = 120
 _EVICT_GRACE_S = 10.0
+_CONNECTIONS = 100  # a change restarts PostgreSQL, so this lasts for four metaservers
+_OF_METASERVER = 15
+_OF_OTHERS = 40
 
 _CONFIGURATION = {
     "listen_addresses": LOOPBACK,
     "unix_socket_directories": "",
-    "max_connections": "100",
     "password_encryption": "scram-sha-256",
     "shared_buffers": "96MB",
     "dynamic_shared_memory_type": "mmap",  # systemd-logind empties a user's part of /dev/shm at the last logout
@@ -58,11 +60,15 @@ _CONFIGURATION = {
 }
 
 
-def postgres_spec(folder: Folder, port: int, binaries: Binaries, account: Account | None) -> ChildSpec:
+def postgres_spec(
+    folder: Folder, port: int, binaries: Binaries, account: Account | None, metaservers: int = 1
+) -> ChildSpec:
     """How to start the server."""
     direct = account is None or can_reach(folder.postgres, account)
     data = str(folder.postgres_data) if direct else f"{PASSED_FOLDER}/{folder.postgres_data.name}"
-    settings = (part for key, value in _CONFIGURATION.items() for part in ("-c", f"{key}={value}"))
+    connections = max(_CONNECTIONS, _OF_OTHERS + _OF_METASERVER * metaservers)
+    configuration = _CONFIGURATION | {"max_connections": str(connections)}
+    settings = (part for key, value in configuration.items() for part in ("-c", f"{key}={value}"))
     return ChildSpec(
         POSTGRES,
         (binaries.program("postgres"), "-D", data, "-p", str(port), *settings),

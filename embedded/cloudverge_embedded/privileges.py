@@ -107,7 +107,7 @@ class Privileges:
         return user
 
     def _try(self, settings: Settings, server: str, above: Path) -> User | str:
-        name, is_binding = _USERS.get(server, STORE), _binds_low_ports(settings, server)
+        name, is_binding = _USERS.get(_kind_of(server), STORE), _binds_low_ports(settings, server)
         if (name, above, is_binding) not in self._trials:
             try:
                 found: User | str = able_user(name, above, binds_low_ports=is_binding)
@@ -136,7 +136,11 @@ class Privileges:
 
 def _entries_of(server: str) -> Sequence[str]:
     """What belongs to a server in its data folder."""
-    return ALL if server in _USERS else OF_CHUNKSERVER
+    return ALL if _kind_of(server) in _USERS else OF_CHUNKSERVER
+
+
+def _kind_of(server: str) -> str:
+    return METASERVER if server.startswith("metaserver-") else server
 
 
 def _in_words(reasons: dict[str, list[str]], servers: list[str], folder: Folder) -> list[str]:

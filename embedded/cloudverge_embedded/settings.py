@@ -50,6 +50,7 @@ class Wish(msgspec.Struct, frozen=True):
     web: bool | None = None
     public_url: str | None = None
     trusted_proxy: str | None = None
+    metaservers: int | None = None
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -73,6 +74,7 @@ class Settings(msgspec.Struct, frozen=True):
     removed: tuple[int, ...] = ()  # numbers up to ``chunkservers`` whose disks were taken out
     public_url: str = ""  # the one address; "": there is none
     trusted_proxy: str = ""  # addresses or networks, with commas
+    metaservers: int = 1  # on this machine
 
     @property
     def host(self) -> str:
@@ -153,7 +155,7 @@ def settle(old: Settings | None, wish: Wish, cluster: str, external_database: bo
         new = msgspec.structs.replace(
             new, retention="" if wish.retention == DEFAULT else checked(wish.retention)
         )
-    new = _with_network(new, wish)
+    new = _with_network(msgspec.structs.replace(new, metaservers=wish.metaservers or new.metaservers), wish)
     count = len(chunkserver_names(new))
     # A cluster that has lost a disk must still start.
     if new.replicas > count and (old is None or new.replicas != old.replicas):
@@ -212,7 +214,17 @@ def _bracketed(host: str) -> str:
 
 def server_names(settings: Settings) -> list[str]:
     """The names of our own servers, without PostgreSQL."""
-    return ["auth", "metaserver-1", *([WEB] if settings.web else []), *chunkserver_names(settings)]
+    return [
+        "auth",
+        *metaserver_names(settings),
+        *([WEB] if settings.web else []),
+        *chunkserver_names(settings),
+    ]
+
+
+def metaserver_names(settings: Settings) -> list[str]:
+    """The names of the metaservers of this machine, in order."""
+    return [f"metaserver-{number}" for number in range(1, settings.metaservers + 1)]
 
 
 def chunkserver_names(settings: Settings) -> list[str]:
@@ -223,7 +235,7 @@ def chunkserver_names(settings: Settings) -> list[str]:
 
 def port_names(settings: Settings) -> list[str]:
     """The names of all ports of a cluster."""
-    framed = ["metaserver-1", *chunkserver_names(settings)]
+    framed = [*metaserver_names(settings), *chunkserver_names(settings)]
     own_database = [] if settings.external_database else ["postgres"]
     links = [LINKS] if settings.has_links_port else []
     web = [WEB] if settings.web else []

@@ -23,6 +23,12 @@ class Node(msgspec.Struct, frozen=True):
     """The part of ``node.json`` that is needed here."""
 
     auth_url: str
+    is_metaserver: bool = False
+
+    @property
+    def noun(self) -> str:
+        """What it is, in messages."""
+        return "metaserver" if self.is_metaserver else "storage node"
 
 
 def load_node(root: Path) -> Node | None:

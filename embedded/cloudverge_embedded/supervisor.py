@@ -222,7 +222,8 @@ def load_plan(folder: Folder) -> tuple[Settings, list[ChildSpec]]:
     account = postgres_account(folder.postgres)
     binaries = find_binaries(folder.postgres_data, account)
     create_data_folder(folder, binaries, account)
-    return settings, [postgres_spec(folder, settings.ports[POSTGRES], binaries, account), *specs]
+    postgres = postgres_spec(folder, settings.ports[POSTGRES], binaries, account, settings.metaservers)
+    return settings, [postgres, *specs]
 
 
 def save_survivors(folder: Folder, fleet: Fleet) -> None:

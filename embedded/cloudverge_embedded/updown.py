@@ -33,6 +33,16 @@ _Chunkservers = Annotated[
         metavar="N", min=1, max=64, help="Number of storage servers. It can grow later.", show_default="3"
     ),
 ]
+_Metaservers = Annotated[
+    int | None,
+    typer.Option(
+        metavar="N",
+        min=1,
+        max=16,
+        help="Number of metaservers on this machine. They divide the spaces, and each uses at most one core.",
+        show_default="1",
+    ),
+]
 _Replicas = Annotated[
     int | None,
     typer.Option(
@@ -42,6 +52,9 @@ _Replicas = Annotated[
         help="Number of servers that store each file of new spaces. For existing ones, see cv copies.",
         show_default="2",
     ),
+]
+_Tls = Annotated[
+    bool, typer.Option("--tls", help="Encrypt all connections, also on this machine. This is permanent.")
 ]
 _Listen = Annotated[
     str | None,
@@ -108,9 +121,7 @@ def up(
     restart: Annotated[
         Restart | None, typer.Option(help="Whether to restart a server that ended.", show_default="always")
     ] = None,
-    tls: Annotated[
-        bool, typer.Option("--tls", help="Encrypt all connections, also on this machine. This is permanent.")
-    ] = False,
+    tls: _Tls = False,
     listen: _Listen = None,
     port: Annotated[
         int | None,
@@ -125,6 +136,7 @@ def up(
     retention: _Retention = None,
     web: _Web = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
+    metaservers: _Metaservers = None,
 ) -> None:
     """Start the cluster of this machine. The first time, create it.
 
@@ -137,7 +149,7 @@ def up(
     wish = Wish(
         chunkservers, replicas, restart, tls, listen, port, backups=saved, retention=retention, web=web
     )
-    wish = msgspec.structs.replace(wish, public_url=url, trusted_proxy=trusted_proxy)
+    wish = msgspec.structs.replace(wish, public_url=url, trusted_proxy=trusted_proxy, metaservers=metaservers)
     old = Settings.load(Folder(root))
     wish = with_all_rules(
         root, with_addresses(wish, certificate, key, links_url, old.public_url if old else "")
@@ -159,8 +171,8 @@ def down(
 ) -> None:
     """Stop the cluster, or the storage node, of this machine; its data stays."""
     root = _absolute(folder)
-    if load_node(root) is not None:
-        typer.echo(f"{'stopped the' if stop_node(root) else 'there is no running'} storage node in {root}")
+    if (node := load_node(root)) is not None:
+        typer.echo(f"{'stopped the' if stop_node(root) else 'there is no running'} {node.noun} in {root}")
         return
     if not force:
         check_unused(Folder(root))

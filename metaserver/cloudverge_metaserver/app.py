@@ -1,20 +1,22 @@
 """Creates and connects all parts of a metaserver.
 
-Start: connect to the database (with retries), wait until no other metaserver is active, migrate the database, read the
-ids and keys of the cluster, then listen. A process that is killed leaves nothing behind except database transactions,
-which PostgreSQL ends.
+Start: join the metaservers of the database (``joining``), read the keys of the cluster, then listen. The jobs for the
+whole cluster begin when this metaserver leads. A process that is killed leaves nothing behind except database
+transactions, which PostgreSQL ends, and its row in the roster, which the next metaserver deletes.
 """
 
 import asyncio
 import os
 import signal
+import ssl
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
+from urllib.parse import urlsplit
 
-import stamina
 import structlog
 from starlette.types import ASGIApp
 
@@ -26,8 +28,11 @@ from cloudverge_metaserver.access.revocations import POLL_S, Revocations
 from cloudverge_metaserver.access.sessions import Sessions
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.api.cluster import Cluster
+from cloudverge_metaserver.api.forwarding import Forwarding
 from cloudverge_metaserver.api.frameport import FRAME_BYTES, USER_BYTES, FrameRoutes, caller_of
+from cloudverge_metaserver.api.metaserverroutes import Peers
 from cloudverge_metaserver.api.routes import ForPeople, LinksOnly, make_app
+from cloudverge_metaserver.api.toleader import Leader
 from cloudverge_metaserver.audit.reader import AuditLog
 from cloudverge_metaserver.audit.recorder import Auditor
 from cloudverge_metaserver.chunks.allocate import Chunks
@@ -35,10 +40,12 @@ from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.commit.snapshots import Snapshots
-from cloudverge_metaserver.database.activelock import ActiveLock
 from cloudverge_metaserver.database.continuity import MARK_EVERY_S, Continuity
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.restored import RAISE_COUNTERS
+from cloudverge_metaserver.database.roster import Member, Roster
+from cloudverge_metaserver.joining import REACH_EVERY_S, Joined, Welcoming, join, prepare_database
+from cloudverge_metaserver.leasing import homes
+from cloudverge_metaserver.leasing.homes import Homes
 from cloudverge_metaserver.leasing.requests import Leasing
 from cloudverge_metaserver.namespace import nameindex
 from cloudverge_metaserver.namespace.changedby import DeviceChanges
@@ -67,11 +74,10 @@ from cloudverge_metaserver.upkeep.purging import Purging
 from cloudverge_metaserver.upkeep.repair import Repairer
 from cloudverge_metaserver.upkeep.revokedtickets import Barring
 from cloudverge_metaserver.upkeep.thinning import Thinning
-from cloudverge_protocol.errors import CloudVergeError, ProtocolFault, Unavailable
-from cloudverge_protocol.ids import PROTOCOL_VERSION
+from cloudverge_protocol.errors import CloudVergeError, ProtocolFault
+from cloudverge_protocol.ids import PROTOCOL_VERSION, ServerId
 from cloudverge_protocol.messages import FrameType, Hello, HelloReply, Message
-from cloudverge_wire.clusterid import ClusterIds, ensure_cluster, enter_history
-from cloudverge_wire.database import connect, database_errors, read_dsn
+from cloudverge_wire.clusterid import ClusterIds
 from cloudverge_wire.frameserver import serve_frames
 from cloudverge_wire.httpserve import serve_http
 from cloudverge_wire.jointoken import read_join_token
@@ -79,62 +85,40 @@ from cloudverge_wire.limits import Callers, Shares
 from cloudverge_wire.listen import bracketed, client_tls, server_tls
 from cloudverge_wire.marks import MarkFile
 from cloudverge_wire.metrics import RequestMeter
-from cloudverge_wire.migrate import migrate
 from cloudverge_wire.peer import Answer, Peer
 from cloudverge_wire.process import Endpoints, write_ready_file
 
+__all__ = ["prepare_database", "started"]
+
 _log = structlog.get_logger("cloudverge.metaserver")
 
-START_WITHIN_S: Final = 60.0
 LAST_MARK_WITHIN_S: Final = 2.0
 KEYS_TRIES: Final = 10
+REACHED_WITHIN_S: Final = 10.0
 CLEAN_EVERY_S: Final = 10.0
 
-
-async def prepare_database(dsn: str, cluster_id: str = "") -> ClusterIds:
-    """Migrate the schema and return the cluster's ids; raises Unavailable while the database is away."""
-    with database_errors():
-        connection = await connect(dsn, timeout=5)
-        try:
-            ids = await ensure_cluster(connection, cluster_id)
-            await migrate(connection, "cloudverge_metaserver", "meta")
-            ids = await enter_history(connection, "meta", ids, RAISE_COUNTERS)
-        finally:
-            await connection.close(timeout=5)
-    return ids
+_Work = Callable[[], Coroutine[object, object, None]]
 
 
-async def _prepared(stack: AsyncExitStack, settings: MetaSettings) -> tuple[ActiveLock, ClusterIds, Database]:
-    """Wait for PostgreSQL and for the end of another active metaserver, and bring the schema up to date."""
-    dsn = read_dsn(settings.dsn_file)
-    lock = ActiveLock(dsn, lambda: _report_standby(settings))
-    stack.callback(lock.close)
-    async for attempt in stamina.retry_context(
-        on=Unavailable, attempts=None, timeout=START_WITHIN_S, wait_initial=0.1, wait_max=1.0
-    ):
-        with attempt:
-            await lock.take()
-            ids = await prepare_database(dsn, settings.cluster_id)
-    database = Database(dsn)
-    await database.open()
-    stack.push_async_callback(database.close)
-    return lock, ids, database
-
-
-async def _continued(
-    stack: AsyncExitStack, settings: MetaSettings, database: Database, ids: ClusterIds
-) -> Continuity:
-    """Check that the database is no older copy, and write marks until the end."""
-    file = MarkFile(settings.mark_file) if settings.mark_file else None
-    continuity = Continuity(database, ids.history, file, _stop)
+async def _continued(stack: AsyncExitStack, joined: Joined) -> Continuity:
+    """Stay active, check that the database is no older copy, and write marks until the end."""
+    roster, path = joined.roster, joined.settings.mark_file
+    _keep_running(stack, joined.lock.run, roster.watch)
+    file = MarkFile(path) if path else None
+    continuity = Continuity(joined.database, joined.ids.history, file, _stop, roster.admit)
     await continuity.begin()
+
+    async def write_mark() -> bool:
+        if len(roster.members) > 1:
+            await (continuity.cover_others() if roster.leads else continuity.trust_leader())
+        return await continuity.run()
 
     async def write_last_mark() -> None:
         with suppress(CloudVergeError, TimeoutError):
             await asyncio.wait_for(continuity.run(), LAST_MARK_WITHIN_S)
 
     stack.push_async_callback(write_last_mark)
-    _keep_running(stack, Job("mark", continuity.run, MARK_EVERY_S).loop)
+    _keep_running(stack, Job("mark", write_mark, MARK_EVERY_S).loop)
     return continuity
 
 
@@ -143,7 +127,7 @@ def _stop() -> None:
     os.kill(os.getpid(), signal.SIGTERM)
 
 
-def _keep_running(stack: AsyncExitStack, *works: Callable[[], Coroutine[object, object, None]]) -> None:
+def _keep_running(stack: AsyncExitStack, *works: _Work) -> None:
     """Start background work. The metaserver does not go on without one of them."""
 
     def ended(task: "asyncio.Task[None]") -> None:
@@ -168,21 +152,19 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
     """A running metaserver."""
     join_token = read_join_token(settings.join_token_file)
     async with AsyncExitStack() as stack:
-        lock, ids, database = await _prepared(stack, settings)
-        continuity = await _continued(stack, settings, database, ids)
+        joined = await join(stack, settings, partial(_report_standby, settings), _stop)
+        settings, roster, ids, database = joined.settings, joined.roster, joined.ids, joined.database
+        continuity = await _continued(stack, joined)
         signing = await load_keys(database)
         as_client = client_tls(settings.tls_ca) if settings.tls_ca else None
-        keys = PublishedKeys(settings.auth_url, ids.cluster, database, as_client)
-        stack.push_async_callback(keys.close)
-        await _first_keys(keys)
+        keys = await _keys_of_auth(stack, joined, as_client)
         authority = Authority(settings.auth_url, join_token, settings.tls_ca)
         stack.push_async_callback(authority.close)
         revocations = Revocations(authority)
         desk = TicketDesk(signing.signer, ids.cluster)
         servers = Servers(database, settings.lost_after_s, settings.replicas)
         audit = AuditLog(database, Auditor(database, settings.audit_days, authority.replaced))
-        links = Links(lambda: _hello(desk, ids), as_client, servers.is_admitted)
-        stack.callback(links.close)
+        links = _links(stack, joined, desk, servers, as_client)
         barring = Barring(revocations, database, servers, links, desk)
         keys.check = barring.check
         await _first_revocations(revocations)
@@ -200,7 +182,6 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         revocations.on_raised.append(leasing.revoked)
         routes.committed = continuity.committed
         _add_handlers(routes, database, settings, sealer, suspicions)
-        routes.add(FrameType.PURGE, Purging(database, leasing.logged).purge)
         contents = Contents(database, links, desk, suspicions.suspect)
         own_keys = _rotating(stack, cluster, signing, revocations)
         gateway = _gateway(settings, authority, contents, own_keys, revocations, audit)
@@ -209,11 +190,70 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         revocations.on_deleted = purge.kick
         jobs = _jobs(settings, cluster, links, sealer, audit)
         jobs.listen_to(routes, suspicions, chunks, cluster)
-        works = (keys.run, revocations.run, suspicions.run, purge.loop, lock.run)
-        _keep_running(stack, *works, *(job.loop for job in jobs.all))
-        endpoints = await _listen(stack, settings, cluster, people, routes)
+        _keep_running(stack, keys.run, revocations.run, suspicions.run)
+        _keep_running(stack, *_when_leading(roster, purge, *jobs.all))
+        peers = _together(stack, joined, cluster, leasing, as_client)
+        forwarding = Forwarding(peers.homes, roster, routes.answer, barring.check, as_client)
+        endpoints = await _listen(stack, settings, cluster, make_app(cluster, people, peers), forwarding)
         stack.callback(leasing.close)  # first of all: the frame port waits for its requests
+        await _announce(settings, roster, endpoints)
         yield endpoints
+
+
+async def _keys_of_auth(stack: AsyncExitStack, joined: Joined, tls: ssl.SSLContext | None) -> PublishedKeys:
+    keys = PublishedKeys(joined.settings.auth_url, joined.ids.cluster, joined.database, tls)
+    stack.push_async_callback(keys.close)
+    await _first_keys(keys)
+    return keys
+
+
+def _links(
+    stack: AsyncExitStack, joined: Joined, desk: TicketDesk, servers: Servers, tls: ssl.SSLContext | None
+) -> Links:
+    def may_delete(server: ServerId) -> bool:
+        """A leader that was stopped must not act on what it had decided before."""
+        return joined.roster.is_current and servers.is_admitted(server)
+
+    links = Links(lambda: _hello(desk, joined.ids), tls, may_delete)
+    stack.callback(links.close)
+    return links
+
+
+def _when_leading(roster: Roster, *jobs: Job) -> list[_Work]:
+    async def run(job: Job) -> None:
+        await roster.until(lambda: roster.leads)
+        await job.loop()
+
+    return [partial(run, job) for job in jobs]
+
+
+def _together(
+    stack: AsyncExitStack, joined: Joined, cluster: Cluster, leasing: Leasing, tls: ssl.SSLContext | None
+) -> Peers:
+    """Share the spaces with the other metaservers."""
+    roster, database = joined.roster, joined.database
+
+    def note_break(gone: Member) -> None:
+        database.steady_since_s = time.monotonic()  # renewals and heartbeats may have gone to that one
+
+    roster.on_gone.append(note_break)
+    cluster.metaservers = lambda: roster.serving if len(roster.serving) > 1 else ()
+    peers = Peers(roster, Homes(database, roster, leasing), Leader(roster, tls), joined.dsn)
+    stack.push_async_callback(peers.leader.close)
+    leasing.is_home = peers.homes.is_here
+    welcome = Job("welcome", Welcoming(roster, tls).run, REACH_EVERY_S)
+    _keep_running(stack, Job("homes", peers.homes.run, homes.EVERY_S).loop, welcome.loop)
+    return peers
+
+
+async def _announce(settings: MetaSettings, roster: Roster, endpoints: Endpoints) -> None:
+    """Tell the others where this metaserver listens, and give them a moment to reach it."""
+    host, http = bracketed(settings.advertise_host or settings.host), urlsplit(endpoints.http)
+    frame_port = urlsplit(f"//{endpoints.frames}").port
+    await roster.announce(f"{http.scheme}://{host}:{http.port}", f"{host}:{frame_port}")
+    with suppress(TimeoutError):
+        async with asyncio.timeout(REACHED_WITHIN_S):
+            await roster.until(lambda: roster.member(roster.run) in roster.serving)
 
 
 def _rotating(stack: AsyncExitStack, cluster: Cluster, signing: KeySet, revocations: Revocations) -> OwnKeys:
@@ -231,9 +271,9 @@ def _frame_routes(
     leasing = Leasing(database, settings.lease_s, barring.check)
     cluster.lease_metrics = leasing.meter.text
     sessions = Sessions(database, settings.lease_s, settings.replicas)
-    return leasing, FrameRoutes(
-        database, sessions, chunks, Reading(database), leasing, barring.check, cluster.meter
-    )
+    routes = FrameRoutes(database, sessions, chunks, Reading(database), leasing, barring.check, cluster.meter)
+    routes.add(FrameType.PURGE, Purging(database, leasing.logged).purge)
+    return leasing, routes
 
 
 def _add_handlers(
@@ -357,7 +397,7 @@ async def _first_revocations(revocations: Revocations) -> None:
 
 
 async def _listen(
-    stack: AsyncExitStack, settings: MetaSettings, cluster: Cluster, people: ForPeople, routes: FrameRoutes
+    stack: AsyncExitStack, settings: MetaSettings, cluster: Cluster, app: ASGIApp, forwarding: Forwarding
 ) -> Endpoints:
     async def authenticate(hello: Hello) -> object:
         return await cluster.keys.identify(hello.token)
@@ -365,12 +405,11 @@ async def _listen(
     def handle(peer: Peer, kind: FrameType, message: Message, body: memoryview) -> Awaitable[Answer]:
         assert peer.hello is not None
         cluster.keys.check_signature(peer.hello.token)
-        return routes.handle(peer, kind, message, body)
+        return forwarding.handle(peer, kind, message)
 
     def hello_reply() -> HelloReply:
-        return HelloReply(
-            PROTOCOL_VERSION, cluster.ids.cluster, cluster.ids.history, "metaserver", time.time_ns()
-        )
+        ids, others = cluster.ids, tuple(member.frames for member in cluster.metaservers())
+        return HelloReply(PROTOCOL_VERSION, ids.cluster, ids.history, "metaserver", time.time_ns(), others)
 
     tls = settings.tls
     frames = await serve_frames(
@@ -387,7 +426,7 @@ async def _listen(
         join_token=cluster.join_token,
     )
     stack.push_async_callback(frames.close)
-    app = make_app(cluster, people)
+    stack.callback(forwarding.close)
     http = await serve_http(
         app, settings.host, settings.port, tls=tls, insecure=settings.insecure, join_token=cluster.join_token
     )

@@ -1,7 +1,8 @@
 """The settings of the metaserver (see ``cloudverge_wire.arguments``)."""
 
+import json
 from pathlib import Path
-from typing import Self
+from typing import Final, Self
 
 from pydantic import Field, field_validator, model_validator
 
@@ -9,12 +10,32 @@ from cloudverge_protocol.retention import POLICY, retention_of
 from cloudverge_wire.arguments import DatabaseSettings, settings_config
 from cloudverge_wire.listen import TlsFiles
 
+# Whichever metaserver leads, or is the home of a space, must decide in the same way.
+_SHARED: Final = {
+    "replicas",
+    "lease_s",
+    "delete_grace_s",
+    "settle_s",
+    "lost_after_s",
+    "audit_days",
+    "retention",
+}
+
 
 class MetaSettings(DatabaseSettings):
     """Manage the names, attributes and chunks of a CloudVerge cluster."""
 
     model_config = settings_config("metaserver")
 
+    name: str = Field(
+        "",
+        pattern=r"^[!-~]{0,255}$",
+        description="name of a further metaserver, which works beside the first one and takes its settings; "
+        "of those with the same name, or without one, one is active and the others stand by",
+    )
+    advertise_host: str = Field(
+        "", description="address at which other metaservers and mounts reach this server, if not --host"
+    )
     frame_port: int = Field(0, ge=0, le=65535, description="port of the frame listener (0: any free one)")
     auth_url: str = Field(description="URL of auth")
     join_token_file: Path = Field(description="file (0600) with the join token of the cluster's servers")
@@ -63,6 +84,15 @@ class MetaSettings(DatabaseSettings):
         if bool(self.links_certificate) != bool(self.links_key):
             raise ValueError("--links-certificate and --links-key belong together: one is missing")
         return self
+
+    @property
+    def shared(self) -> str:
+        """The settings that all metaservers of a cluster must have in common, as JSON."""
+        return self.model_dump_json(include=_SHARED)
+
+    def with_shared(self, shared: str) -> Self:
+        """The same with the ``shared`` of the first metaserver."""
+        return self.model_copy(update=json.loads(shared))
 
     @property
     def links_tls(self) -> TlsFiles | None:

@@ -153,7 +153,8 @@ class Household:
         assert any(self.laptop.home.glob("cache/cloudverge/*/journal/*"))
         self.laptop.programs = CURRENT
         self.laptop.cv("down", "--force", *self.at)
-        self.after_upgrade = Operator(self.cluster).up()  # other users cannot run the Python of the tests
+        self.operator = Operator(self.cluster)  # other users cannot run the Python of the tests
+        self.after_upgrade = self.operator.up()
 
     def close(self):
         self.browser.close()

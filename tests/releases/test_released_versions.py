@@ -112,6 +112,32 @@ def test_a_released_client_reads_and_writes_on_the_new_servers(home):
         assert (cloud / "new name").read_text() == "new client, released client"
 
 
+def test_a_released_client_works_through_any_metaserver_while_its_space_moves(home):
+    cluster, operator = home.cluster, home.operator
+    with home.desktop.mounted(*WITH_ACLS) as cloud:
+        ((space,),) = cluster.sql("select distinct space from meta.dentries where name = 'random'::bytea")
+        try:
+            operator.up("--metaservers", 3)
+            wait_until(lambda: home_of(cluster, space) not in ("", "metaserver-1"), 60, "the space has moved")
+            write_synced(cloud / "moved", "forwarded")
+            away = home_of(cluster, space)
+            cluster.kill(away)
+            write_synced(cloud / "moved again", "after the death of the home")
+            wait_until(lambda: home_of(cluster, space) not in ("", away), 60, "the space has a new home")
+        finally:
+            operator.up("--metaservers", 1)
+    with home.laptop.mounted() as cloud:
+        assert (cloud / "moved").read_text() == "forwarded"
+        assert (cloud / "moved again").read_text() == "after the death of the home"
+
+
+def write_synced(path, text):
+    with path.open("w") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+
+
 def test_the_history_of_a_release_is_restored_by_new_and_released_clients_together(upgraded):
     home = upgraded(LATEST)
     with home.laptop.mounted("-o", "relatime") as new, home.desktop.mounted() as old:

@@ -90,7 +90,7 @@ async def test_another_protocol_version_gets_a_clear_error(frames):
 
 async def test_a_hello_of_a_newer_version_with_more_fields_is_accepted(frames):
     caller = await frames.raw(await frames.serve(never))
-    header = codec.encode([PROTOCOL_VERSION, "good", "", "", "new client", "a field of the future"])
+    header = codec.encode([PROTOCOL_VERSION, "good", "", "", "new client", False, "a field of the future"])
     await caller.send(encode_frame(FrameType.HELLO, 1, header))
     assert isinstance(codec.decode_reply(FrameType.HELLO, await caller.frame()), HelloReply)
 

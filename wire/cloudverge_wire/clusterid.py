@@ -31,10 +31,10 @@ IDS_PER_S: Final = 1 << 24
 _JUMP: Final = 1 << 32
 _BEGAN_S: Final = 1_796_083_200  # 2026-12-01
 _WATCH_EVERY_S: Final = 2.0
-_TIMELINE: Final = "left(pg_walfile_name(pg_current_wal_lsn()), 8)"
+TIMELINE: Final = "left(pg_walfile_name(pg_current_wal_lsn()), 8)"
 # Returns a row if the timeline has changed.
 ACCEPT_TIMELINE: Final = f"""
-    update public.timeline set timeline = {_TIMELINE} where timeline <> {_TIMELINE} returning true
+    update public.timeline set timeline = {TIMELINE} where timeline <> {TIMELINE} returning true
 """  # noqa: S608  # our own text
 ID_PATTERN = re.compile("[0-9a-f]{32}")
 
@@ -106,6 +106,17 @@ async def enter_history(database: Database, schema: str, ids: ClusterIds, raise_
     return replace(ids, history=history)
 
 
+async def present_ids(connection: "asyncpg.Connection", schema: str) -> ClusterIds | None:
+    """The ids, if ``enter_history`` has nothing to do for ``schema``. It changes nothing."""
+    assert schema.isidentifier()
+    try:
+        place = await connection.fetchval(_PLACE, f"{schema}.histories")
+        row = await connection.fetchrow(_ENTERED.format(schema=schema), place)
+    except (asyncpg.UndefinedTableError, asyncpg.InvalidSchemaNameError):
+        return None
+    return ClusterIds(row["cluster"], row["history"]) if row else None
+
+
 async def end_with_history(pool: "asyncpg.Pool", ids: ClusterIds) -> None:
     """End this process when another one has begun a new history. It enters that history at its next start."""
     while True:
@@ -134,7 +145,7 @@ grant select, insert on public.cluster to public;
 """
 
 _TIMELINE_TABLE = f"""
-create table public.timeline as select {_TIMELINE} as timeline;  -- one row: the last one known to lack nothing
+create table public.timeline as select {TIMELINE} as timeline;  -- one row: the last one known to lack nothing
 grant select, update on public.timeline to public;
 """
 
@@ -147,6 +158,11 @@ create table if not exists histories (
 )
 """
 _PLACE = "select system_identifier || '/' || $1::text::regclass::oid from pg_control_system()"
+_ENTERED = f"""
+select c.cluster, c.history from public.cluster c, public.timeline t,
+    (select history, place from {{schema}}.histories order by number desc limit 1) h
+where (h.history, h.place, t.timeline) = (c.history, $1, {TIMELINE})
+"""  # noqa: S608  # our own text
 _RAISE_SEQUENCES = f"""
 select setval(format('%I.%I', schemaname, sequencename)::regclass, {raised("coalesce(last_value, 0)")})
 from pg_sequences where schemaname = $1

@@ -84,6 +84,17 @@ async def migrate(database: Database, package: str, schema: str) -> list[str]:
     return done
 
 
+async def is_migrated(connection: asyncpg.Connection, package: str, schema: str) -> bool:
+    """Whether ``migrate`` has nothing to do. Raises ProtocolFault(VERSION)."""
+    assert schema.isidentifier()
+    if await connection.fetchval("select to_regclass($1) is null", f"{schema}.migrations"):
+        return False
+    known = load_migrations(package)
+    rows = await connection.fetch(f"select number, digest from {schema}.migrations")  # noqa: S608
+    check_applied(known, [(row["number"], row["digest"]) for row in rows])
+    return len(rows) == len(known)
+
+
 async def _apply(
     connection: asyncpg.Connection, schema: str, migration: Migration, all_known: Sequence[Migration]
 ) -> bool:

@@ -324,6 +324,10 @@ class Peer(asyncio.BufferedProtocol):
         if self.closed:
             raise Unavailable(Code.UNREACHABLE, f"{self.address} has disconnected")
 
+    async def gone(self) -> None:
+        """Wait until the connection has ended."""
+        await self._gone.wait()
+
     @property
     def closed(self) -> bool:
         """Whether nothing more can be sent to this caller."""

@@ -117,6 +117,11 @@ class Connection:
             self._waiting.pop(request_id, None)
         return self._reply_of(kind, waiter)
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no call is in progress."""
+        return not self._waiting
+
     async def _send(self, buffers: Sequence[Buffer]) -> None:
         try:
             self._sending.acquire_nowait()  # usually free; an await would cost a scheduler turn

@@ -104,11 +104,10 @@ class Link:
         """One attempt. Its result is reported to the ``Contact``."""
         contact = self._contact
         if contact is None:
-            return await (await self._ready()).call(kind, message, body, timeout_s=timeout_s)
+            return await self._send(kind, message, body, timeout_s, probes)
         asked_at = trio.current_time()
         try:
-            connection = await self._ready(probes=probes)
-            answer = await connection.call(kind, message, body, timeout_s=timeout_s)
+            answer = await self._send(kind, message, body, timeout_s, probes)
         except Unavailable as error:
             if (probes or not contact.is_away) and (error.code == Code.UNREACHABLE or not self.connected):
                 contact.failed(asked_at, error)
@@ -118,6 +117,11 @@ class Link:
             raise
         contact.answered()
         return answer
+
+    async def _send(
+        self, kind: FrameType, message: Message, body: Sequence[Buffer], timeout_s: float, probes: bool
+    ) -> tuple[Message, memoryview]:
+        return await (await self._ready(probes=probes)).call(kind, message, body, timeout_s=timeout_s)
 
     def distrust(self) -> None:
         """The server refuses our token: send HELLO with a new one before the next call."""
@@ -161,11 +165,9 @@ class Link:
         now = trio.current_time()
         if now < self._retry_at and self._last_error is not None:
             raise type(self._last_error)(self._last_error.code, self._last_error.message)
-        host, port = self._address()
+        address = self._address()
         try:
-            connection = await Connection.open(
-                host, port, self._hello, self._nursery, tls=self._tls, timeout_s=self._connect_timeout_s
-            )
+            connection = await self._connect(address, self._connect_timeout_s)
         except CloudVergeError as error:
             # A token can be too old after the machine was asleep. The caller may try a new one at once.
             pauses = not _is_refusal(error) or _is_refusal(self._last_error)
@@ -176,6 +178,9 @@ class Link:
         self._connection, self._greeted_at, self._pause_s = connection, now, FIRST_PAUSE_S
         self._last_error = None
         return connection
+
+    async def _connect(self, address: tuple[str, int], timeout_s: float) -> Connection:
+        return await Connection.open(*address, self._hello, self._nursery, tls=self._tls, timeout_s=timeout_s)
 
     def close(self) -> None:
         """Close the connection. The next call opens a new one."""

@@ -27,8 +27,8 @@ from cloudverge_client.filedata.interface import Sink
 from cloudverge_client.filedata.limits import Budgets
 from cloudverge_client.pins.store import KEPT, KeptStore
 from cloudverge_client.servers.contact import Contact
+from cloudverge_client.servers.homelink import HomeLink
 from cloudverge_client.servers.metaserver import MetaClient
-from cloudverge_client.servers.reconnect import Link
 from cloudverge_client.servers.session import START_WAIT_S, Session
 from cloudverge_client.servers.tlserrors import Untrusted
 from cloudverge_client.space.cachefolder import CacheFolder
@@ -273,7 +273,7 @@ class OpenSpace:
 
     async def _open(self, nursery: trio.Nursery) -> None:
         use, tls, contact = self._use, self.endpoints.tls(), Contact()
-        link = Link(
+        link = HomeLink(
             self._address, self._hello, nursery, tls=tls, distrusted=self._distrusted, contact=contact
         )
         self.meta = MetaClient(link)

@@ -84,6 +84,7 @@ class Greeting(pydantic.BaseModel):
     removed: list[int] = []
     mark: MarkBody | None = None
     now_s: float = 0.0
+    metaservers: list[str] = []  # their URLs, if they are several
 
 
 class Registered(Greeting):

@@ -17,6 +17,7 @@ from cloudverge_metaserver.chunks.counts import count_chunks
 from cloudverge_metaserver.chunks.servers import HEARTBEAT_S, Servers
 from cloudverge_metaserver.database.continuity import Continuity
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.roster import Member
 from cloudverge_metaserver.database.sharedquery import SharedQuery
 from cloudverge_metaserver.upkeep.backups import complete_backups, newest_backup_s
 from cloudverge_metaserver.upkeep.consistency import Consistency
@@ -66,6 +67,7 @@ class Cluster:
     certify: Callable[[str, str], Awaitable[str]] = _no_certificate  # signs a request for a host
     continuity: Continuity | None = None
     bar: Callable[[tuple[ServerId, ...]], Awaitable[None]] = _tell_nobody  # has removed servers refused
+    metaservers: Callable[[], tuple[Member, ...]] = tuple  # all that serve, if they are several
 
     def __post_init__(self) -> None:
         self._hosts = SharedQuery(self._read_hosts)
@@ -114,6 +116,7 @@ class Cluster:
             "hosts_version": hosts.version,
             "mark": asdict(mark) if mark else None,
             "now_s": time.time(),
+            "metaservers": [member.http_url for member in self.metaservers()],
         }
 
     async def metrics(self) -> bytes:

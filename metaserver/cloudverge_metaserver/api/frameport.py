@@ -2,7 +2,7 @@
 
 Each request comes from a signed-in device on one space. Requests about other spaces get the same answer as requests
 about spaces that do not exist. The work of one user at a time is limited, whatever the number of connections.
-Handlers keep no state between requests except caches (``recentrows``), so any metaserver can answer the next request.
+Handlers keep no state between requests except leases and caches (``recentrows``). ``forwarding`` comes before them.
 """
 
 from collections.abc import Awaitable, Callable
@@ -111,17 +111,21 @@ class FrameRoutes:
         self._handlers[kind] = handler
 
     def handle(self, peer: Peer, kind: FrameType, message: Message, body: memoryview) -> Awaitable[Answer]:
+        """``answer`` for the present identity of a connection."""
+        assert isinstance(peer.identity, Identity)
+        return self.answer(peer.identity, kind, message)
+
+    def answer(self, identity: Identity, kind: FrameType, message: Message) -> Awaitable[Answer]:
         """Answer one request, unless the caller's right has ended since the connection was opened."""
         handler = self._handlers.get(kind)
         if handler is None and kind is not FrameType.BATCH:
             raise ProtocolFault(Code.BAD_REQUEST, f"a metaserver does not answer {kind.name}")
-        assert isinstance(peer.identity, Identity)
-        self._check(peer.identity)
+        self._check(identity)
         if handler is None:
             assert isinstance(message, Batch)
-            return self._meter.measured(kind.name, self._commit(peer.identity, message))
-        turn = self._own_turns.get(kind, self._turns).of(caller_of(peer.identity))
-        return self._meter.measured(kind.name, _answer(handler, peer.identity, message, turn))
+            return self._meter.measured(kind.name, self._commit(identity, message))
+        turn = self._own_turns.get(kind, self._turns).of(caller_of(identity))
+        return self._meter.measured(kind.name, _answer(handler, identity, message, turn))
 
     async def _commit(self, identity: Identity, batch: Batch) -> Answer:
         caller = caller_of(identity)

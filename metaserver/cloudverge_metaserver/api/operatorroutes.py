@@ -115,8 +115,9 @@ def _add_addresses(router: APIRouter, cluster: Cluster) -> None:
 
     @router.get(ADDRESSES)
     async def addresses() -> list[str]:
-        """HOST:PORT of the frame listener of each storage server."""
-        return [f"{bracketed(row.state.host)}:{row.state.port}" for row in await cluster.servers.all()]
+        """HOST:PORT of the frame listener of each storage server, and of each metaserver if they are several."""
+        storing = [f"{bracketed(row.state.host)}:{row.state.port}" for row in await cluster.servers.all()]
+        return storing + [member.frames for member in cluster.metaservers()]
 
 
 def _add_copies(router: APIRouter, cluster: Cluster) -> None:

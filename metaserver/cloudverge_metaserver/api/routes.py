@@ -15,10 +15,12 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.api.frameport import caller_of
+from cloudverge_metaserver.api.metaserverroutes import SECRETS, Peers, make_metaserver_routes
 from cloudverge_metaserver.api.operatorroutes import CHECK, METRICS, MOUNTS, REPAIRS, make_operator_routes
 from cloudverge_metaserver.api.peopleroutes import make_finding_routes, make_people_routes
 from cloudverge_metaserver.api.publicroutes import LINK, LINK_FILE, make_public_routes
 from cloudverge_metaserver.api.serverroutes import JOINED, REGISTER, StorageNode, make_server_routes
+from cloudverge_metaserver.api.toleader import ToLeader
 from cloudverge_metaserver.audit.reader import AuditLog
 from cloudverge_metaserver.namespace.finding import Finding
 from cloudverge_metaserver.namespace.paths import Paths
@@ -36,6 +38,7 @@ PUBLIC: Final = ("/healthz", "/v1/keys", "/docs", "/openapi.json")
 LINKS: Final = "/l/"  # everything below this path is public
 # Paths that begin like this need the join token.
 FOR_SERVERS: Final = ("/v1/servers/", MOUNTS, METRICS, REPAIRS, CHECK)
+_FOR_LEADER: Final = tuple(path for path in FOR_SERVERS if path != METRICS)
 STRANGERS_BODY_BYTES: Final = 8 * 1024
 STRANGERS_BODY_WITHIN_S: Final = 10.0
 
@@ -52,9 +55,11 @@ class ForPeople:
 
 
 def _may_pass(path: str, claims: object) -> bool:
-    """Storage nodes may register and send heartbeats. The other paths for servers need the cluster's own join token."""
+    """Nodes may register, send heartbeats and show a code. Other paths for servers need the cluster's join token."""
     if isinstance(claims, StorageNode):
-        return path == REGISTER or (path.startswith("/v1/servers/") and path.endswith("/heartbeat"))
+        return path in (REGISTER, SECRETS) or (
+            path.startswith("/v1/servers/") and path.endswith("/heartbeat")
+        )
     return claims == JOINED or not path.startswith(FOR_SERVERS)
 
 
@@ -112,12 +117,13 @@ class LinksOnly:
         await (absent_page() if is_other else self._app)(scope, receive, send)
 
 
-def make_api(cluster: Cluster, people: ForPeople) -> FastAPI:
+def make_api(cluster: Cluster, people: ForPeople, peers: Peers | None = None) -> FastAPI:
     """The routes and error handlers alone, for the OpenAPI description and for tests."""
     api = FastAPI(title="CloudVerge metaserver", redoc_url=None, swagger_ui_oauth2_redirect_url=None)
     answer_errors(api)
     api.include_router(make_public_routes(cluster, people.gateway))
     api.include_router(make_server_routes(cluster))
+    api.include_router(make_metaserver_routes(cluster.database, cluster.join_token, peers))
     api.include_router(make_operator_routes(cluster))
     api.include_router(make_people_routes(cluster, people.paths, people.log, people.health))
     api.include_router(make_finding_routes(people.finding))
@@ -129,7 +135,7 @@ def make_api(cluster: Cluster, people: ForPeople) -> FastAPI:
     return api
 
 
-def make_app(cluster: Cluster, people: ForPeople) -> ASGIApp:
+def make_app(cluster: Cluster, people: ForPeople, peers: Peers | None = None) -> ASGIApp:
     """The application with the token check."""
 
     async def verify(token: str) -> object:
@@ -140,7 +146,8 @@ def make_app(cluster: Cluster, people: ForPeople) -> ASGIApp:
             return StorageNode(node) if node else await cluster.keys.identify(token)
         return JOINED
 
-    app = _RequireJoin(_LimitStrangers(MeasureHttp(make_api(cluster, people), cluster.meter)))
+    api = MeasureHttp(make_api(cluster, people, peers), cluster.meter)
+    app = _RequireJoin(_LimitStrangers(ToLeader(api, peers.leader, _FOR_LEADER) if peers else api))
     return RequireToken(
         _BelieveWeb(app, cluster),
         public=PUBLIC,

@@ -1,4 +1,4 @@
-"""Decides which of several metaservers on one database is active. The others wait, and take over when it dies.
+"""Decides which of the metaservers with one name is active. The others wait, and take over when it dies.
 
 The active metaserver has an advisory lock of PostgreSQL, on a connection of its own. PostgreSQL releases the lock when
 the process has ended. If the connection is lost for another reason, the metaserver takes the lock again as soon as
@@ -26,9 +26,10 @@ _log = structlog.get_logger("cloudverge.metaserver")
 _END_OLD: Final = """
     select pg_terminate_backend(pid) from pg_stat_activity where application_name = $1 and pid <> pg_backend_pid()
 """
-_TRY: Final = (
-    "select pg_try_advisory_lock(hashtext('cloudverge active metaserver'))"  # also true if it has the lock
+_TRY: Final = (  # also true if it has the lock
+    "select pg_try_advisory_lock(hashtext('cloudverge active metaserver' || $1))"
 )
+CONNECTION_NAME: Final = "cloudverge-lock-"  # and the run
 ANSWER_WITHIN_S: Final = 5.0
 AGAIN_S: Final = 0.5
 REFUSALS_MAX: Final = 5  # PostgreSQL may still have to end our old connection
@@ -43,12 +44,14 @@ _SETTINGS: Final = {
 class ActiveLock:
     """``take`` waits until this metaserver may be active, and ``run`` keeps it so.
 
-    ``on_waiting`` is called once if another one is active.
+    ``on_waiting`` is called once if another one is active. ``name``, ``run``: see ``meta.metaservers``.
     """
 
-    def __init__(self, dsn: str, on_waiting: Callable[[], None] = lambda: None) -> None:
-        self._dsn, self._on_waiting = dsn, on_waiting
-        self._name = f"cloudverge-lock-{secrets.token_hex(8)}"  # of our connections
+    def __init__(
+        self, dsn: str, on_waiting: Callable[[], None] = lambda: None, name: str = "", run: str = ""
+    ) -> None:
+        self._dsn, self._on_waiting, self._key = dsn, on_waiting, name
+        self._name = f"{CONNECTION_NAME}{run or secrets.token_hex(8)}"  # of our connections
         self._connection: asyncpg.Connection | None = None
 
     async def take(self) -> None:
@@ -91,7 +94,7 @@ class ActiveLock:
                         self._dsn, timeout=ANSWER_WITHIN_S, server_settings=settings
                     )
                     await self._connection.execute(_END_OLD, self._name, timeout=ANSWER_WITHIN_S)
-                return bool(await self._connection.fetchval(_TRY, timeout=ANSWER_WITHIN_S))
+                return bool(await self._connection.fetchval(_TRY, self._key, timeout=ANSWER_WITHIN_S))
         except Unavailable:
             self.close()
             raise

@@ -8,7 +8,7 @@ its memory for each new connection, and the mark of each chunkserver.
 import asyncio
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from datetime import datetime
 from typing import Final
@@ -47,15 +47,30 @@ _LAST_CHUNK: Final = "select last_value - (not is_called)::int, now() from meta.
 _HEARD_SINCE: Final = "select exists (select from meta.servers where receipt_key = $1 and last_seen > $2)"
 _IS_AHEAD: Final = "select exists (select from meta.servers where receipt_key = $1 and ahead_of = $2)"
 _NOTE_AHEAD: Final = "update meta.servers set ahead_of = $2 where receipt_key = $1"
+_OF_OTHERS: Final = "select coalesce(sum(number), 0)::bigint from meta.marks where run <> $1"
+_PASSED: Final = "select receipt_key from meta.servers where removed_at is null and last_seen > $1"
+
+
+async def _accept_alone(connection: Connection) -> None:
+    await connection.execute(ACCEPT_TIMELINE)
 
 
 class Continuity:
-    """Call ``begin`` first. ``stop`` ends this metaserver."""
+    """Call ``begin`` first. ``stop`` ends this metaserver.
+
+    ``accept`` gets each new connection to a database that lacks nothing of ours, and may refuse it.
+    """
 
     def __init__(
-        self, database: Database, history: str, file: MarkFile | None, stop: Callable[[], None]
+        self,
+        database: Database,
+        history: str,
+        file: MarkFile | None,
+        stop: Callable[[], None],
+        accept: Callable[[Connection], Awaitable[None]] = _accept_alone,
     ) -> None:
-        self._database, self._file, self._stop = database, file, stop
+        self._database, self._file, self._stop, self._accept = database, file, stop, accept
+        self._of_others = 0  # grows with each mark of another metaserver
         self.mark = Mark(history, secrets.token_hex(16), 0)
         self._unmarked: dict[SpaceId, int] = {}  # the seq of commits that were confirmed after the mark
         self._last_chunk = 0  # at the start
@@ -91,6 +106,22 @@ class Continuity:
             await self._write_mark()
         return False
 
+    async def cover_others(self) -> None:
+        """For the leader, whose mark the chunkservers keep: write one if another metaserver has written one."""
+        async with self._database.connection() as connection:
+            of_others = await connection.fetchval(_OF_OTHERS, self.mark.run)
+        if of_others != self._of_others:
+            await self._write_mark()
+            self._of_others = of_others
+
+    async def trust_leader(self) -> None:
+        """For the other metaservers: a chunkserver whose heartbeat the leader has stored has passed its check."""
+        if self.confirmed_mark is None:
+            async with self._database.connection() as connection:
+                passed = {row["receipt_key"] for row in await connection.fetch(_PASSED, self._began_at)}
+            if passed:
+                await self._note_passed(passed)
+
     async def check_server(self, receipt_key: bytes, seen: Seen, last_chunk: int) -> None:
         """Raise Denied(FORBIDDEN) if a chunkserver has seen a newer state of the database.
 
@@ -104,7 +135,10 @@ class Continuity:
                 raise Denied(Code.FORBIDDEN, OLDER)
             if await self._lacks(connection, seen) or await connection.fetchval(_IS_AHEAD, *server):
                 raise Denied(Code.FORBIDDEN, OLDER)
-        self._awaited.discard(receipt_key)
+        await self._note_passed({receipt_key})
+
+    async def _note_passed(self, receipt_keys: set[bytes]) -> None:
+        self._awaited -= receipt_keys
         due_s = time.monotonic() + (CONFIRMED_AFTER_S if self._awaited else 0)
         self._confirmed_at_s = min(self._confirmed_at_s, due_s)
         await self._save()
@@ -140,4 +174,4 @@ class Continuity:
             self._stop()
         if self._has_lost:
             raise Unavailable(Code.UNAVAILABLE, "the metadata database has lost changes; try again")
-        await connection.execute(ACCEPT_TIMELINE)
+        await self._accept(connection)

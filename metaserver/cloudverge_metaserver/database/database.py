@@ -96,10 +96,12 @@ class Database:
 
     ``steady_since_s``: since when the database has been reachable without a break. Until then, heartbeats and renewals
     may be missing without a fault of their senders. A request that failed because others were faster is no break.
+    The end of another metaserver is one. ``run`` becomes part of the names of the connections (see ``roster``).
     """
 
-    def __init__(self, dsn: str, size: int = 12) -> None:
+    def __init__(self, dsn: str, size: int = 12, run: str = "") -> None:
         self._dsn, self._size = dsn, size
+        self._settings = _SETTINGS | ({"application_name": f"cloudverge-metaserver-{run}"} if run else {})
         self._pool: asyncpg.Pool[asyncpg.Record] | None = None
         self.steady_since_s = self._answered_s = time.monotonic()
         self.check_connection: Callable[[Connection], Awaitable[None]] | None = (
@@ -120,7 +122,7 @@ class Database:
                 statement_cache_size=400,
                 max_cached_statement_lifetime=0,
                 max_cacheable_statement_size=64 * 1024,
-                server_settings=_SETTINGS,
+                server_settings=self._settings,
                 reset=_leave_as_it_is,
                 connect=connect,
                 init=self._check,

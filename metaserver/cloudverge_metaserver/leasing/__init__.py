@@ -2,5 +2,5 @@
 
 ``folderleases`` decides, ``spaceleases`` has the state of one space, ``requests`` answers the mounts, ``fencing``
 ends those that do not answer, and ``meter`` counts. For file locks, ``spacelocks`` has the state, and ``filelocks``
-answers.
+answers. ``homes`` decides which of several metaservers has the leases of a space.
 """

@@ -68,6 +68,7 @@ class Leasing:
         self._committing = Counter[tuple[int, ...]]()  # batches by caller and session
         self._beginning = Turns(1)  # of each space
         self._is_closed = False
+        self.is_home: Callable[[SpaceId], bool] = lambda space: True
         self.meter = LeaseMeter()
         self._fencing = Fencing(database, self.meter)
 
@@ -139,6 +140,15 @@ class Leasing:
             if space in self._spaces:
                 self._fencing.revoked[space] = epoch, time.monotonic()
                 self._spaces[space].tell()
+
+    def wake(self, space: SpaceId) -> None:
+        """Waiting requests shall look whether this is still the home of their space."""
+        if space in self._spaces:
+            self._spaces[space].tell()
+
+    def forget(self, space: SpaceId) -> None:
+        """Another metaserver serves this space from now on. None of its requests may be running."""
+        self._spaces.pop(space, None)
 
     def close(self) -> None:
         """Answer all waiting requests, because the server stops."""
@@ -278,6 +288,8 @@ class Leasing:
         self._check(identity)
         if self._is_closed:
             raise Unavailable(Code.UNAVAILABLE, "the server is stopping: try again")
+        if not self.is_home(identity.space):
+            raise Unavailable(Code.NOT_HOME)
         member = leases.members.get(message.session)
         is_known = member is not None and member.incarnation == message.incarnation
         if not is_known or self._spaces.get(identity.space) is not leases:

@@ -25,6 +25,7 @@ class Hello(Message, frozen=True):
     ``cluster`` and ``history`` may be empty when the client does not know them yet; a known one that differs
     from the server's is refused (WRONG_CLUSTER, WRONG_HISTORY). ``token`` is for a metaserver an identity ticket,
     for a chunkserver a chunk ticket that is good there, or a server ticket (from another server).
+    ``follows``: a metaserver that is not the home of the space shall answer NOT_HOME, instead of forwarding requests.
     """
 
     version: int
@@ -32,13 +33,18 @@ class Hello(Message, frozen=True):
     cluster: str = ""
     history: str = ""
     software: str = ""
+    follows: bool = False
 
 
 class HelloReply(Message, frozen=True):
-    """What this server is. ``now_ns`` is its clock, for diagnosis only."""
+    """What this server is. ``now_ns`` is its clock, for diagnosis only.
+
+    ``metaservers``: HOST:PORT of each active metaserver, if this is one of several.
+    """
 
     version: int
     cluster: str
     history: str
     server: str
     now_ns: int
+    metaservers: tuple[str, ...] = ()

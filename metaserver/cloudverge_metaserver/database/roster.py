@@ -1,0 +1,268 @@
+"""The list of running metaservers (``meta.metaservers``): joining it, signs of life, the leader, and fencing.
+
+A metaserver that is silent is *expelled* by the others, in three steps. Its row is marked, so that ``admit`` refuses
+its new connections. PostgreSQL ends those that it has, with their transactions and locks. When none is left, the row
+is deleted, and with it the homes. So whatever it believes when it wakes up, it can neither read nor change anything.
+
+The member with the lowest rank leads. Ranks only grow, so a leader leads until its row is gone.
+
+After a failover of PostgreSQL, each member must vouch that none of its commits is missing, before any of them goes on.
+If one cannot, all stop, and the first metaserver begins a new history at its next start.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+import asyncpg
+import structlog
+
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_wire.clusterid import ACCEPT_TIMELINE, TIMELINE
+from cloudverge_wire.database import connect, database_errors
+
+_log = structlog.get_logger("cloudverge.metaserver")
+
+BEAT_S: Final = 0.5
+SILENT_S: Final = 4.0  # a mount must find the new home well within its lease
+VOUCH_WITHIN_S: Final = 20.0  # another one may need longer to give up on the old primary
+ANSWER_WITHIN_S: Final = 5.0
+_END_EVERY_S: Final = 0.02
+_END_TRIES: Final = 50
+_SETTINGS: Final = {"synchronous_commit": "local"}  # a missing standby must not look like a dead metaserver
+
+_OF_RUN: Final = "application_name like 'cloudverge-%-' || {}"
+# The lock makes the order of ranks that of their commits.
+_NEXT_RANK: Final = (
+    "(select nextval('meta.metaserver_ranks') from pg_advisory_xact_lock(hashtext('cloudverge rank')))"
+)
+_JOIN: Final = f"""
+    insert into meta.metaservers (run, name, timeline, rank)
+    values ($1, $2, (select timeline from public.timeline), case when $2 = '' then {_NEXT_RANK} end)
+    on conflict (run) do nothing
+"""  # noqa: S608  # our own text
+_RANK: Final = f"update meta.metaservers set rank = {_NEXT_RANK} where run = $1 and rank is null"  # noqa: S608
+_ANNOUNCE: Final = "update meta.metaservers set http_url = $2, frames = $3 where run = $1"
+_FORMER: Final = "select run from meta.metaservers where name = $2 and run <> $1"
+_BEAT: Final = f"""
+    with beaten as (
+        update meta.metaservers set last_seen = clock_timestamp()
+        where run = $1 and exists (select from meta.metaservers where run <> $1)
+    )
+    select m.run, m.name, m.rank, m.http_url, m.frames, m.is_expelled,
+        m.run <> $1 and (m.last_seen < clock_timestamp() - $2::float8 * interval '1 s' or not exists (
+            select from pg_stat_activity where {_OF_RUN.format("m.run")}
+        )) as is_silent,
+        m.timeline = {TIMELINE} as has_vouched, (select settings from meta.shared_settings) as settings
+    from meta.metaservers m order by m.rank, m.name
+"""  # noqa: S608
+_EXPEL: Final = "update meta.metaservers set is_expelled = true where run = $1"
+_END: Final = f"""
+    select count(pg_terminate_backend(pid)) from pg_stat_activity
+    where {_OF_RUN.format("$1")} and pid <> pg_backend_pid()
+"""  # noqa: S608
+_DELETE: Final = f"delete from meta.metaservers where run = $1 and timeline = {TIMELINE}"  # noqa: S608
+_STANDING: Final = f"""
+    select bool_or(run = $1 and not is_expelled) as is_member, bool_and(timeline = {TIMELINE}) as have_vouched
+    from meta.metaservers
+"""  # noqa: S608
+_VOUCH: Final = f"""
+    update meta.metaservers set timeline = {TIMELINE} where run = $1 and not is_expelled and timeline <> {TIMELINE}
+"""  # noqa: S608
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """One start of a metaserver. ``rank`` None: no other one has reached it yet, so it gets no work."""
+
+    run: str
+    name: str
+    rank: int | None
+    http_url: str
+    frames: str
+
+    @property
+    def label(self) -> str:
+        """Its name in messages."""
+        return self.name or "metaserver-1"
+
+
+class Roster:
+    """Call ``join``, then keep ``watch`` running. ``stop`` ends this metaserver.
+
+    It has a connection of its own, so that a metaserver whose pool is busy stays a member.
+    """
+
+    def __init__(self, dsn: str, name: str, run: str, stop: Callable[[], None]) -> None:
+        self._dsn, self._name, self.run, self._stop = dsn, name, run, stop
+        self._connection: asyncpg.Connection | None = None
+        self._asking = asyncio.Lock()
+        self._settings = ""
+        self._beaten_s = self._regular_since_s = float("-inf")
+        self._is_out = False
+        self._changed = asyncio.Event()
+        self.members: tuple[Member, ...] = ()  # by rank. The same object until something changes
+        self.on_gone: list[Callable[[Member], None]] = []
+
+    @property
+    def leader(self) -> Member | None:
+        """The member that does the work for the whole cluster."""
+        return next((member for member in self.members if member.rank is not None), None)
+
+    @property
+    def leads(self) -> bool:
+        """Whether that is this one."""
+        return self.leader is not None and self.leader.run == self.run
+
+    @property
+    def is_current(self) -> bool:
+        """False if the others may have expelled this metaserver without its knowledge."""
+        return not self._is_out and time.monotonic() < self._beaten_s + SILENT_S
+
+    @property
+    def serving(self) -> tuple[Member, ...]:
+        """The members that can be homes."""
+        ranked = (member for member in self.members if member.rank is not None)
+        return tuple(member for member in ranked if member.frames or member.run == self.run)
+
+    def member(self, run: str) -> Member | None:
+        """The member of this run, if it is known."""
+        return next((member for member in self.members if member.run == run), None)
+
+    async def until(self, holds: Callable[[], object]) -> None:
+        """Wait for a condition on ``members``."""
+        while not holds():
+            await self._changed.wait()
+
+    async def join(self, settings: str) -> None:
+        """Take the place of the last metaserver of this name, whose ``ActiveLock`` we have. Raises Unavailable.
+
+        ``settings``: the shared ones with which it works. It stops when they change.
+        """
+        self._settings = settings
+        for (former,) in await self._ask(_FORMER, self.run, self._name):
+            await self._expel(former)
+        if await self._ask(_FORMER, self.run, self._name):
+            raise Unavailable(
+                Code.UNAVAILABLE, "the last metaserver of this name has not ended yet: try again"
+            )
+        await self._ask(_JOIN, self.run, self._name)
+        await self.beat()
+
+    async def announce(self, http_url: str, frames: str) -> None:
+        """This metaserver listens. Raises Unavailable."""
+        await self._ask(_ANNOUNCE, self.run, http_url, frames)
+        await self.beat()
+
+    async def rank(self, member: Member) -> None:
+        """Another metaserver was reached at its addresses, and may get work. Raises Unavailable."""
+        await self._ask(_RANK, member.run)
+        await self.beat()
+
+    async def leave(self) -> None:
+        """Give up all homes and the lead. Call it when nothing else uses the database any more."""
+        self._is_out = True
+        with suppress(Unavailable, asyncpg.PostgresError, TimeoutError):
+            async with asyncio.timeout(SILENT_S / 2):
+                await self._ask(_DELETE, self.run)
+        self._close()
+
+    async def admit(self, connection: Connection) -> None:
+        """Raise Unavailable unless this new connection may be used. Its database must lack nothing of ours."""
+        await connection.execute(_VOUCH, self.run)
+        ((is_member, have_vouched),) = await connection.fetch(_STANDING, self.run)
+        if not is_member:
+            raise Unavailable(Code.UNAVAILABLE, "this metaserver has been replaced: try again")
+        if not have_vouched:
+            raise Unavailable(Code.UNAVAILABLE, "the other metaservers are checking the database: try again")
+        await connection.execute(ACCEPT_TIMELINE)
+
+    async def watch(self) -> None:
+        """Show that we are alive, and expel those that are not, until cancelled."""
+        while not self._is_out:
+            await asyncio.sleep(BEAT_S)
+            try:
+                await self._judge(await self.beat())
+            except (Unavailable, asyncpg.PostgresError) as error:
+                self._regular_since_s = float("inf")
+                _log.debug("no sign of life was stored", why=str(error))
+
+    async def beat(self) -> list[asyncpg.Record]:
+        """Store a sign of life and read the list. Raises Unavailable."""
+        asked_s = time.monotonic()
+        rows = await self._ask(_BEAT, self.run, SILENT_S)
+        if time.monotonic() > self._beaten_s + SILENT_S / 2 or self._regular_since_s > asked_s:
+            self._regular_since_s = time.monotonic()
+        self._beaten_s = asked_s
+        mine = next((row for row in rows if row["run"] == self.run), None)
+        if mine is None or mine["is_expelled"]:
+            self._end("this metaserver was replaced while it did not answer, or the database was: it stops")
+        elif mine["settings"] != self._settings:
+            self._end("the first metaserver has other settings now: this one stops, to start with them")
+        else:
+            self._note(tuple(Member(*row[:5]) for row in rows))
+        return rows
+
+    async def _judge(self, rows: list[asyncpg.Record]) -> None:
+        """Only a metaserver that has reached the database all the time can know that another one could have."""
+        if self._is_out or time.monotonic() < self._regular_since_s + SILENT_S:
+            return
+        for row in rows:
+            if not row["is_silent"] and not row["is_expelled"]:
+                continue
+            if not row["has_vouched"]:
+                if time.monotonic() > self._regular_since_s + VOUCH_WITHIN_S:
+                    self._end("the database has failed over while a metaserver was away: this one stops")
+                return
+            _log.warning("a metaserver does not answer: its spaces move", name=Member(*row[:5]).label)
+            await self._expel(row["run"])
+            await self.beat()
+
+    async def _expel(self, run: str) -> None:
+        await self._ask(_EXPEL, run)
+        for _ in range(_END_TRIES):
+            ((left,),) = await self._ask(_END, run)
+            if not left:
+                await self._ask(_DELETE, run)
+                return
+            await asyncio.sleep(_END_EVERY_S)
+
+    def _note(self, members: tuple[Member, ...]) -> None:
+        if members == self.members:
+            return
+        before, self.members = self.members, members
+        for gone in (member for member in before if self.member(member.run) is None):
+            for callback in self.on_gone:
+                callback(gone)
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    def _end(self, why: str) -> None:
+        if not self._is_out:
+            self._is_out = True
+            _log.critical(why)
+            self._stop()
+
+    async def _ask(self, text: str, *arguments: Any) -> list[asyncpg.Record]:  # noqa: ANN401  # any value of SQL
+        """One statement, which is a transaction: a process that is stopped must hold no lock on the list."""
+        async with self._asking:
+            try:
+                with database_errors():
+                    if self._connection is None:
+                        settings = _SETTINGS | {"application_name": f"cloudverge-roster-{self.run}"}
+                        self._connection = await connect(
+                            self._dsn, timeout=ANSWER_WITHIN_S, server_settings=settings
+                        )
+                    return await self._connection.fetch(text, *arguments, timeout=ANSWER_WITHIN_S)
+            except BaseException:
+                self._close()
+                raise
+
+    def _close(self) -> None:
+        if self._connection is not None:
+            self._connection.terminate()
+            self._connection = None

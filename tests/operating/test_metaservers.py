@@ -1,0 +1,299 @@
+"""Several metaservers work at the same time: each space has one home, and the cluster behaves as with one."""
+
+import errno
+import fcntl
+import json
+import os
+import shlex
+import subprocess
+import threading
+
+import httpx
+import pytest
+
+from cloudverge_client import connect
+from cloudverge_client.servers import connection
+from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.supervisor import load_plan
+from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_protocol.messages import ErrorReply, FrameType, Load, LoadReply, SessionOpen
+from tests.fixtures.accounts import sign_up
+from tests.fixtures.cluster import Cluster, is_running, kill_process, program, try_program, wait_until
+from tests.fixtures.framecaller import calling
+from tests.fixtures.metaservers import (
+    NAMES,
+    ask_following,
+    home_of,
+    homes,
+    listed,
+    ranked,
+    stopped,
+    team_spaces,
+    tickets_for,
+)
+
+MIB = 1 << 20
+
+
+class Three:
+    """A cluster with three metaservers, and for each of them a space whose home it is."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.spaces, self.owner = team_spaces(cluster, 12)
+        for space, ticket in tickets_for(self.owner, self.spaces.values()).items():
+            with calling(cluster.address(NAMES[0]), ticket) as caller:  # the first session creates a space
+                caller.ask(FrameType.SESSION_OPEN, SessionOpen(space, bytes(16), "test", read_only=True))
+        self.at = {home_of(cluster, space): name for name, space in self.spaces.items()}
+
+    def ticket(self, home):
+        space = self.spaces[self.at[home]]
+        return tickets_for(self.owner, [space])[space], space
+
+    def mount(self, home):
+        return self.cluster.mount("--space", self.at[home], user=self.owner.name)
+
+    def connect(self, home):
+        cache = self.cluster.new_path("cache")
+        return connect(self.at[home], cluster=self.cluster.home, user=self.owner.name, cache_dir=cache)
+
+    def restore(self):
+        self.cluster.up()
+        wait_until(lambda: len(ranked(self.cluster)) == 3, 60, "all three work")
+
+
+@pytest.fixture(scope="module")
+def lasting():
+    quick = {"CLOUDVERGE_METASERVER_DELETE_GRACE_S": "0"}
+    cluster = Cluster(environment=quick, options=("--metaservers", "3", "--no-web", "--retention", "none"))
+    try:
+        cluster.up()
+        yield Three(cluster)
+    finally:
+        cluster.close()
+
+
+@pytest.fixture
+def three(lasting):
+    yield lasting
+    lasting.cluster.end_mounts()
+    if not all(is_running(server["pid"]) for server in lasting.cluster.report["servers"]):
+        lasting.restore()
+
+
+def wait_for_heartbeats(cluster):
+    ((since,),) = cluster.sql("select now()")
+    unheard = "select from meta.servers where last_seen < $1"
+    wait_until(lambda: not cluster.sql(unheard, since), 60, "all chunkservers have reported", every_s=0.2)
+
+
+def test_spaces_spread_and_cv_metaservers_shows_them(three):
+    found = listed(three.cluster)
+    assert set(found) == set(three.at) == set(NAMES)
+    assert sum(each["spaces"] for each in found.values()) == len(homes(three.cluster))
+    assert [each["leads"] for each in found.values()].count(True) == 1
+    assert "leading" in program("cv", "metaservers", "--dir", three.cluster.home)
+
+
+def test_another_metaserver_names_the_home_or_forwards_with_the_rights_of_the_caller(three):
+    (ticket, space), (_, other) = three.ticket(NAMES[1]), three.ticket(NAMES[2])
+    with calling(three.cluster.address(NAMES[0])) as caller:
+        told = ask_following(caller, ticket, space)
+    assert (told.code, told.message) == (Code.NOT_HOME, three.cluster.server(NAMES[1])["frames"])
+    with calling(three.cluster.address(NAMES[0]), ticket) as caller:
+        assert isinstance(caller.ask(FrameType.LOAD, Load(space, (1,))), LoadReply)
+        assert caller.ask(FrameType.LOAD, Load(other, (1,))).code == Code.NOT_FOUND
+        caller.hello(three.ticket(NAMES[2])[0])  # the same connection, now for a space with a third home
+        assert isinstance(caller.ask(FrameType.LOAD, Load(other, (1,))), LoadReply)
+        assert caller.ask(FrameType.LOAD, Load(space, (1,))).code == Code.NOT_FOUND
+
+
+def test_a_client_that_cannot_reach_its_home_works_through_another_metaserver(three, monkeypatch):
+    real, barred = connection.dial, []
+
+    async def dial(host, port, **options):
+        if (host, port) == three.cluster.address(NAMES[1]):
+            barred.append(port)
+            raise Unavailable(Code.UNREACHABLE, "a firewall")
+        return await real(host, port, **options)
+
+    monkeypatch.setattr(connection, "dial", dial)
+    with three.connect(NAMES[1]) as space:
+        for number in range(30):
+            space.write_bytes(f"detour {number}", b"through the first")
+    assert 1 <= len(barred) < 5
+    assert (three.mount(NAMES[1]) / "detour 29").read_bytes() == b"through the first"
+
+
+def test_two_mounts_count_under_a_lock_while_their_space_moves_away_and_back(three):
+    cluster, space = three.cluster, three.spaces[three.at[NAMES[2]]]
+    mounts, counts, stop = [three.mount(NAMES[2]), three.mount(NAMES[2])], [0, 0], threading.Event()
+    (mounts[0] / "counter").write_text("0")
+
+    def count(who):
+        while not stop.wait(0.02):
+            with (mounts[who] / "counter").open("r+") as file:
+                fcntl.flock(file, fcntl.LOCK_EX)
+                number = int(file.read())
+                file.seek(0)
+                file.write(str(number + 1))
+                file.flush()
+            counts[who] += 1
+
+    def both_go_on():
+        before = list(counts)
+        wait_until(
+            lambda: all(now > then + 2 for now, then in zip(counts, before, strict=True)), 60, "both count"
+        )
+
+    threads = [threading.Thread(target=count, args=(who,), daemon=True) for who in (0, 1)]
+    for thread in threads:
+        thread.start()
+    try:
+        both_go_on()
+        pid = cluster.server(NAMES[2])["pid"]
+        os.kill(pid, 15)
+        wait_until(lambda: not is_running(pid), 60, "the home has ended")
+        both_go_on()
+        assert home_of(cluster, space) in NAMES[:2]
+        three.restore()
+        wait_until(lambda: home_of(cluster, space) == NAMES[2], 60, "the space is back")
+        both_go_on()
+    finally:
+        stop.set()
+        for thread in threads:
+            thread.join(60)
+    assert int((mounts[0] / "counter").read_text()) == sum(counts)
+
+
+def test_a_revoked_ticket_is_refused_by_each_metaserver(three):
+    cluster, space = three.cluster, three.spaces[three.at[NAMES[1]]]
+    guest = sign_up(cluster, "guest")
+    three.ticket(NAMES[1])  # a fresh access token
+    three.owner.post(f"/v1/spaces/{space}/members", {"user": guest.name, "role": "reader"}).raise_for_status()
+    ticket = guest.post("/v1/tickets", {"space": space}).json()["ticket"]
+    with (
+        calling(cluster.address(NAMES[0]), ticket) as first,
+        calling(cluster.address(NAMES[1]), ticket) as home,
+        calling(cluster.address(NAMES[2]), ticket) as third,
+    ):
+
+        def answers():
+            return [caller.ask(FrameType.LOAD, Load(space, (1,))) for caller in (first, home, third)]
+
+        assert all(isinstance(each, LoadReply) for each in answers())
+        three.owner.delete(f"/v1/spaces/{space}/members/{guest.name}")
+        wait_until(lambda: all(isinstance(each, ErrorReply) for each in answers()), 10, "all refuse")
+        assert {each.code for each in answers()} == {Code.UNAUTHORIZED}
+
+
+def test_spaces_with_different_homes_share_the_quota_of_their_owner(three):
+    other = Three(three.cluster)
+    three.cluster.sql("update auth.users set quota_bytes = $2 where name = $1", other.owner.name, 24 * MIB)
+    one, another, *_ = other.at
+    with other.connect(one) as first, other.connect(another) as second:
+        first.write_bytes("most of it", bytes(16 * MIB))
+        second.write_bytes("fits", bytes(MIB))
+        with pytest.raises(OSError, match="quota") as refused:
+            second.write_bytes("too much", bytes(10 * MIB))
+    assert refused.value.errno == errno.EDQUOT
+
+
+def test_the_next_leader_hears_the_chunkservers_runs_the_jobs_and_answers_operators(three):
+    cluster = three.cluster
+    leader, second, third = ranked(cluster)
+    token = {"authorization": f"Bearer {(cluster.home / 'secrets' / 'join-token').read_text().strip()}"}
+    with three.connect(third) as space:
+        space.write_bytes("doomed", os.urandom(3 * MIB))
+    ((chunk,),) = cluster.sql("select max(chunk) from meta.chunks where committed_end >= $1", 3 * MIB)
+    with three.connect(third) as space, stopped(cluster, leader):
+        space.remove("doomed")
+        wait_for_heartbeats(cluster)
+        replicas = "select from meta.replicas where chunk = $1"
+        wait_until(lambda: not cluster.sql(replicas, chunk), 60, "the chunk is deleted", every_s=0.3)
+        found = httpx.get(f"{cluster.server(third)['url']}/v1/servers/metaservers", headers=token).json()
+        assert {each["name"]: each["leads"] for each in found} == {second: True, third: False}
+    wait_until(lambda: not is_running(cluster.server(leader)["pid"]), 60, "the former leader ends")
+
+
+def further_one(cluster, log, *options):
+    (argv,) = [spec.argv for spec in load_plan(Folder(cluster.home))[1] if spec.name == NAMES[1]]
+    words = ("--port", "0", "--frame-port", "0", "--ready-file", f"{log}.ready", "--mark-file", f"{log}.mark")
+    with log.open("wb") as file:
+        return subprocess.Popen([*argv, *words, *options], stdout=file, stderr=file, cwd="/")
+
+
+def test_a_metaserver_that_the_others_cannot_reach_gets_no_work(three, tmp_path):
+    cluster = three.cluster
+    with further_one(
+        cluster, tmp_path / "log", "--name", "hidden", "--advertise-host", "127.0.0.9"
+    ) as hidden:
+        try:
+            wait_until(
+                lambda: "gets no work" in cluster.log(ranked(cluster)[0]), 60, "the leader has tried it"
+            )
+            assert "hidden gets no work" in program("cv", "metaservers", "--dir", cluster.home)
+            assert "hidden" not in ranked(cluster)
+        finally:
+            hidden.terminate()
+    assert "hidden" not in listed(cluster)
+
+
+def test_a_newer_version_changes_no_table_while_other_metaservers_work(three):
+    cluster = three.cluster
+    ((*last,),) = cluster.sql(
+        "delete from meta.migrations where number = (select max(number) from meta.migrations) returning number, name, digest"
+    )
+    try:
+        cluster.kill(NAMES[0])
+        cluster.up()
+        assert "with an older version" in cluster.log(NAMES[0])
+    finally:
+        cluster.sql("insert into meta.migrations values ($1, $2, $3)", *last)
+    wait_until(lambda: len(listed_or_none(cluster)) == 3, 60, "the first one goes on", every_s=0.3)
+
+
+def listed_or_none(cluster):
+    done = try_program("cv", "metaservers", "--dir", cluster.home, "--json")
+    return (
+        {each["name"]: each for each in json.loads(done.stdout) if each["frames"]}
+        if not done.returncode
+        else {}
+    )
+
+
+def test_a_pasted_line_adds_a_metaserver_that_follows_the_settings_of_the_first(make_cluster):
+    cluster = make_cluster(2, listen="127.0.0.1", options=("--no-web",))
+    cluster.up()
+    mount, node = cluster.mount(), cluster.new_path("node")
+    (mount / "before").write_text("one metaserver")
+    _, *line = shlex.split(program("cv", "add-node", "--metaserver", "--dir", cluster.home))
+    done = try_program("cv", *line, "--dir", node, "--listen", "127.0.0.2")
+    try:
+        assert done.returncode == 0, done.stderr
+        (name,) = set(ranked(cluster)) - {NAMES[0]}
+        assert name.startswith("127.0.0.2:")
+
+        _, *again = shlex.split(program("cv", "add-node", "--dir", cluster.home))
+        refused = try_program("cv", *again, *line[-2:], "--dir", cluster.new_path("node"))
+        assert "It works once" in refused.stderr
+
+        first = json.loads((node / "ready.json").read_text())["pid"]
+        cluster.options = ("--replicas", "1")
+        cluster.up()
+        wait_until(lambda: not is_running(first) and len(ranked(cluster)) == 2, 60, "it has started again")
+
+        wait_until(lambda: listed(cluster)[name]["is_reached"], 60, "the first one knows it")
+        wait_for_heartbeats(cluster)  # their answers name it, like that to a new connection
+        mount.umount()
+        mount = cluster.mount_again(mount)
+        kill_process(cluster.server(NAMES[0])["pid"])
+        wait_until(lambda: ranked(cluster) == [name], 60, "it leads")
+        (mount / "after").write_text("the other machine")
+        wait_until(lambda: not mount.status()["is_away"], 60, "the mount has found it")
+        mount.sync()
+        wait_for_heartbeats(cluster)
+    finally:
+        said = program("cv", "down", "--dir", node)
+    assert "stopped the metaserver" in said
+    assert ranked(cluster) == []
