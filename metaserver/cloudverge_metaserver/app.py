@@ -43,7 +43,15 @@ from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.continuity import MARK_EVERY_S, Continuity
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.roster import Member, Roster
-from cloudverge_metaserver.joining import REACH_EVERY_S, Joined, Welcoming, join, prepare_database
+from cloudverge_metaserver.joining import (
+    LEFT_BEHIND,
+    REACH_EVERY_S,
+    Joined,
+    Welcoming,
+    is_left_behind,
+    join,
+    prepare_database,
+)
 from cloudverge_metaserver.leasing import homes
 from cloudverge_metaserver.leasing.homes import Homes
 from cloudverge_metaserver.leasing.requests import Leasing
@@ -74,7 +82,7 @@ from cloudverge_metaserver.upkeep.purging import Purging
 from cloudverge_metaserver.upkeep.repair import Repairer
 from cloudverge_metaserver.upkeep.revokedtickets import Barring
 from cloudverge_metaserver.upkeep.thinning import Thinning
-from cloudverge_protocol.errors import CloudVergeError, ProtocolFault
+from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault
 from cloudverge_protocol.ids import PROTOCOL_VERSION, ServerId
 from cloudverge_protocol.messages import FrameType, Hello, HelloReply, Message
 from cloudverge_wire.clusterid import ClusterIds
@@ -94,6 +102,8 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 LAST_MARK_WITHIN_S: Final = 2.0
 KEYS_TRIES: Final = 10
+CANCEL_AGAIN_S: Final = 2.0
+HISTORY_EVERY_S: Final = 2.0
 REACHED_WITHIN_S: Final = 10.0
 CLEAN_EVERY_S: Final = 10.0
 
@@ -158,8 +168,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         signing = await load_keys(database)
         as_client = client_tls(settings.tls_ca) if settings.tls_ca else None
         keys = await _keys_of_auth(stack, joined, as_client)
-        authority = Authority(settings.auth_url, join_token, settings.tls_ca)
-        stack.push_async_callback(authority.close)
+        authority = await _authority(stack, joined, join_token)
         revocations = Revocations(authority)
         desk = TicketDesk(signing.signer, ids.cluster)
         servers = Servers(database, settings.lost_after_s, settings.replicas)
@@ -205,6 +214,24 @@ async def _keys_of_auth(stack: AsyncExitStack, joined: Joined, tls: ssl.SSLConte
     stack.push_async_callback(keys.close)
     await _first_keys(keys)
     return keys
+
+
+async def _authority(stack: AsyncExitStack, joined: Joined, join_token: str) -> Authority:
+    """The client for auth. A further metaserver works only while both are in the same history."""
+    authority = Authority(joined.settings.auth_url, join_token, joined.settings.tls_ca)
+    stack.push_async_callback(authority.close)
+
+    async def stop_if_left_behind() -> None:
+        while not await is_left_behind(joined, authority):  # noqa: ASYNC110  auth cannot call us
+            await asyncio.sleep(HISTORY_EVERY_S)
+        _log.critical(LEFT_BEHIND)
+        _stop()
+
+    if joined.settings.name:
+        if await is_left_behind(joined, authority):
+            raise ProtocolFault(Code.WRONG_HISTORY, LEFT_BEHIND)
+        _keep_running(stack, stop_if_left_behind)
+    return authority
 
 
 def _links(
@@ -373,8 +400,9 @@ def _hello(desk: TicketDesk, ids: ClusterIds) -> Hello:
 
 
 async def _cancelled(task: "asyncio.Task[None]") -> None:
-    task.cancel()
-    await asyncio.gather(task, return_exceptions=True)
+    """A cancellation is lost if ending a transaction fails, too, because a job goes on after that error."""
+    while task.cancel():
+        await asyncio.wait((task,), timeout=CANCEL_AGAIN_S)
 
 
 async def _first_keys(keys: PublishedKeys) -> None:

@@ -17,12 +17,13 @@ import asyncpg
 import stamina
 import structlog
 
+from cloudverge_metaserver.access.authserver import Authority
 from cloudverge_metaserver.database.activelock import AGAIN_S, CONNECTION_NAME, ActiveLock
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.restored import RAISE_COUNTERS
 from cloudverge_metaserver.database.roster import Member, Roster
 from cloudverge_metaserver.settings import MetaSettings
-from cloudverge_protocol.errors import Unavailable
+from cloudverge_protocol.errors import CloudVergeError, Unavailable
 from cloudverge_wire.clusterid import ClusterIds, ensure_cluster, enter_history, present_ids
 from cloudverge_wire.database import connect, database_errors, read_dsn
 from cloudverge_wire.migrate import is_migrated, migrate
@@ -32,6 +33,10 @@ _log = structlog.get_logger("cloudverge.metaserver")
 START_WITHIN_S: Final = 60.0
 ANSWER_WITHIN_S: Final = 5.0
 REACH_EVERY_S: Final = 0.5
+LEFT_BEHIND: Final = (
+    "the cluster has begun a new history, and this metaserver has the former one: it stops. If the cluster has "
+    "another database now, join again with a new line of cv add-node --metaserver"
+)
 _PACKAGE: Final = "cloudverge_metaserver"
 
 _ANY_ACTIVE: Final = f"""
@@ -166,6 +171,20 @@ class _Waiting:
             self._on_waiting()
             self._why = ""
         await asyncio.sleep(AGAIN_S)
+
+
+async def is_left_behind(joined: Joined, authority: Authority) -> bool:
+    """Whether the cluster was restored into another database, while this metaserver still has the former one.
+
+    It would take changes that nobody will see, and have the chunks of newer files deleted.
+    """
+    try:
+        if await authority.history() in ("", joined.ids.history):
+            return False
+        async with joined.database.connection() as connection:  # auth may have a database of its own
+            return bool(await connection.fetchval("select to_regnamespace('auth') is not null"))
+    except CloudVergeError:
+        return False
 
 
 class Welcoming:

@@ -141,6 +141,8 @@ ROWS = {
         ("POST", "/v1/servers/{server}/drain"): JOIN,
         ("GET", "/v1/servers/copies"): JOIN,
         ("GET", "/v1/servers/addresses"): JOIN,
+        ("GET", "/v1/servers/metaservers"): JOIN,
+        ("POST", "/v1/servers/metaservers/secrets"): JOIN,
         ("PUT", "/v1/servers/copies"): JOIN,
         ("GET", "/v1/repairs"): JOIN,
         ("GET", "/v1/check"): JOIN,

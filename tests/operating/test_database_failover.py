@@ -171,13 +171,19 @@ def databases() -> Iterator[Databases]:
 
 
 @pytest.mark.parametrize(
-    "rounds",
-    [1, pytest.param(int(os.environ.get("ROUNDS", "10")), marks=pytest.mark.soak)],
-    ids=["once", "often"],
+    ("rounds", "metaservers"),
+    [
+        (1, 1),
+        pytest.param(int(os.environ.get("ROUNDS", "10")), 1, marks=pytest.mark.soak),
+        pytest.param(int(os.environ.get("ROUNDS", "10")), 3, marks=pytest.mark.soak),
+    ],
+    ids=["once", "often", "several"],
 )
-def test_mounts_go_on_after_the_death_of_the_primary_database(databases, make_cluster, rounds):
+def test_mounts_go_on_after_the_death_of_the_primary_database(databases, make_cluster, rounds, metaservers):
     databases.create()
-    cluster = make_cluster(environment={"CLOUDVERGE_DSN": databases.dsn})
+    cluster = make_cluster(
+        environment={"CLOUDVERGE_DSN": databases.dsn}, options=("--metaservers", str(metaservers))
+    )
     cluster.up()
     mounts = [cluster.mount(user="ann"), cluster.mount(user="ann")]
     writers = [Writer(mount) for mount in mounts]

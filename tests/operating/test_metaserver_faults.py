@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 from collections import defaultdict
+from statistics import median
 
 import pytest
 
@@ -123,6 +124,10 @@ def test_no_save_is_lost_no_space_has_two_homes_and_other_spaces_see_no_error(ma
                 assert is_hit or not [save for save in saves if save["error"]], (victim, how)
                 pauses[how, is_hit].append(max(save["ended_s"] - save["began_s"] for save in saves))
         savers.finish()
+    except BaseException:
+        for name in NAMES:
+            print(f"log of {name}:\n{cluster.log(name)[-6000:]}")
+        raise
     finally:
         savers.close()
     for name, saves in savers.saves.items():
@@ -136,6 +141,4 @@ def report(savers, pauses):
     print(f"{len(saves)} saves, {len(errors)} errors {errors[:3]}")
     for (how, is_hit), each in sorted(pauses.items()):
         whose = "its spaces" if is_hit else "other spaces"
-        print(
-            f"{how}, {whose}: longest save {sorted(each)[len(each) // 2]:.1f} s in the median, {max(each):.1f} s at most"
-        )
+        print(f"{how}, {whose}: longest save {median(each):.1f} s in the median, {max(each):.1f} s at most")

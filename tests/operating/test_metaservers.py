@@ -7,15 +7,22 @@ import os
 import shlex
 import subprocess
 import threading
+from datetime import timedelta
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import httpx
 import pytest
 
+from cloudverge_chunkserver import enrolment, metaservernode
+from cloudverge_chunkserver.nodefolder import NodeFolder
 from cloudverge_client import connect
 from cloudverge_client.servers import connection
 from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.metaservers import metaserver_code
+from cloudverge_embedded.secretfiles import write_dsn
+from cloudverge_embedded.settings import Settings
 from cloudverge_embedded.supervisor import load_plan
-from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.messages import ErrorReply, FrameType, Load, LoadReply, SessionOpen
 from tests.fixtures.accounts import sign_up
 from tests.fixtures.cluster import Cluster, is_running, kill_process, program, try_program, wait_until
@@ -239,10 +246,29 @@ def test_a_metaserver_that_the_others_cannot_reach_gets_no_work(three, tmp_path)
     assert "hidden" not in listed(cluster)
 
 
+def test_a_metaserver_whose_cluster_has_moved_to_another_database_does_not_start(three, tmp_path):
+    class RestoredAuth(BaseHTTPRequestHandler):
+        def do_GET(self):
+            keys = httpx.get(f"{three.cluster.report['auth_url']}/v1/keys").json()
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(json.dumps(keys | {"history": "0" * 32}).encode())
+
+    with HTTPServer(("127.0.0.1", 0), RestoredAuth) as auth:
+        threading.Thread(target=auth.serve_forever, daemon=True).start()
+        options = ("--name", "behind", "--auth-url", f"http://127.0.0.1:{auth.server_port}")
+        try:
+            assert further_one(three.cluster, tmp_path / "log", *options).wait(60) == 1
+        finally:
+            auth.shutdown()
+    assert "cv add-node --metaserver" in (tmp_path / "log").read_text()
+
+
 def test_a_newer_version_changes_no_table_while_other_metaservers_work(three):
     cluster = three.cluster
     ((*last,),) = cluster.sql(
-        "delete from meta.migrations where number = (select max(number) from meta.migrations) returning number, name, digest"
+        "delete from meta.migrations where number = (select max(number) from meta.migrations) "
+        "returning number, name, digest"
     )
     try:
         cluster.kill(NAMES[0])
@@ -262,7 +288,17 @@ def listed_or_none(cluster):
     )
 
 
-def test_a_pasted_line_adds_a_metaserver_that_follows_the_settings_of_the_first(make_cluster):
+@pytest.mark.parametrize("host", ["127.0.0.1:5432", "db.example.org,localhost", "", "%2Frun%2Fpostgresql"])
+def test_no_line_is_printed_for_a_database_that_only_this_machine_reaches(tmp_path, host):
+    folder = Folder(tmp_path / "cluster")
+    folder.make()
+    Settings("0" * 32, 1, 1, listen="files.example.org").save(folder)
+    write_dsn(folder, "meta", f"postgresql://meta:secret@{host}/cloudverge")
+    with pytest.raises(Refused, match="only this machine can reach it"):
+        metaserver_code(folder)
+
+
+def test_a_pasted_line_adds_a_metaserver_that_follows_the_settings_of_the_first(make_cluster, monkeypatch):
     cluster = make_cluster(2, listen="127.0.0.1", options=("--no-web",))
     cluster.up()
     mount, node = cluster.mount(), cluster.new_path("node")
@@ -277,6 +313,11 @@ def test_a_pasted_line_adds_a_metaserver_that_follows_the_settings_of_the_first(
         _, *again = shlex.split(program("cv", "add-node", "--dir", cluster.home))
         refused = try_program("cv", *again, *line[-2:], "--dir", cluster.new_path("node"))
         assert "It works once" in refused.stderr
+
+        certificate = (node / "node.pem").read_text()
+        monkeypatch.setattr(enrolment, "RENEW_WITHIN", timedelta(days=400))
+        metaservernode.renew(NodeFolder(node), cluster.report["auth_url"], "127.0.0.2")
+        assert (node / "node.pem").read_text() != certificate
 
         first = json.loads((node / "ready.json").read_text())["pid"]
         cluster.options = ("--replicas", "1")

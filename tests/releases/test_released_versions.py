@@ -11,7 +11,8 @@ import subprocess
 import httpx
 import pytest
 
-from tests.fixtures.cluster import assert_consistent
+from tests.fixtures.cluster import assert_consistent, wait_until
+from tests.fixtures.metaservers import home_of
 from tests.fixtures.serviceusers import assert_unprivileged
 from tests.posix.test_beyond_pyfuse3 import AT_FDCWD, called, libc
 from tests.releases.household import QUOTA_BYTES, WITH_ACLS, Household, differences

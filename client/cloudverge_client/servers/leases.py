@@ -189,6 +189,8 @@ class Leases(SoleUse):
         await self._holder().take_in(reply.seq, reply.changes)
         while self._pause is not None:  # the answer to a recall must not get more to commit
             await self._pause.wait()
+        if reply.term != self.term:
+            return False  # the new term may have heard what we hold, without these
         self.session.note_use(reply.used_bytes, reply.used_inodes, reply.seq)
         self.seq = max(self.seq, reply.seq)
         self._newest = max(self._newest, reply.version)
@@ -303,7 +305,9 @@ class Leases(SoleUse):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._answer_all, recalls)
             while True:
-                if not self._heard:
+                restored = None
+                while not self._heard and restored != self.term:
+                    restored = self.term
                     await self._holder().restore_locks()
                 ref = self.session.ref()
                 request = Events(

@@ -171,10 +171,10 @@ class SharedLocks:
                     reply = await self._ask(key, claim, number, waits=waits)
                 if reply.is_granted:
                     await self._core.retry(self._check_latest, key.ino)
-                    if self._asked.pop(number, None):
+                    if self._asked.pop(number, None) and reply.term == self._leases.term:
                         is_settled = self.own.rules.attempt(key, claim)
                         return is_settled
-                    reply = LockReply(reply.term)  # the report did not contain this lock, which ended it
+                    reply = LockReply(reply.term)  # a report or a new term has ended this lock
                 if not waits and reply.in_the_way is not None:
                     is_settled = True
                     if key.is_flock:  # flock(2) converts a lock by unlocking first

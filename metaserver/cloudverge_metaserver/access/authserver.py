@@ -58,6 +58,10 @@ class OpenedLink(msgspec.Struct, frozen=True):
     is_limited: bool = True  # in its downloads
 
 
+class _History(msgspec.Struct):
+    history: str = ""
+
+
 class Authority:
     """The client for auth."""
 
@@ -83,6 +87,10 @@ class Authority:
     async def ended(self) -> Ended:
         """Everything that ended in the last three minutes."""
         return await self._ask(self._own, "GET", "/v1/revocations?keys=true", None, Ended)
+
+    async def history(self) -> str:
+        """The history id of auth's database; "" if it does not say."""
+        return (await self._ask(self._own, "GET", "/v1/keys", None, _History)).history
 
     async def purged(self, space: SpaceId) -> None:
         """Report that all data of ``space`` has been removed here."""

@@ -269,3 +269,33 @@ async def test_a_guest_commits_a_new_file_before_it_is_locked(locks, metaserver,
 
     metaserver.lock, locks._core.shipper.barrier = refuse, commit
     assert await locks.attempt(FILE, exclusive(1))
+
+
+async def test_a_lock_that_was_granted_just_before_a_new_term_is_asked_for_again(
+    locks, metaserver, autojump_clock
+) -> None:
+    """The mount has declared its locks without this one, so another mount may have it by now."""
+    asked, is_current = [], trio.Event()
+
+    async def lock(request: Lock) -> LockReply:
+        asked.append(request.term)
+        found = None if request.term == 1 else LockedRange(0, END_MAX, True, 9)
+        return LockReply(request.term, is_granted=found is None, in_the_way=found)
+
+    async def report(request: Locks) -> LocksReply:
+        return LocksReply(request.term)
+
+    async def wait_for_the_changes_of_others(*_) -> None:
+        await is_current.wait()
+
+    async def restart() -> None:
+        await trio.sleep(1)
+        locks._leases.term = 2
+        await locks.restore()
+        is_current.set()
+
+    metaserver.lock, metaserver.locks, locks._core.retry = lock, report, wait_for_the_changes_of_others
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(restart)
+        assert not await locks.attempt(FILE, exclusive(1))
+    assert asked == [1, 2]

@@ -1,0 +1,61 @@
+"""A mount declares all that it has when a term begins, and uses nothing of the former term that it has not declared."""
+
+import math
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import trio
+
+from cloudverge_client.servers.contact import Contact
+from cloudverge_client.servers.leases import Leases
+from cloudverge_protocol.messages import AcquireReply, SessionRef
+
+pytestmark = pytest.mark.trio
+FOLDER = 7
+
+
+def leases_with(source, holder):
+    ref = SessionRef(1, 1, 1)
+    session = Mock(contact=Contact(), confined=False, valid_until=math.inf, ref=lambda: ref)
+    leases = Leases(session, source, lambda: holder)
+    leases.begin_term(1)
+    return leases
+
+
+async def test_a_lease_that_was_granted_just_before_a_new_term_is_asked_for_again(autojump_clock):
+    asked = []
+
+    async def acquire(request):
+        asked.append(request.term)
+        if request.term == 2:
+            await trio.sleep_forever()  # another mount has it
+        return AcquireReply(1, change=((FOLDER, 5),))
+
+    async def take_in(seq, changes):
+        leases.begin_term(2)
+
+    leases = leases_with(SimpleNamespace(acquire=acquire), SimpleNamespace(take_in=take_in))
+    with trio.move_on_after(5):
+        await leases.acquire((FOLDER,))
+    assert not leases.may_change(FOLDER)
+    assert asked == [1, 2]
+
+
+async def test_locks_are_reported_again_if_the_term_changes_during_their_report(autojump_clock):
+    reported = []
+
+    async def restore_locks():
+        reported.append(leases.term)
+        if leases.term == 1:
+            leases.begin_term(2)
+
+    async def events(request):
+        await trio.sleep_forever()
+
+    source = SimpleNamespace(events=AsyncMock(side_effect=events))
+    leases = leases_with(source, SimpleNamespace(restore_locks=restore_locks, opened=tuple))
+    with trio.move_on_after(5):
+        await leases.run()
+    assert reported == [1, 2]
+    assert source.events.call_args.args[0].term == 2
