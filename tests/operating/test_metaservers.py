@@ -5,6 +5,7 @@ import fcntl
 import json
 import os
 import shlex
+import signal
 import subprocess
 import threading
 from datetime import timedelta
@@ -158,14 +159,15 @@ def test_two_mounts_count_under_a_lock_while_their_space_moves_away_and_back(thr
         thread.start()
     try:
         both_go_on()
-        pid = cluster.server(NAMES[2])["pid"]
-        os.kill(pid, 15)
-        wait_until(lambda: not is_running(pid), 60, "the home has ended")
-        both_go_on()
-        assert home_of(cluster, space) in NAMES[:2]
-        three.restore()
-        wait_until(lambda: home_of(cluster, space) == NAMES[2], 60, "the space is back")
-        both_go_on()
+        for number in range(int(os.environ.get("MOVES", "2"))):
+            pid = cluster.server(NAMES[2])["pid"]
+            os.kill(pid, signal.SIGKILL if number % 2 else signal.SIGTERM)
+            wait_until(lambda pid=pid: not is_running(pid), 60, "the home has ended")
+            both_go_on()
+            assert home_of(cluster, space) in NAMES[:2]
+            three.restore()
+            wait_until(lambda: home_of(cluster, space) == NAMES[2], 60, "the space is back")
+            both_go_on()
     finally:
         stop.set()
         for thread in threads:
