@@ -105,7 +105,8 @@ def join(
     if background:
         _run_in_background(place, node)
         return
-    typer.echo(f"joined cluster {node.cluster}: serving {place.data} at {node.host}", err=True)
+    doing = "running a metaserver" if node.is_metaserver else f"serving {place.data}"
+    typer.echo(f"joined cluster {node.cluster}: {doing} at {node.host}", err=True)
     start = _prepare(place, node)
     os.chdir("/")
     os.execve(start.command[0], start.command, start.environment)  # noqa: S606  no shell is needed

@@ -2,12 +2,13 @@
 
 import secrets
 import time
+from pathlib import Path
 from urllib.parse import urlsplit
 
 import msgspec
 import typer
 
-from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.folder import Folder, chosen_folder
 from cloudverge_embedded.nodes import AsJson, aligned
 from cloudverge_embedded.operatorclient import ClusterFolder, RunningCluster
 from cloudverge_embedded.secretfiles import read_dsn
@@ -35,12 +36,11 @@ def metaservers(as_json: AsJson = False, folder: ClusterFolder = None) -> None:
     """Show the running metaservers, and how many spaces each one serves."""
     cluster = RunningCluster(folder)
     found = cluster.metaserver("GET", "servers/metaservers", list[_Metaserver])
-    typer.echo(
-        msgspec.json.encode(found).decode() if as_json else _table(found, metaserver_names(cluster.settings))
-    )
+    logs = {name: chosen_folder(folder).log_file(name) for name in metaserver_names(cluster.settings)}
+    typer.echo(msgspec.json.encode(found).decode() if as_json else _table(found, logs))
 
 
-def _table(found: list[_Metaserver], own: list[str]) -> str:
+def _table(found: list[_Metaserver], logs: dict[str, Path]) -> str:
     rows = [(each.name, each.frames, each.state, str(each.spaces)) for each in found]
     lines = aligned([("NAME", "ADDRESS", "STATE", "SPACES"), *rows])
     lines += [
@@ -51,7 +51,9 @@ def _table(found: list[_Metaserver], own: list[str]) -> str:
     ]
     running = {each.name for each in found}
     lines += [
-        f"{name} is not active: see logs/{name}.log, and run cv up" for name in own if name not in running
+        f"{name} has ended or does not answer, and the others serve its spaces. If it does not return, see {log}"
+        for name, log in logs.items()
+        if name not in running
     ]
     return "\n".join(lines)
 

@@ -1,6 +1,7 @@
 """Requests of the operator to the servers of a local cluster, authorized by the join token in its folder."""
 
 import ssl
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final, TypeVar
 
@@ -11,7 +12,7 @@ import typer
 from cloudverge_embedded.clusterfile import load_report
 from cloudverge_embedded.folder import Folder, chosen_folder
 from cloudverge_embedded.locks import holder_of
-from cloudverge_embedded.settings import Settings
+from cloudverge_embedded.settings import Settings, metaserver_names
 from cloudverge_protocol.errors import Code, Unavailable, make_error
 from cloudverge_protocol.refusals import read_refusal
 
@@ -62,8 +63,14 @@ class RunningCluster:
         self._settings, self._report = settings, report
 
     def metaserver(self, method: str, path: str, reply: type[T], body: object = None) -> T:
-        """The answer of the metaserver; see ``ask``."""
-        return ask(self._folder, method, f"{self._report['metaserver_url']}/v1/{path}", reply, body)
+        """The answer of the metaserver; see ``ask``. Further ones of this machine answer questions in its place."""
+        try:
+            return ask(self._folder, method, f"{self._report['metaserver_url']}/v1/{path}", reply, body)
+        except Unavailable:
+            for name in metaserver_names(self._settings)[1:] if method == "GET" else ():
+                with suppress(Unavailable):
+                    return ask(self._folder, method, f"{self._settings.url(name)}/v1/{path}", reply, body)
+            raise
 
     def auth(self, method: str, path: str, reply: type[T], body: object = None) -> T:
         """The answer of auth; see ``ask``."""

@@ -210,6 +210,8 @@ def _summary(root: Path, report: Report) -> str:
                 f"invitation for the first administrator, valid once: {Folder(root).admin_invitation}"
             )
     settings = Settings.load(Folder(root))
+    if settings and settings.metaservers > 1:
+        lines.append(f"{settings.metaservers} metaservers divide the spaces: cv metaservers shows how")
     if settings and settings.public_url:
         if not settings.certificate:
             lines.append(

@@ -278,7 +278,17 @@ def test_a_newer_version_changes_no_table_while_other_metaservers_work(three):
         assert "with an older version" in cluster.log(NAMES[0])
     finally:
         cluster.sql("insert into meta.migrations values ($1, $2, $3)", *last)
-    wait_until(lambda: len(listed_or_none(cluster)) == 3, 60, "the first one goes on", every_s=0.3)
+    wait_until(
+        lambda: len(ranked(cluster)) == 3 and "metaserver-1" in listed_or_none(cluster), 60, "it goes on"
+    )
+
+
+def test_cv_metaservers_answers_without_the_first_one_and_names_it(three):
+    three.cluster.kill(NAMES[0])
+    wait_until(
+        lambda: set(listed_or_none(three.cluster)) == set(NAMES[1:]), 60, "the others answer", every_s=0.3
+    )
+    assert "metaserver-1 has ended" in program("cv", "metaservers", "--dir", three.cluster.home)
 
 
 def listed_or_none(cluster):

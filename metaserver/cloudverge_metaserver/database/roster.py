@@ -29,6 +29,7 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 BEAT_S: Final = 0.5
 SILENT_S: Final = 4.0  # a mount must find the new home well within its lease
+STARTING_S: Final = 60.0  # the same for one without work: on a busy machine, its start blocks it for long
 VOUCH_WITHIN_S: Final = 20.0  # another one may need longer to give up on the old primary
 ANSWER_WITHIN_S: Final = 5.0
 _END_EVERY_S: Final = 0.02
@@ -54,9 +55,10 @@ _BEAT: Final = f"""
         where run = $1 and exists (select from meta.metaservers where run <> $1)
     )
     select m.run, m.name, m.rank, m.http_url, m.frames, m.is_expelled,
-        m.run <> $1 and (m.last_seen < clock_timestamp() - $2::float8 * interval '1 s' or not exists (
-            select from pg_stat_activity where {_OF_RUN.format("m.run")}
-        )) as is_silent,
+        m.run <> $1 and (not exists (select from pg_stat_activity where {_OF_RUN.format("m.run")})
+            or extract(epoch from clock_timestamp() - m.last_seen)
+                > case when m.rank is null or m.frames = '' then $3::float8 else $2::float8 end
+        ) as is_silent,
         m.timeline = {TIMELINE} as has_vouched, (select settings from meta.shared_settings) as settings
     from meta.metaservers m order by m.rank, m.name
 """  # noqa: S608
@@ -194,7 +196,7 @@ class Roster:
     async def beat(self) -> list[asyncpg.Record]:
         """Store a sign of life and read the list. Raises Unavailable."""
         asked_s = time.monotonic()
-        rows = await self._ask(_BEAT, self.run, SILENT_S)
+        rows = await self._ask(_BEAT, self.run, SILENT_S, STARTING_S)
         if time.monotonic() > self._beaten_s + SILENT_S / 2 or self._regular_since_s > asked_s:
             self._regular_since_s = time.monotonic()
         self._beaten_s = asked_s

@@ -36,8 +36,8 @@ _DRAIN_EVERY_S: Final = 0.01
 # The update makes a late deletion of an earlier stay miss the row.
 _FIND: Final = """
     with claimed as (
-        insert into meta.homes as h (space, run) select $1, $2
-        where not exists (select from meta.homes where space = $1 and run <> $3)
+        insert into meta.homes as h (space, run) select $1, run from meta.metaservers
+        where run = $2 and not exists (select from meta.homes where space = $1 and run <> $3)
         on conflict (space) do update set since = case when h.run = $3 then clock_timestamp() else h.since end
         returning run, since
     )

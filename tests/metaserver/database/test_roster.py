@@ -1,6 +1,7 @@
 """A replaced metaserver can do nothing, and none goes on with a database that may lack the commits of another."""
 
 import secrets
+import time
 from contextlib import AsyncExitStack
 from unittest.mock import Mock
 
@@ -91,6 +92,18 @@ async def test_a_silent_metaserver_loses_its_locks_its_homes_and_the_database(st
         async with silent.database.connection():
             pass
     await silent.watch_until(lambda: silent.stop.called)
+
+
+async def test_a_metaserver_that_is_slow_to_start_is_not_replaced(start, meta_database):
+    first, slow = await start(""), Server(meta_database, "slow")
+    try:
+        await slow.roster.join("{}")
+        end_s = time.monotonic() + 4 * module.SILENT_S
+        await first.watch_until(lambda: time.monotonic() > end_s)
+        await slow.roster.beat()
+        assert not slow.stop.called
+    finally:
+        await slow.roster.leave()
 
 
 async def test_a_space_is_handed_over_only_when_its_requests_have_ended(start, monkeypatch):
