@@ -108,7 +108,8 @@ def test_no_save_is_lost_no_space_has_two_homes_and_other_spaces_see_no_error(ma
         savers.wait_for_all()
         settled = {space: name for space, (name, _) in homes(cluster).items()}
         assert len(set(settled.values())) > 1
-        for victim, how in faults:
+        for number, (victim, how) in enumerate(faults, 1):
+            print(f"round {number}: {how} {victim}", flush=True)
             tickets, began_s = tickets_for(owner, spaces.values()), time.time()
             break_one(cluster, savers, victim, how, tickets)
             cluster.up()
