@@ -35,7 +35,7 @@ pytest.register_assert_rewrite(
     "tests.simulation.crashworld", "tests.simulation.crashsteps", "tests.simulation.resultsoracle"
 )
 
-KILLING = ("faults", "operating", "offsite")
+KILLING = ("faults", "operating", "offsite", "buckets")
 
 _calm = (HealthCheck.too_slow, HealthCheck.data_too_large)
 settings.register_profile("dev", max_examples=50, deadline=None, suppress_health_check=_calm)

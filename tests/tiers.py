@@ -14,6 +14,7 @@ SERVERS = {"postgres", "lasting_cluster", "make_cluster"}  # fixtures
 QUICK = ("cli/", "client/", "contracts/", "mount/", "protocol/", "test_", "wire/")
 SLOW = (
     "auth/test_openapi", "auth/test_process", "auth/test_sso", "auth/test_timing",
+    "buckets/",
     "chunkserver/test_join", "chunkserver/test_process",
     "cli/test_programs",
     "client/operations/test_ranges_against_linux",

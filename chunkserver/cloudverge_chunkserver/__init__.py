@@ -10,4 +10,5 @@ Reading order:
 6. ``replicas``, ``fetching``: requests of the metaserver: seal, verify, delete, copy; ``cleaning``
 7. ``settings``, ``datafolder``, ``registration``, ``clock``, ``scrub``, ``app``, ``server``, ``__main__``: the process
 8. ``join`` (``cv join``), ``enrolment``, ``nodefolder``, ``nodeuser``: a storage node on another machine
+9. the room ``gateway``: a chunkserver that keeps chunks in a bucket
 """

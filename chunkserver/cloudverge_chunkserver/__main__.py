@@ -20,8 +20,7 @@ import structlog
 from cloudverge_chunkserver.app import PUBLIC, make_app
 from cloudverge_chunkserver.enrolment import Renewal
 from cloudverge_chunkserver.registration import HTTP_TIMEOUT_S, Address, Registration
-from cloudverge_chunkserver.scrub import Scrub
-from cloudverge_chunkserver.server import ChunkServer, Security
+from cloudverge_chunkserver.server import ChunkServer, Member, Security
 from cloudverge_chunkserver.settings import Settings
 from cloudverge_wire.arguments import parse
 from cloudverge_wire.bodylimit import LimitBody
@@ -35,7 +34,6 @@ log = structlog.get_logger("cloudverge.chunkserver")
 
 PATIENCE_S: Final = 3.0
 DESCRIPTORS_MAX: Final = 8192
-SAVE_S: Final = 5.0
 
 
 def _descriptors() -> int:
@@ -55,7 +53,7 @@ def _client(settings: Settings) -> httpx.AsyncClient:
     )
 
 
-def _gated_app(server: ChunkServer, registration: Registration, join_token: str) -> RequireToken:
+def _gated_app(server: Member, registration: Registration, join_token: str) -> RequireToken:
     async def verify(token: str) -> None:
         check_join_token(token, join_token)
 
@@ -73,9 +71,7 @@ def _gated_app(server: ChunkServer, registration: Registration, join_token: str)
     return RequireToken(LimitBody(app), public=PUBLIC, verify=verify)
 
 
-async def _wait_for_keys(
-    server: ChunkServer, registration: Registration, joining: "asyncio.Task[None]"
-) -> None:
+async def _wait_for_keys(server: Member, registration: Registration, joining: "asyncio.Task[None]") -> None:
     registered = asyncio.ensure_future(registration.registered.wait())
     patience_s = PATIENCE_S if server.home.membership is not None else None
     try:
@@ -93,27 +89,27 @@ def _end_process(task: "asyncio.Task[None]") -> None:
         os.kill(os.getpid(), signal.SIGTERM)
 
 
-async def _save_damage(server: ChunkServer, registration: Registration) -> None:
-    known = len(server.store.damage)
-    while True:
-        await asyncio.sleep(SAVE_S)
-        await server.workers.run(server.store.damage.save)
-        await server.workers.run(server.home.marks.save)
-        if len(server.store.damage) > known:
-            registration.poke()
-        known = len(server.store.damage)
+def _server(settings: Settings) -> Member:
+    if settings.bucket_file is not None:
+        from cloudverge_chunkserver.gateway.server import (
+            Gateway,
+        )  # other servers need not load the S3 library
 
-
-@asynccontextmanager
-async def _start(settings: Settings) -> AsyncIterator[Endpoints]:
-    join_token = read_join_token(settings.join_token_file)
-    server = ChunkServer(
+        return Gateway(settings.data_dir, settings.bucket_file, _security(settings))
+    return ChunkServer(
         settings.data_dir,
         capacity_bytes=settings.capacity_bytes,
         reserve_bytes=settings.reserve_bytes,
         descriptors=_descriptors(),
         security=_security(settings),
+        scrub_bytes_per_s=settings.scrub_bytes_per_s,
     )
+
+
+@asynccontextmanager
+async def _start(settings: Settings) -> AsyncIterator[Endpoints]:
+    join_token = read_join_token(settings.join_token_file)
+    server = _server(settings)
     try:
         async with _client(settings) as client, _serving(settings, server, client, join_token) as endpoints:
             yield endpoints
@@ -123,7 +119,7 @@ async def _start(settings: Settings) -> AsyncIterator[Endpoints]:
 
 @asynccontextmanager
 async def _serving(
-    settings: Settings, server: ChunkServer, client: httpx.AsyncClient, join_token: str
+    settings: Settings, server: Member, client: httpx.AsyncClient, join_token: str
 ) -> AsyncIterator[Endpoints]:
     await server.listen(settings.host, settings.frame_port)
     host = settings.advertise_host or settings.host
@@ -135,13 +131,8 @@ async def _serving(
     http = await serve_http(app, settings.host, settings.port, tls=settings.tls, insecure=settings.insecure)
     url = f"{urlsplit(http.url).scheme}://{bracketed(host)}:{http.port}"
     registration.address = Address(host, server.port, url, settings.rack)
-    scrub = Scrub(server.replicas, server.workers, settings.scrub_bytes_per_s)
     joining = asyncio.create_task(registration.run())
-    tasks = [
-        joining,
-        asyncio.create_task(scrub.run()),
-        asyncio.create_task(_save_damage(server, registration)),
-    ]
+    tasks = [joining, *map(asyncio.create_task, server.background(registration.poke))]
     try:
         await _wait_for_keys(server, registration, joining)
         for task in tasks:

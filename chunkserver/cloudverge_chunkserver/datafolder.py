@@ -17,11 +17,14 @@ from pathlib import Path
 
 import msgspec
 
+from cloudverge_protocol.bucketfile import BucketFile, parse_bucket_file
 from cloudverge_protocol.databasekey import is_same_database
-from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
+from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable, file_error
 from cloudverge_protocol.ids import ServerId
 from cloudverge_protocol.receipts import KEY_BYTES
 from cloudverge_wire.marks import MarkFile
+
+_BUCKET_FILE_BYTES_MAX = 64 * 1024
 
 
 class Membership(msgspec.Struct, frozen=True):
@@ -90,6 +93,18 @@ class Home:
         """Unlock the folder."""
         self.marks.save()
         os.close(self._lock)
+
+
+def read_bucket_file(path: Path, *, is_private: bool = True) -> BucketFile:
+    """Raises Refused or Denied if the file is unusable, or if other users can read a private one."""
+    try:
+        with path.open("rb") as file:
+            mode, content = os.fstat(file.fileno()).st_mode, file.read(_BUCKET_FILE_BYTES_MAX)
+    except OSError as error:
+        raise file_error(error, f"cannot read the bucket's file {path}") from None
+    if is_private and mode & 0o077:
+        raise Refused(Code.INVALID, f"other users can read the bucket's file {path}: run chmod 600 on it")
+    return parse_bucket_file(content, path)
 
 
 def check_unused(folder: Path) -> None:

@@ -54,13 +54,29 @@ class NoSource(ChunkFault):
     """No source has sent a block."""
 
 
-def _completed(own: Piece, other: Piece, span: Span) -> Piece:
+def completed(own: Piece, other: Piece, span: Span) -> Piece:
     """The bytes that at least one of the two has."""
     data = bytearray(own.data)
     for start, end in own.unused:
         data[start - span.start : end - span.start] = other.data[start - span.start : end - span.start]
     both = [(max(a, c), min(b, d)) for a, b in own.unused for c, d in other.unused if a < d and c < b]
     return Piece(memoryview(data), piece_crcs(data, span.start), both)
+
+
+async def ask_source(links: Links, source: Place, wanted: ReplicaFetch, span: Span) -> Piece:
+    """The piece from one source, cut at the seal: a longer replica's last block may hold more."""
+    request = Read(wanted.read_ticket, wanted.chunk, span.start, span.size)
+    reply, body = await links.to(source).begin(FrameType.READ, request)
+    assert isinstance(reply, ReadReply)
+    pieces = [body[at : at + BLOCK_BYTES] for at in range(0, len(body), BLOCK_BYTES)]
+    if reply.start != span.start or [crc32c(piece) for piece in pieces] != list(reply.crcs):
+        raise ChunkFault(Code.BAD_CHECKSUM, f"chunkserver {source.server} sent bytes that do not verify")
+    if len(body) < span.size:
+        raise ChunkFault(Code.DAMAGED, f"chunkserver {source.server} has a shorter copy")
+    data = body[: span.size]
+    crcs = [crc32c(data[at : at + BLOCK_BYTES]) for at in range(0, len(data), BLOCK_BYTES)]
+    end = span.start + span.size
+    return Piece(data, crcs, [(first, min(last, end)) for first, last in reply.unused if first < end])
 
 
 class Fetcher:
@@ -151,7 +167,7 @@ class Fetcher:
             piece = await self._remote_piece(wanted, span)
         elif piece.unused and wanted.cleaned:
             other = await self._remote_piece(wanted, span)
-            piece = other and _completed(piece, other, span)
+            piece = other and completed(piece, other, span)
         if piece is not None and self._agrees(wanted, own, span, piece):
             await self._workers.run(self._write, wanted.chunk, span.start, piece.data)
             whole.crcs.extend(piece.crcs)
@@ -184,7 +200,7 @@ class Fetcher:
     async def _remote_piece(self, wanted: ReplicaFetch, span: Span) -> Piece | None:
         for source in wanted.sources:
             try:
-                return await self._ask(source, wanted, span)
+                return await ask_source(self._links, source, wanted, span)
             except CloudVergeError as error:
                 log.warning(
                     "a source failed",
@@ -194,21 +210,6 @@ class Fetcher:
                     why=str(error),
                 )
         return None
-
-    async def _ask(self, source: Place, wanted: ReplicaFetch, span: Span) -> Piece:
-        """The piece from one source, cut at the seal: a longer replica's last block may hold more."""
-        request = Read(wanted.read_ticket, wanted.chunk, span.start, span.size)
-        reply, body = await self._links.to(source).begin(FrameType.READ, request)
-        assert isinstance(reply, ReadReply)
-        pieces = [body[at : at + BLOCK_BYTES] for at in range(0, len(body), BLOCK_BYTES)]
-        if reply.start != span.start or [crc32c(piece) for piece in pieces] != list(reply.crcs):
-            raise ChunkFault(Code.BAD_CHECKSUM, f"chunkserver {source.server} sent bytes that do not verify")
-        if len(body) < span.size:
-            raise ChunkFault(Code.DAMAGED, f"chunkserver {source.server} has a shorter copy")
-        data = body[: span.size]
-        crcs = [crc32c(data[at : at + BLOCK_BYTES]) for at in range(0, len(data), BLOCK_BYTES)]
-        end = span.start + span.size
-        return Piece(data, crcs, [(first, min(last, end)) for first, last in reply.unused if first < end])
 
     def _write(self, chunk: ChunkId, offset: int, data: memoryview) -> None:
         """Write ``data`` without its pages of zeroes."""

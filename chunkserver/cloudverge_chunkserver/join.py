@@ -21,10 +21,11 @@ import msgspec
 import platformdirs
 import typer
 
-from cloudverge_chunkserver.datafolder import check_unused
+from cloudverge_chunkserver.datafolder import check_unused, read_bucket_file, write_private
 from cloudverge_chunkserver.enrolment import enrol, fetch_authority
 from cloudverge_chunkserver.nodefolder import Node, NodeFolder, address_towards, free_port
 from cloudverge_chunkserver.nodeuser import Start, start_for
+from cloudverge_protocol.bucketfile import BucketFile
 from cloudverge_protocol.clocks import difference_in_words
 from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
 from cloudverge_wire.handover import OF_NODE, take_back
@@ -42,6 +43,17 @@ class Wanted(msgspec.Struct, frozen=True):
     fingerprint: str = ""
     listen: str = ""
     rack: str = ""
+
+
+Rack = Annotated[
+    str,
+    typer.Option(metavar="NAME", help="Name of this machine's rack. Copies are stored in different racks."),
+]
+Background = Annotated[bool, typer.Option("--background", help="Return when the server is running.")]
+BucketFileOption = Annotated[
+    Path | None,
+    typer.Option(metavar="FILE", help="Be a gateway to the bucket with this file, and store nothing here."),
+]
 
 
 def join(
@@ -67,15 +79,9 @@ def join(
             show_default="chosen automatically",
         ),
     ] = "",
-    rack: Annotated[
-        str,
-        typer.Option(
-            metavar="NAME", help="Name of this machine's rack. Copies are stored in different racks."
-        ),
-    ] = "",
-    background: Annotated[
-        bool, typer.Option("--background", help="Return when the server is running.")
-    ] = False,
+    rack: Rack = "",
+    background: Background = False,
+    bucket_file: BucketFileOption = None,
 ) -> None:
     """Add this machine's disk to a cluster. There, cv add-node prints the whole command.
 
@@ -86,7 +92,10 @@ def join(
         raise Refused(
             Code.INVALID, f"{place.root} contains a cluster: choose another --dir for the storage node"
         )
+    access = _bucket_for(place, bucket_file) if bucket_file else None
     node = settle(place, Wanted(url.rstrip("/"), code, fingerprint, listen, rack))
+    if access is not None:
+        write_private(place.bucket_file, msgspec.json.encode(access))
     if background:
         _run_in_background(place, node)
         return
@@ -94,6 +103,15 @@ def join(
     start = _prepare(place, node)
     os.chdir("/")
     os.execve(start.command[0], start.command, start.environment)  # noqa: S606  no shell is needed
+
+
+def _bucket_for(place: NodeFolder, path: Path) -> BucketFile:
+    """Checked before the one-time code is spent."""
+    if os.path.exists(place.data / "chunks"):
+        raise Refused(
+            Code.INVALID, f"{place.root} stores chunks on its disk: choose another --dir for the gateway"
+        )
+    return read_bucket_file(path.expanduser(), is_private=False)
 
 
 def _prepare(place: NodeFolder, node: Node) -> Start:
@@ -208,6 +226,8 @@ def server_command(place: NodeFolder, node: Node) -> list[str]:
     }
     if node.rack:
         options["--rack"] = node.rack
+    if place.bucket_file.exists():
+        options["--bucket-file"] = place.bucket_file
     flags = [str(part) for option in options.items() for part in option]
     return [sys.executable, "-P", "-m", "cloudverge_chunkserver", *flags]
 

@@ -50,6 +50,7 @@ class NodeFolder:
         self.certificate = root / "node.pem"
         self.key = root / "node.key"
         self.join_token = root / "join-token"
+        self.bucket_file = root / "bucket"  # only of a gateway
         self.log = root / "chunkserver.log"
         self.ready = root / "ready.json"
         self._node = root / "node.json"

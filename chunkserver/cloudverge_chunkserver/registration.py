@@ -38,6 +38,15 @@ _REGISTER: Final = "/v1/servers/register"
 _REGISTER_AGAIN: Final = frozenset({401, 403, 404, 409, 410})
 
 
+class BucketReport(msgspec.Struct, frozen=True):
+    """What a gateway says of its bucket. ``owner``: the history that may change it; "": not known yet."""
+
+    name: str
+    proof: str
+    owner: str
+    trouble: str
+
+
 class Report(msgspec.Struct, frozen=True):
     """The contents of a heartbeat."""
 
@@ -51,6 +60,7 @@ class Report(msgspec.Struct, frozen=True):
     disk_free_bytes: int = 0
     stored_bytes: int = 0
     last_chunk: int = 0  # the highest id here, while nothing else shows which database is ours
+    bucket: BucketReport | None = None
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -189,6 +199,7 @@ class Registration:
             "csr": self._renewal.request(),
             "folder": self._home.folder.name.encode(errors="replace").decode(),
             "last_chunk": report.last_chunk,
+            "bucket": report.bucket,
             **asdict(self._home.marks.seen),
         }
         sent_s = time.time()

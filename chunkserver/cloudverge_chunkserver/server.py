@@ -4,9 +4,11 @@ The server works as soon as it knows its membership, from the metaserver or from
 answers HELLO with UNAVAILABLE.
 """
 
+import asyncio
 import ssl as tls
 import time
-from collections.abc import Collection, Mapping
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
@@ -24,18 +26,20 @@ from cloudverge_chunkserver.posixdisk import PosixDisk
 from cloudverge_chunkserver.registration import Report
 from cloudverge_chunkserver.replicas import Replicas
 from cloudverge_chunkserver.rights import Rights, caller_of
+from cloudverge_chunkserver.scrub import Scrub
 from cloudverge_chunkserver.service import Service
 from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.ids import CHUNK_BYTES, PROTOCOL_VERSION, Epoch, ServerId, SpaceId
-from cloudverge_protocol.messages import Hello, HelloReply
-from cloudverge_wire.frameserver import FrameServer, serve_frames
+from cloudverge_protocol.messages import FrameType, Hello, HelloReply, Message
+from cloudverge_wire.frameserver import Answer, FrameServer, Peer, serve_frames
 from cloudverge_wire.limits import Callers, Shares
 
 log = structlog.get_logger("cloudverge.chunkserver")
 
 SOFTWARE = "cloudverge-chunkserver"
 DAMAGE_REPORTED_MAX = 1000
+SAVE_S = 5.0
 USER_BYTES = 256 * 1024 * 1024  # of unanswered requests of one caller
 
 
@@ -47,42 +51,17 @@ class Security(NamedTuple):
     insecure: bool = False
 
 
-class ChunkServer:
-    """One chunkserver. The constructor opens the data folder."""
+class Member(ABC):
+    """What a chunkserver and a gateway share. The constructor opens the data folder."""
 
-    def __init__(
-        self,
-        data_dir: Path,
-        *,
-        capacity_bytes: int = 0,
-        reserve_bytes: int = -1,
-        descriptors: int = 1024,
-        security: Security | None = None,
-    ) -> None:
+    def __init__(self, data_dir: Path, security: Security | None) -> None:
         self.home = Home(data_dir)
         self._security = security = security or Security()
         self._server_ticket = ""
-        self.workers = Workers()
         self.clock = ClusterClock()
         self.rights = Rights(self.clock.now_s)
         self.links = Links(self._hello, security.client)
-        self.store = ChunkStore(
-            PosixDisk(data_dir, descriptors),
-            Capacity(capacity_bytes, reserve_bytes=reserve_bytes),
-            DamageList(data_dir / "damage.json"),
-        )
-        commits = Commits(self.store.disk, self.workers)
-        self.service = Service(
-            self.store, commits, self.workers, self.rights, self.links, self.home.receipt_key
-        )
         self._frames: FrameServer | None = None
-        if self.home.membership is not None:
-            self.trust(self.home.membership, "")
-
-    @property
-    def replicas(self) -> Replicas:
-        """The handler of requests about replicas."""
-        return self.service.replicas
 
     @property
     def port(self) -> int:
@@ -105,21 +84,43 @@ class ChunkServer:
             KeyRing.from_public(member.meta_keys),
         )
         self.rights.removed = frozenset(removed)
-        self.service.server = member.server
+        self._numbered(member.server)
         self._server_ticket = server_ticket or self._server_ticket
         self.rights.raise_floors((SpaceId(space), Epoch(epoch)) for space, epoch in epochs.items())
         if hosts is not None:
             self.links.hosts = {ServerId(server): host for server, host in hosts.items()}
 
+    def _numbered(self, server: ServerId) -> None:  # noqa: B027  a gateway signs no receipts
+        """This server has learnt its id."""
+
+    @abstractmethod
     async def listen(self, host: str, port: int) -> None:
-        """Recover the chunks on disk, then serve."""
-        await self.workers.run(self.store.load)
+        """Begin to serve."""
+
+    @abstractmethod
+    def background(self, poke: Callable[[], None]) -> list[Coroutine[None, None, None]]:
+        """Work that never ends. It calls ``poke`` if the metaserver should get a report now."""
+
+    @abstractmethod
+    def report(self) -> Report:
+        """The contents of a heartbeat."""
+
+    @abstractmethod
+    def figures(self) -> dict[str, float]:
+        """The metrics."""
+
+    async def _serve(
+        self,
+        host: str,
+        port: int,
+        handle: Callable[[Peer, FrameType, Message, memoryview], Answer | Awaitable[Answer]],
+    ) -> None:
         self._frames = await serve_frames(
             host,
             port,
             authenticate=self._authenticate,
             hello_reply=self._hello_reply,
-            handle=self.service.handle,
+            handle=handle,
             ssl=self._security.server,
             insecure=self._security.insecure,
             shares=Shares(caller_of, USER_BYTES),
@@ -131,9 +132,9 @@ class ChunkServer:
         if self._frames is not None:
             await self._frames.close()
         self.links.close()
-        self.workers.close()
-        self.store.damage.save()
-        self.store.disk.close()
+        self._release()
+
+    def _release(self) -> None:
         self.home.close()
 
     async def _authenticate(self, hello: Hello) -> object:
@@ -150,6 +151,67 @@ class ChunkServer:
         assert member is not None
         name = f"chunkserver-{member.server}"
         return HelloReply(PROTOCOL_VERSION, member.cluster, member.history, name, time.time_ns())
+
+
+class ChunkServer(Member):
+    """One chunkserver. The constructor opens the data folder."""
+
+    def __init__(
+        self,
+        data_dir: Path,
+        *,
+        capacity_bytes: int = 0,
+        reserve_bytes: int = -1,
+        descriptors: int = 1024,
+        security: Security | None = None,
+        scrub_bytes_per_s: int = 0,
+    ) -> None:
+        super().__init__(data_dir, security)
+        self._scrub_bytes_per_s = scrub_bytes_per_s
+        self.workers = Workers()
+        self.store = ChunkStore(
+            PosixDisk(data_dir, descriptors),
+            Capacity(capacity_bytes, reserve_bytes=reserve_bytes),
+            DamageList(data_dir / "damage.json"),
+        )
+        commits = Commits(self.store.disk, self.workers)
+        self.service = Service(
+            self.store, commits, self.workers, self.rights, self.links, self.home.receipt_key
+        )
+        if self.home.membership is not None:
+            self.trust(self.home.membership, "")
+
+    @property
+    def replicas(self) -> Replicas:
+        """The handler of requests about replicas."""
+        return self.service.replicas
+
+    def _numbered(self, server: ServerId) -> None:
+        self.service.server = server
+
+    async def listen(self, host: str, port: int) -> None:
+        """Recover the chunks on disk, then serve."""
+        await self.workers.run(self.store.load)
+        await self._serve(host, port, self.service.handle)
+
+    def background(self, poke: Callable[[], None]) -> list[Coroutine[None, None, None]]:
+        return [Scrub(self.replicas, self.workers, self._scrub_bytes_per_s).run(), self._save_damage(poke)]
+
+    async def _save_damage(self, poke: Callable[[], None]) -> None:
+        known = len(self.store.damage)
+        while True:
+            await asyncio.sleep(SAVE_S)
+            await self.workers.run(self.store.damage.save)
+            await self.workers.run(self.home.marks.save)
+            if len(self.store.damage) > known:
+                poke()
+            known = len(self.store.damage)
+
+    def _release(self) -> None:
+        self.workers.close()
+        self.store.damage.save()
+        self.store.disk.close()
+        super()._release()
 
     def report(self) -> Report:
         """The contents of a heartbeat."""

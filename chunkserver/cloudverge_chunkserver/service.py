@@ -7,8 +7,8 @@ its bytes are in place.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, TypeVar
 
 import msgspec
 import structlog
@@ -63,6 +63,38 @@ log = structlog.get_logger("cloudverge.chunkserver")
 
 STATS_MAX: Final = 10_000
 
+Handler = TypeVar("Handler")
+
+
+def handler_for(
+    handlers: Mapping[FrameType, Handler], rights: Rights, peer: Peer, kind: FrameType
+) -> Handler:
+    """Raises if the caller is a server that was removed, or if there is no handler."""
+    if isinstance(peer.identity, ServerTicket) and peer.identity.server in rights.removed:
+        raise unauthorized()
+    handler = handlers.get(kind)
+    if handler is None:
+        raise ProtocolFault(Code.BAD_REQUEST, f"a chunkserver does not answer {kind.name}")
+    return handler
+
+
+def exact_reply(message: Read, view: View, span: Span, good: memoryview) -> tuple[ReadReply, memoryview]:
+    """The answer for a range ticket: only the wanted bytes of the verified blocks in ``span``."""
+    if unused_in(view, Span(message.offset, message.length)):
+        raise ChunkFault(
+            Code.MOVED, f"chunk {message.chunk} has an old version of the file, which was removed"
+        )
+    good = good[message.offset - span.start :][: message.length]
+    return ReadReply(message.offset, tuple(piece_crcs(good, message.offset))), good
+
+
+def raise_floors(rights: Rights, message: Epochs) -> Answer:
+    """Answer EPOCHS."""
+    rights.control(message.ticket)
+    rights.raise_floors(message.spaces)
+    rights.removed |= frozenset(message.removed)
+    return Empty(), ()
+
 
 class Service:
     """The handlers. ``server`` is set when the metaserver has given this server an id."""
@@ -104,12 +136,7 @@ class Service:
         self, peer: Peer, kind: FrameType, message: Message, body: memoryview
     ) -> Answer | Awaitable[Answer]:
         """Handle one request."""
-        if isinstance(peer.identity, ServerTicket) and peer.identity.server in self._rights.removed:
-            raise unauthorized()
-        handler = self._handlers.get(kind)
-        if handler is None:
-            raise ProtocolFault(Code.BAD_REQUEST, f"a chunkserver does not answer {kind.name}")
-        return handler(message, body)
+        return handler_for(self._handlers, self._rights, peer, kind)(message, body)
 
     # --- append -----------------------------------------------------------------------------------------
 
@@ -184,13 +211,9 @@ class Service:
     def _checked(self, message: Read, right: ChunkTicket, view: View, span: Span, data: memoryview) -> Answer:
         good = self._store.checked(message.chunk, view, span, data)
         if right.ranges:
-            if unused_in(view, Span(message.offset, message.length)):
-                raise ChunkFault(
-                    Code.MOVED, f"chunk {message.chunk} has an old version of the file, which was removed"
-                )
-            good = good[message.offset - span.start :][: message.length]
+            reply, good = exact_reply(message, view, span, good)
             self.read_bytes += len(good)
-            return ReadReply(message.offset, tuple(piece_crcs(good, message.offset))), (good,)
+            return reply, (good,)
         self.read_bytes += len(good)
         return ReadReply(span.start, crcs_of(view, span), unused_in(view, span)), (good,)
 
@@ -236,10 +259,7 @@ class Service:
         return Empty(), ()
 
     def _raise_floors(self, message: Epochs, _body: memoryview) -> Answer:
-        self._rights.control(message.ticket)
-        self._rights.raise_floors(message.spaces)
-        self._rights.removed |= frozenset(message.removed)
-        return Empty(), ()
+        return raise_floors(self._rights, message)
 
     async def _fetch(self, message: ReplicaFetch, _body: memoryview) -> Answer:
         self._rights.control(message.ticket, message.chunk)

@@ -23,6 +23,9 @@ class Settings(ServerSettings):
     reserve_bytes: int = Field(
         -1, ge=-1, description="bytes to keep free for cleaning (-1: 128 MiB, or an eighth of a small disk)"
     )
+    bucket_file: Path | None = Field(
+        None, description="file (0600) of a bucket: be a gateway to it, and store nothing on this machine"
+    )
     rack: str = Field("", description="name of the rack; copies are stored in different racks")
     scrub_bytes_per_s: int = Field(
         8 * 1024 * 1024, ge=0, description="bytes per second to check in the background (0: none)"

@@ -12,7 +12,7 @@ TASKS: Final = {
     "Sharing": "grant grants link links revoke who why log space member",
     "Accounts": "signup login logout whoami passwd 2fa devices profiles admin",
     "Setting up this machine": "up down autostart install-helper upgrade-database",
-    "Storage": "nodes repairs doctor fsck copies add-disk add-node join drain remove-node",
+    "Storage": "nodes repairs doctor fsck copies add-disk bucket add-node join drain remove-node",
     "Backups": "offsite backup backups restore-backup export new-history",
 }
 OTHERS: Final = "Other commands"  # any installed package can add a verb

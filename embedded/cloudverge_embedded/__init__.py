@@ -12,6 +12,7 @@ Reading order:
 4. ``postgres``, with ``binaries``, ``postgresuser``, ``database`` and ``owndatabase``
 5. ``updown`` (``cv up``, ``cv down``), ``launcher``, ``openmounts``, ``ports``, ``certificates``,
    ``browsercertificate``, ``systemd``, ``retentionchange``
-6. Storage nodes: ``addnode``, ``disks``, ``nodes``, ``copies``, ``storagenode``, ``operatorclient``
+6. Storage nodes: ``addnode``, ``disks``, ``nodes``, ``copies``, ``storagenode``, ``operatorclient``;
+   buckets: ``bucketstate``, ``buckets``, ``accesskeys``
 7. ``fsck`` and the room ``backup``
 """

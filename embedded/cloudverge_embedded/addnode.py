@@ -10,10 +10,11 @@ from typing import Annotated
 import msgspec
 import typer
 
+from cloudverge_embedded.bucketstate import find_bucket
 from cloudverge_embedded.certificates import fingerprint
 from cloudverge_embedded.clusterfile import load_report
 from cloudverge_embedded.folder import Folder, chosen_folder
-from cloudverge_embedded.operatorclient import ask
+from cloudverge_embedded.operatorclient import RunningCluster, ask
 from cloudverge_embedded.settings import Settings
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 
@@ -27,9 +28,17 @@ def add_node(
         Path | None,
         typer.Option("--dir", metavar="DIR", help="The cluster's folder.", show_default="your data folder"),
     ] = None,
+    gateway: Annotated[
+        str, typer.Option(metavar="NAME", help="Add a further gateway to this bucket instead of a disk.")
+    ] = "",
 ) -> None:
     """Print the command that adds another machine's disk to this cluster. It works once, for 30 minutes."""
-    typer.echo(join_line(chosen_folder(folder)))
+    if not gateway:
+        typer.echo(join_line(chosen_folder(folder)))
+        return
+    path = chosen_folder(folder).bucket_file(find_bucket(RunningCluster(folder), gateway).name)
+    typer.echo(f"{join_line(chosen_folder(folder))} --bucket-file {path.name}")
+    typer.echo(f"first copy {path} to that machine, such as with scp -p: it has the bucket's keys", err=True)
 
 
 def join_line(folder: Folder) -> str:

@@ -90,6 +90,10 @@ class Folder:
     def certificate_key(self, name: str) -> Path:
         return self.secrets / f"{name}.key"
 
+    def bucket_file(self, bucket: str) -> Path:
+        """The address, the credentials and the key of a bucket."""
+        return self.secrets / f"bucket-{bucket}.json"
+
     @property
     def passwords(self) -> Path:
         return self.secrets / "postgres-passwords.json"

@@ -15,7 +15,7 @@ from cloudverge_wire.serviceusers import User
 _READY_FLAG: Final = "--ready-file"
 _FILE_FLAGS: Final = (
     "--dsn-file", "--join-token-file", "--admin-invite-file", "--ca-key-file", "--tls-ca", "--tls-certificate",
-    "--tls-key", "--links-certificate", "--links-key",
+    "--tls-key", "--links-certificate", "--links-key", "--bucket-file",
 )  # fmt: skip
 
 

@@ -9,6 +9,7 @@ from typing import Annotated, Final, TypeVar
 import msgspec
 import typer
 
+from cloudverge_embedded.bucketstate import Bucket, buckets_of, drain_bucket
 from cloudverge_embedded.disks import detach_disk, disks_of, missing_disks
 from cloudverge_embedded.folder import lacks_disk
 from cloudverge_embedded.operatorclient import ClusterFolder, RunningCluster
@@ -34,6 +35,7 @@ class _Server(msgspec.Struct, frozen=True):
     last_seen_s: float = 0.0
     name: str = ""  # of its folder, if it belongs to the cluster's own machine
     clock_ahead_s: float = 0.0
+    bucket: str = ""  # if it is a gateway to one
 
     def __str__(self) -> str:
         return f"storage node {self.id} ({self.name or self.address})"
@@ -137,7 +139,10 @@ class _Cluster(RunningCluster):
 
     def table(self, servers: list[_Server]) -> str:
         """The servers for people."""
-        return "\n".join([_table(servers), *missing_disks(self._folder)])
+        buckets = bucket_table(buckets_of(self))
+        return "\n".join(
+            [_table(servers), *missing_disks(self._folder), *([""] if buckets else []), *buckets]
+        )
 
     def empty(self, node: _Server, what: str, body: object = None) -> _Left:
         """Have a storage node emptied; returns what is left on it. ``what``: drain or remove."""
@@ -164,8 +169,14 @@ def repairs(watch: Watch = False, as_json: AsJson = False, folder: ClusterFolder
 
 
 def drain(node: NodeName, folder: ClusterFolder = None) -> None:
-    """Copy everything on a storage node to others, and say when it can be removed. It gets no new files."""
+    """Copy everything on a storage node to others, and say when it can be removed. It gets no new files.
+
+    NODE can also be the name of a bucket.
+    """
     cluster = _Cluster(folder)
+    if any(each.name == node for each in buckets_of(cluster)):
+        drain_bucket(cluster, node)
+        return
     removable = cluster.nodes()
     found = choose(removable if any(node in each.names for each in removable) else cluster.servers(), node)
     told = ""
@@ -237,12 +248,42 @@ def aligned(lines: Sequence[Sequence[str]]) -> list[str]:
     ]
 
 
-def _table(servers: list[_Server]) -> str:
-    lines = [("ID", "NAME", "ADDRESS", "STATE", "USED", "FREE", "SIZE", "CHUNKS", "LAST SEEN")]
+def _contents(server: _Server) -> tuple[str, ...]:
+    if server.bucket:
+        return f"(to {server.bucket})", "-", "-", "-"
+    return *map(in_gigabytes, (server.stored_bytes, server.free_bytes, server.capacity_bytes)), str(
+        server.chunks
+    )
+
+
+def _in_units(seconds: float) -> str:
+    unit, size = next(
+        (each for each in (("d", 86400), ("h", 3600), ("m", 60)) if seconds >= each[1]), ("s", 1)
+    )
+    return f"{seconds / size:g}{unit}"
+
+
+def bucket_table(buckets: Sequence[Bucket]) -> list[str]:
+    """The buckets and their problems, for people."""
+    lines = [("BUCKET", "STATE", "USED", "SIZE", "CHUNKS", "AFTER", "SETTLE")]
     lines += [
         (
-            str(each.id), each.name, each.address, each.state, in_gigabytes(each.stored_bytes),
-            in_gigabytes(each.free_bytes), in_gigabytes(each.capacity_bytes), str(each.chunks),
+            each.name, each.state, in_gigabytes(each.stored_bytes),
+            in_gigabytes(each.limit_bytes) if each.limit_bytes else "no limit", str(each.objects),
+            _in_units(each.after_s), _in_units(each.settle_s),
+        )
+        for each in buckets
+    ]  # fmt: skip
+    return [*aligned(lines), *(each.problem for each in buckets if each.problem)] if buckets else []
+
+
+def _table(servers: list[_Server]) -> str:
+    lines: list[tuple[str, ...]] = [
+        ("ID", "NAME", "ADDRESS", "STATE", "USED", "FREE", "SIZE", "CHUNKS", "LAST SEEN")
+    ]
+    lines += [
+        (
+            str(each.id), each.name, each.address, each.state, *_contents(each),
             f"{each.last_seen_s:.0f} s ago",
         )
         for each in servers

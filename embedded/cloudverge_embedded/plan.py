@@ -88,7 +88,10 @@ def server_plan(folder: Folder, settings: Settings, python: str) -> list[ChildSp
     return [
         database,
         *servers,
-        *(_chunkserver(folder, settings, python, n) for n in chunkserver_names(settings)),
+        *(
+            _chunkserver(folder, settings, python, n)
+            for n in (*chunkserver_names(settings), *settings.gateways)
+        ),
     ]
 
 
@@ -157,6 +160,7 @@ def _chunkserver(folder: Folder, settings: Settings, python: str, name: str) -> 
         "--data-dir", str(folder.home_of(name)),
         "--metaserver-url", settings.url(METASERVER),
         "--join-token-file", str(folder.join_token),
+        *(("--bucket-file", str(folder.bucket_file(settings.gateways[name]))) if name in settings.gateways else ()),
     )  # fmt: skip
     return _server(
         folder, settings, name, (python, "-P", "-m", "cloudverge_chunkserver", *options), (METASERVER,)

@@ -6,6 +6,7 @@ A cluster for other machines has fixed ports, for firewalls and saved addresses.
     7421  metaserver, frames         7423  links, for a proxy on this machine (or as in the URL of links)
     7424  the web page               7425  the one address, for a proxy on this machine (or as in its URL)
     7430, 7431  chunkserver-1, frames and HTTP; 7432, 7433  chunkserver-2; and so on
+    7620, 7621  gateway-1, frames and HTTP; and so on
 
 If one of them is in use, the cluster does not start.
 
@@ -31,6 +32,7 @@ FIRST: Final = 7420
 _AFTER_FIRST: Final = {"auth": 0, "metaserver-1.frames": 1, "metaserver-1": 2, LINKS: 3, WEB: 4, FRONT: 5}
 _EVERYWHERE: Final = "0.0.0.0"  # noqa: S104  with a certificate, the one address is for everybody
 _CHUNKSERVERS_AFTER: Final = 8
+_GATEWAYS_AFTER: Final = 198
 _LOWEST: Final = 12_000
 _RANGE_FILE: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 _ATTEMPTS: Final = 2_000
@@ -89,7 +91,8 @@ def _fixed_port(name: str, settings: Settings) -> int:
     if name in _AFTER_FIRST:
         return first + _AFTER_FIRST[name]
     number = int(re.sub(r"\D", "", name))
-    return first + _CHUNKSERVERS_AFTER + 2 * number + (0 if name.endswith(".frames") else 1)
+    after = _GATEWAYS_AFTER if name.startswith("gateway-") else _CHUNKSERVERS_AFTER
+    return first + after + 2 * number + (0 if name.endswith(".frames") else 1)
 
 
 def settle_ports(

@@ -107,7 +107,8 @@ class Privileges:
         return user
 
     def _try(self, settings: Settings, server: str, above: Path) -> User | str:
-        name, is_binding = _USERS.get(server, STORE), _binds_low_ports(settings, server)
+        name = serviceusers.GATEWAY if server in settings.gateways else _USERS.get(server, STORE)
+        is_binding = _binds_low_ports(settings, server)
         if (name, above, is_binding) not in self._trials:
             try:
                 found: User | str = able_user(name, above, binds_low_ports=is_binding)
@@ -129,7 +130,9 @@ class Privileges:
             argv=tuple(argv),
             ready=ReadyFile(given.ready_file),
             working_folder=Path("/"),  # it begins as root, and PYTHONPATH may name the working folder
-            environment=environment_for(spec.name.partition("-")[0], os.environ),
+            environment=environment_for(
+                spec.name.partition("-")[0].replace("gateway", "chunkserver"), os.environ
+            ),
             inherits_environment=False,
         )
 

@@ -73,6 +73,7 @@ class Settings(msgspec.Struct, frozen=True):
     removed: tuple[int, ...] = ()  # numbers up to ``chunkservers`` whose disks were taken out
     public_url: str = ""  # the one address; "": there is none
     trusted_proxy: str = ""  # addresses or networks, with commas
+    gateways: dict[str, str] = {}  # the bucket of each gateway on this machine
 
     @property
     def host(self) -> str:
@@ -212,7 +213,13 @@ def _bracketed(host: str) -> str:
 
 def server_names(settings: Settings) -> list[str]:
     """The names of our own servers, without PostgreSQL."""
-    return ["auth", "metaserver-1", *([WEB] if settings.web else []), *chunkserver_names(settings)]
+    return [
+        "auth",
+        "metaserver-1",
+        *([WEB] if settings.web else []),
+        *chunkserver_names(settings),
+        *settings.gateways,
+    ]
 
 
 def chunkserver_names(settings: Settings) -> list[str]:
@@ -223,7 +230,7 @@ def chunkserver_names(settings: Settings) -> list[str]:
 
 def port_names(settings: Settings) -> list[str]:
     """The names of all ports of a cluster."""
-    framed = ["metaserver-1", *chunkserver_names(settings)]
+    framed = ["metaserver-1", *chunkserver_names(settings), *settings.gateways]
     own_database = [] if settings.external_database else ["postgres"]
     links = [LINKS] if settings.has_links_port else []
     web = [WEB] if settings.web else []

@@ -51,7 +51,8 @@ from cloudverge_metaserver.namespace.versions import PastFiles
 from cloudverge_metaserver.publiclinks.filereader import Contents
 from cloudverge_metaserver.publiclinks.gateway import LinkGateway
 from cloudverge_metaserver.settings import MetaSettings
-from cloudverge_metaserver.upkeep import copycount, inventory
+from cloudverge_metaserver.upkeep import bucketjob, copycount, inventory
+from cloudverge_metaserver.upkeep.bucketcalls import Calls
 from cloudverge_metaserver.upkeep.cleaning import Cleaning
 from cloudverge_metaserver.upkeep.consistency import Consistency
 from cloudverge_metaserver.upkeep.damagereports import Suspicions
@@ -191,9 +192,9 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         health = FileHealth(database, links, desk, Paths(database), servers)
         cluster = Cluster(
             ids, database, keys, signing.ring, desk, servers, join_token, settings.replicas, suspicions.suspect,
-            Consistency(database, Inventory(database, links, desk), audit.check, servers, health), revocations.lately,
-            meter=RequestMeter(settings.tls_certificate), certify=authority.certify, continuity=continuity,
-            bar=barring.bar_servers,
+            Consistency(database, Inventory(database, links, desk, servers), audit.check, servers, health),
+            revocations.lately, meter=RequestMeter(settings.tls_certificate), certify=authority.certify,
+            continuity=continuity, bar=barring.bar_servers,
         )  # fmt: skip
         chunks = Chunks(database, servers, desk)
         leasing, routes = _frame_routes(settings, cluster, chunks, barring)
@@ -309,6 +310,7 @@ def _jobs(settings: MetaSettings, cluster: Cluster, links: Links, sealer: Sealer
         look_at_all_chunks()
 
     servers.copies_changed = copies_changed
+    buckets = bucketjob.BucketJob(database, servers, Calls(links, desk), repair.kick)
     return _Jobs(
         (
             Job("seal", Abandoned(database, sealer).run, 2.0),
@@ -318,10 +320,11 @@ def _jobs(settings: MetaSettings, cluster: Cluster, links: Links, sealer: Sealer
             Job("thin", Thinning(database, servers, settings.retention).run, 10.0, database),
             repair,
             copies,
-            Job("inventory", Inventory(database, links, desk).run, inventory.EVERY_S, database),
+            Job("inventory", Inventory(database, links, desk, servers).run, inventory.EVERY_S, database),
             Job("audit", audit.auditor.run, 1.0),
             Job("names", NameIndex(database).run, nameindex.EVERY_S),
             Job("lost chunks", LostChunks(database, servers, links, desk).run, 3600.0, database),
+            Job("buckets", buckets.run, bucketjob.EVERY_S, database),
             Job("prune", Pruner(database).run, 3600.0),
         )
     )

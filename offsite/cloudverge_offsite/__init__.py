@@ -6,7 +6,8 @@ Reading order:
 2. The target: ``targets`` (a folder or S3), ``vault`` (encryption), ``config``, ``catalog``, ``progress``
 3. A dump without PostgreSQL running: ``tables``, ``needs`` (the bytes that it refers to), ``namespace``
 4. Making backups: ``record``, ``clusterreader``, ``backingup``, ``pruning``, ``checking``, ``choosing``, ``daily``
-5. Getting files back: ``contents``, ``chunkfiles``, ``filling``, ``restoring``, ``trees``, ``exporting``
+5. Getting files back: ``contents``, ``chunkfiles``, ``bucketcontents``, ``filling``, ``restoring``, ``trees``,
+   ``exporting``
 6. Rights after a restore: ``rights``, ``revocations`` and ``waysin`` (pure), ``witnesses``, ``reapplying``
 7. ``flags``, ``commands`` (``cv offsite``), ``recoverycommands`` (``cv restore-backup``, ``cv export``)
 """

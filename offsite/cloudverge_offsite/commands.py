@@ -15,6 +15,7 @@ from cloudverge_cli.commands.flags import AsJson, Yes
 from cloudverge_cli.commands.tables import say, show
 from cloudverge_client.words.pendingwork import count_in_words, size_in_words
 from cloudverge_client.words.units import parse_size
+from cloudverge_embedded.accesskeys import CredentialsFile, Endpoint, Region
 from cloudverge_embedded.atomicfile import write_atomically
 from cloudverge_embedded.backup.commands import existing_cluster
 from cloudverge_embedded.backup.folders import OffsiteFiles
@@ -26,10 +27,7 @@ from cloudverge_offsite.catalog import Catalog
 from cloudverge_offsite.choosing import Asking, check_outside, set_target
 from cloudverge_offsite.config import Config, load_config, needed_config, read_key, stored_key
 from cloudverge_offsite.flags import (
-    CredentialsFile,
-    Endpoint,
     KeyFile,
-    Region,
     address_for,
     key_for,
     say_some,

@@ -1,12 +1,10 @@
 """What ``cv offsite set`` stores in the cluster's folder, and the files that users give for it."""
 
-import codecs
-import re
 from pathlib import Path
-from typing import Final
 
 import msgspec
 
+from cloudverge_embedded.accesskeys import read_credentials, secret_text
 from cloudverge_embedded.atomicfile import read_optional, write_atomically
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.folder import Folder
@@ -14,13 +12,7 @@ from cloudverge_offsite.keeping import DEFAULT
 from cloudverge_offsite.targets import S3, Address
 from cloudverge_offsite.vault import RecoveryKey
 from cloudverge_protocol import jsontext
-from cloudverge_protocol.errors import Code, Refused, file_error
-
-_SECRET_FILE_BYTES_MAX: Final = 64 * 1024
-_VALUE: Final = r"""["']?[ \t]*[=:][ \t]*["']?([^\s"',;]+)"""
-_KEY_ID: Final = re.compile(rf"access[_ ]?key(?:[_ ]?id)?{_VALUE}", re.I)
-_SECRET: Final = re.compile(rf"secret[_ ]?(?:access[_ ]?)?key{_VALUE}", re.I)
-_PAIR: Final = re.compile(r"(?:access key id[,;]secret access key\s+)?([^\s:,;=]+)[:,;]([^\s:,;]+)", re.I)
+from cloudverge_protocol.errors import Code, Refused
 
 
 class Config(msgspec.Struct, frozen=True):
@@ -73,7 +65,7 @@ def stored_key(folder: Folder) -> RecoveryKey | None:
 
 def read_key(path: Path) -> RecoveryKey:
     """The key in a file that a user has kept."""
-    text = _text_of(path)
+    text = secret_text(path)
     try:
         return RecoveryKey(text)
     except Refused as error:
@@ -101,29 +93,3 @@ def address_of(
     if not key_id:
         raise Refused(Code.INVALID, f"{location} needs an access key: add --credentials-file FILE")
     return Address(location, endpoint or known.endpoint, region or known.region, key_id, secret)
-
-
-def read_credentials(path: Path) -> tuple[str, str]:
-    """The access key in a file of the AWS tools, of environment variables, or with ``ID:SECRET``."""
-    text = re.sub(r"(?m)^\s*[#;].*", "", _text_of(path))
-    found_secrets = {*_SECRET.findall(text)}
-    key_ids = {*_KEY_ID.findall(_SECRET.sub("", text))}
-    if len(key_ids) == len(found_secrets) == 1:
-        return key_ids.pop(), found_secrets.pop()
-    if not key_ids and not found_secrets and (pair := _PAIR.fullmatch(text.strip())):
-        return pair[1], pair[2]
-    raise Refused(
-        Code.INVALID,
-        f"{path} has {'several access keys' if len(key_ids) > 1 else 'no complete access key'}: write the two lines "
-        "aws_access_key_id=ID and aws_secret_access_key=SECRET",
-    )
-
-
-def _text_of(path: Path) -> str:
-    try:
-        with path.expanduser().open("rb") as file:
-            data = file.read(_SECRET_FILE_BYTES_MAX)
-    except OSError as error:
-        raise file_error(error, f"{path} cannot be read") from None
-    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return "\n".join(data.decode("utf-16" if is_wide else "utf-8-sig", errors="replace").splitlines())

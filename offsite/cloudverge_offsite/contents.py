@@ -20,9 +20,11 @@ Parts = Iterator[tuple[int, memoryview]]
 
 
 class Source(Protocol):
-    """Where contents come from. ``faults``: messages about what could not be read."""
+    """Where contents come from."""
 
-    faults: list[str]
+    @property
+    def faults(self) -> list[str]:
+        """Messages about what could not be read."""
 
     def read(self, chunk: int, ranges: Ranges) -> Parts:
         """Verified bytes with their offsets, in any order: all of these ranges that exist, and perhaps others.

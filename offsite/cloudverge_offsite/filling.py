@@ -2,6 +2,8 @@
 
 Replicas that are there already are verified and kept, so an interrupted restore continues. One that lacks bytes gets
 them, and loses none that it has: a newer state of the database may need those.
+
+If the contents do not fit on the disks, those that a bucket of the cluster still has are verified, and left there.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -20,6 +22,7 @@ from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_embedded.backup.make import connected
 from cloudverge_embedded.folder import Folder, lacks_disk
 from cloudverge_embedded.settings import Settings, chunkserver_names
+from cloudverge_offsite.bucketcontents import BucketContents, Held
 from cloudverge_offsite.chunkfiles import Replica, write_replicas
 from cloudverge_offsite.contents import Parts, Source, in_threads
 from cloudverge_offsite.needs import Need, Needs
@@ -36,6 +39,7 @@ DESCRIPTORS: Final = 32  # of each disk
 _TABLES: Final = f"""
     create temp table own (position integer, server bigint) on commit drop;
     create temp table placed (chunk bigint, position integer, is_whole boolean) on commit drop;
+    create temp table held (chunk bigint primary key, bucket text, size_bytes bigint) on commit drop;
     select setval('meta.server_ids', {raised("last_value")}) from meta.server_ids;
 """  # noqa: S608  # our own text
 # A new data folder takes the number of the lost one with its name, but not its replicas.
@@ -65,9 +69,19 @@ _ROWS: Final = """
     ) delete from meta.replicas where server in (select server from lost);
     update meta.servers set removed_at = now() where removed_at is null and server not in (select server from own);
 
+    delete from meta.objects where chunk in (select chunk from placed where is_whole union all select chunk from held);
+    delete from meta.replicas where chunk in (select chunk from held) and server not in (select server from own);
+    insert into meta.buckets (bucket) select distinct bucket from held on conflict do nothing;
+    insert into meta.objects (chunk, bucket, state, size_bytes, verified_at)
+    select chunk, bucket, 3, size_bytes, now() from held;
+    update meta.objects o set state = 3, due_at = now() where state in (3, 5) and (
+        chunk in (select chunk from placed) or exists (select from meta.replicas r where r.chunk = o.chunk)
+    );
+
     with gone as (
         update meta.chunks c set state = 4, pinned_by = null, sealing = false, idle_since = now()
-        where state <> 4 and not exists (select from placed p where p.chunk = c.chunk) and not exists (
+        where not exists (select from meta.objects o where o.chunk = c.chunk and o.state = 3)
+        and state <> 4 and not exists (select from placed p where p.chunk = c.chunk) and not exists (
             select from meta.replicas r join own o on o.server = r.server where r.chunk = c.chunk
         ) returning chunk
     ) delete from meta.replicas where chunk in (select chunk from gone);
@@ -81,7 +95,7 @@ _ROWS: Final = """
     update meta.chunks set state = 2, epoch = epoch + (state <> 2)::integer, sealing = false, pinned_by = null,
         sealed_length = coalesce(sealed_length, committed_end), durable_length = coalesce(sealed_length, committed_end),
         kept_bytes = coalesce(kept_bytes, sealed_length, committed_end), sealed_at = coalesce(sealed_at, now())
-    where chunk in (select chunk from placed);
+    where chunk in (select chunk from placed union all select chunk from held);
 """
 
 
@@ -122,6 +136,7 @@ class Filling:
         self._settings, self._needs, self._source = settings, needs, source
         self._stack, self._stores = ExitStack(), list[Store]()
         self._placed: list[tuple[int, int]] = []
+        self._held: dict[int, Held] = {}  # the chunks that stay in a bucket
         self.lacking: dict[int, list[Range]] = {}
         for name in chunkserver_names(settings):
             path = folder.home_of(name)
@@ -135,21 +150,21 @@ class Filling:
         """Unlock the data folders."""
         self._stack.close()
 
-    def write(self, progress: Progress) -> None:
+    def write(self, progress: Progress, buckets: BucketContents | None = None) -> None:
         """Write all copies if they fit, else one of each chunk. Raises NoRoom before it writes anything."""
-        size, rooms = (
-            sum(size_of(need.ranges) for need in self._needs),
-            [each.disk.room() for each in self._stores],
-        )
-        free = {room.disk: Capacity(0).free_bytes(room, 0) for room in rooms}
-        most = next(
-            (most for most in (len(rooms), 1) if all(stores for _, stores in self._plan(most, free))), 0
-        )
+        free = {
+            room.disk: Capacity(0).free_bytes(room, 0) for room in (each.disk.room() for each in self._stores)
+        }
+        if buckets and not self._fits(len(self._stores), free):
+            self._leave_in(buckets, progress)
+        size = sum(size_of(need.ranges) for need in self._needs if need.chunk not in self._held)
+        most = next((most for most in (len(self._stores), 1) if self._fits(most, free)), 0)
         if not most:
             raise NoRoom(
                 Code.NO_SPACE,
                 f"this backup has {size_in_words(size)} of contents, and the cluster's disks have "
-                f"{size_in_words(sum(free.values()))} free: make room, or add disks with --disk DIR",
+                f"{size_in_words(sum(free.values()))} free: make room, or add disks with --disk DIR"
+                + "".join(f". Also, {fault}" for fault in (buckets.faults[:1] if buckets else ())),
             )
         progress.begin("restoring contents", size)
         for need, stores, lacking in in_threads(self._restore, self._plan(most, free)):
@@ -158,9 +173,22 @@ class Filling:
             if lacking:
                 self.lacking[need.chunk] = lacking
 
+    def _fits(self, most: int, free: dict[str, int]) -> bool:
+        return all(stores for _, stores in self._plan(most, free))
+
+    def _leave_in(self, buckets: BucketContents, progress: Progress) -> None:
+        def find(need: Need) -> tuple[Need, Held | None]:
+            return need, buckets.find(need.chunk, need.length, need.ranges)
+
+        progress.begin("verifying the contents in buckets", sum(size_of(need.ranges) for need in self._needs))
+        for need, held in in_threads(find, self._needs):
+            progress.add(size_of(need.ranges))
+            if held is not None:
+                self._held[need.chunk] = held
+
     def _plan(self, most: int, free: dict[str, int]) -> Iterator[tuple[Need, list[int]]]:
         free, devices = dict(free), [store.disk.room().disk for store in self._stores]
-        for turn, need in enumerate(self._needs):
+        for turn, need in enumerate(need for need in self._needs if need.chunk not in self._held):
             size, replicas = size_of(need.ranges) + OVERHEAD_BYTES, self._replicas(need, range(len(devices)))
             held = {
                 at: 0 if each.claims(need.ranges) else size for at, each in replicas.items() if each.exists
@@ -202,6 +230,8 @@ class Filling:
                 await self._add_server(connection, position, store)
             rows = ((chunk, position, chunk not in self.lacking) for chunk, position in self._placed)
             await connection.copy_records_to_table("placed", records=rows)
+            held = ((chunk, *each) for chunk, each in self._held.items())
+            await connection.copy_records_to_table("held", records=held)
             await connection.execute(_ROWS)
 
     async def _add_server(self, connection: asyncpg.Connection, position: int, store: Store) -> None:

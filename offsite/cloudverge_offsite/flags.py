@@ -22,18 +22,6 @@ from cloudverge_protocol.errors import ChunkFault, Code, Denied, Refused
 SHOWN: Final = 50
 _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
 
-Endpoint = Annotated[
-    str, typer.Option(metavar="URL", help="The address of the S3 service.", show_default="Amazon's")
-]
-Region = Annotated[
-    str, typer.Option(metavar="NAME", help="The region of the bucket.", show_default="us-east-1")
-]
-CredentialsFile = Annotated[
-    Path | None,
-    typer.Option(
-        metavar="FILE", help="A file with the lines aws_access_key_id=ID and aws_secret_access_key=SECRET."
-    ),
-]
 KeyFile = Annotated[
     Path | None, typer.Option(metavar="FILE", help="A file with the recovery key.", show_default="ask")
 ]

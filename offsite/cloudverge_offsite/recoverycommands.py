@@ -14,19 +14,18 @@ import typer
 from cloudverge_cli.commands.tables import say
 from cloudverge_client.words.pendingwork import count_in_words, size_in_words
 from cloudverge_client.words.units import show_when
+from cloudverge_embedded.accesskeys import CredentialsFile, Endpoint, Region
 from cloudverge_embedded.backup import commands
 from cloudverge_embedded.backup.folders import DUMP, load_info
 from cloudverge_embedded.backup.restore import restore_database
 from cloudverge_embedded.folder import Folder, chosen_folder, default_root
 from cloudverge_offsite import exporting, formats
+from cloudverge_offsite.bucketcontents import BucketContents, Sources, bucket_files
 from cloudverge_offsite.chunkfiles import DiskContents
 from cloudverge_offsite.contents import BackupContents, Source
 from cloudverge_offsite.flags import (
     At,
-    CredentialsFile,
-    Endpoint,
     KeyFile,
-    Region,
     address_for,
     chosen_head,
     say_some,
@@ -86,6 +85,14 @@ Snapshot = Annotated[
 Chunks = Annotated[
     list[Path] | None,
     typer.Option(metavar="DISK", help="Take the contents from this storage disk. Name all that you have."),
+]
+BucketFiles = Annotated[
+    list[Path] | None,
+    typer.Option(
+        "--bucket-file",
+        metavar="FILE",
+        help="A secrets/bucket-NAME.json that is newer than the one in the backup.",
+    ),
 ]
 
 
@@ -181,6 +188,7 @@ def export(
     endpoint: Endpoint = "",
     region: Region = "",
     credentials_file: CredentialsFile = None,
+    buckets: BucketFiles = None,
 ) -> None:
     """Write the files in a backup as plain files. This needs no servers, no FUSE and no root."""
     exporting.check_empty(to := to.expanduser().absolute())
@@ -196,17 +204,24 @@ def export(
         else:
             _refuse_options(saved, at=at, key_file=key_file, endpoint=endpoint)
             load_info(backup := Path(saved).expanduser().absolute())
-            if not chunks:
+            if not (chunks or buckets or bucket_files(backup)):
                 raise Refused(
                     Code.INVALID, f"{saved} has no file contents: name the storage disks with --chunks DISK"
                 )
         info = load_info(backup)
-        if chunks:
-            source = DiskContents((each.expanduser() for each in chunks), info.cluster)
+        if from_disks := bool(chunks or buckets) or not _is_offsite(saved):
+            source = _own_storage(backup, info.cluster, chunks or (), buckets or ())
         selection = exporting.Selection(space, os.fsencode(path), os.fsencode(snapshot))
         with Progress() as progress:
             done = exporting.export(Dump(backup / DUMP), source, selection, to, progress)
-    _report(done, source, to, info.taken_at_s, from_disks=bool(chunks))
+    _report(done, source, to, info.taken_at_s, from_disks=from_disks)
+
+
+def _own_storage(backup: Path, cluster: str, chunks: Sequence[Path], buckets: Sequence[Path]) -> Source:
+    """The disks, then the buckets that the backup, a cluster's folder among the disks, or the user names."""
+    disks = [each.expanduser() for each in chunks]
+    files = [*bucket_files(backup, *disks), *(each.expanduser() for each in buckets)]
+    return Sources([DiskContents(disks, cluster), BucketContents(files, cluster)])
 
 
 def _report(

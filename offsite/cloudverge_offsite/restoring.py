@@ -18,6 +18,7 @@ from cloudverge_embedded.backup.restore import restore_database, settled
 from cloudverge_embedded.disks import attach_disk
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.settings import Wish
+from cloudverge_offsite.bucketcontents import BucketContents, Sources, bucket_files
 from cloudverge_offsite.contents import Source
 from cloudverge_offsite.filling import Filling
 from cloudverge_offsite.needs import Needs
@@ -53,12 +54,15 @@ class Restore:
         settings = settled(folder, wish)  # a wrong address fails before the long part
         if self._source is None:
             return restore_database(folder, backup, wish, partial(self._adjust_all, None, adjust))
+        files = bucket_files(folder.root)
+        buckets = BucketContents(files, settings.cluster) if files else None
+        source = Sources([self._source, buckets]) if buckets else self._source
         with (
             Progress() as progress,
             closing(Needs(Dump(backup / DUMP))) as needs,
-            closing(Filling(folder, settings, needs, self._source)) as filling,
+            closing(Filling(folder, settings, needs, source)) as filling,
         ):
-            filling.write(progress)
+            filling.write(progress, buckets)
             self.lacking = filling.lacking
             progress.begin("restoring the database")
             return restore_database(folder, backup, wish, partial(self._adjust_all, filling, adjust))

@@ -8,8 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from cloudverge_embedded.accesskeys import read_credentials
 from cloudverge_offsite import keeping, ranges, targets
-from cloudverge_offsite.config import read_credentials, read_key
+from cloudverge_offsite.config import read_key
 from cloudverge_offsite.filling import choose
 from cloudverge_offsite.formats import Head, Piece, cover, head_name
 from cloudverge_offsite.vault import Damaged, RecoveryKey, Vault

@@ -21,7 +21,7 @@ from cloudverge_wire.serviceusers import User, service_uids
 ALL: Final = ("*",)
 # The folder of a chunkserver or a node can be the top of a disk, which may have other things, such as backups.
 OF_CHUNKSERVER: Final = ("chunks", "lost", "lock", "uuid", "rejoin", "receipt.key", "*.json", "*.tmp")
-OF_NODE: Final = ("data", "ca.pem", "node.pem", "node.key", "join-token", "*.tmp")
+OF_NODE: Final = ("data", "ca.pem", "node.pem", "node.key", "join-token", "bucket", "*.tmp")
 
 _LARGE: Final = ("chunks", "data", "spaces", "thumbnails", "uploads")  # an operator may have moved these
 _FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC

@@ -14,7 +14,8 @@ from cloudverge_protocol.errors import Code, Refused
 CORE: Final = "cloudverge"  # auth and the metaserver
 WEB: Final = "cloudverge-web"
 STORE: Final = "cloudverge-store"
-NAMES: Final = (CORE, WEB, STORE)
+GATEWAY: Final = "cloudverge-gateway"  # chunkservers need not see the keys of buckets
+NAMES: Final = (CORE, WEB, STORE, GATEWAY)
 NO_HOME: Final = "/nonexistent"
 
 _SEARCHED: Final = "/usr/sbin:/sbin:/usr/bin:/bin"  # the PATH of cron lacks the first two

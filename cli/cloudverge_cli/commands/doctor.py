@@ -36,7 +36,9 @@ def doctor(
     else:
         if health.servers:
             columns = {
-                "SERVER": lambda each: each.address,
+                "SERVER": lambda each: (
+                    f"bucket {each.bucket} by {each.address}" if each.bucket else each.address
+                ),
                 "STATE": lambda each: each.state,
                 "COPIES": lambda each: f"{each.good} of {each.chunks}",
                 "VERIFIED": lambda each: show_when(each.verified_at_s or None, never="not yet"),

@@ -188,6 +188,7 @@ class CopiesOnServer(msgspec.Struct, frozen=True):
     chunks: int
     good: int
     verified_at_s: float
+    bucket: str = ""  # if the server is a gateway to one
 
 
 class AffectedFile(msgspec.Struct, frozen=True):

@@ -15,6 +15,7 @@ from cloudverge_embedded.backup.make import connected, make_backup
 from cloudverge_embedded.backup.restore import check_backup, execute, only_postgres, restore_database
 from cloudverge_embedded.backup.upgrade import move_database
 from cloudverge_embedded.binaries import find_binaries, installed
+from cloudverge_embedded.bucketstate import await_state, buckets_of
 from cloudverge_embedded.database import check_dsn
 from cloudverge_embedded.folder import Folder, chosen_folder
 from cloudverge_embedded.fsck import run_check
@@ -136,6 +137,9 @@ def replace_cluster(
 def report_restore(cluster: Folder, saved: Path, old: Path | None) -> None:
     """Say how a restore has ended. Raises unless all files can be read."""
     try:
+        for bucket in buckets_of(running := RunningCluster(cluster.root)):
+            if problem := await_state(running, bucket.name, ("read-only", "away", "up")).problem:
+                typer.echo(problem, err=True)
         _check_readable(cluster.root, _taken(saved))
         typer.echo(f"the cluster in {cluster.root} is up, as it was at {_taken(saved)}")
     finally:

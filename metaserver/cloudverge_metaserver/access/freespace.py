@@ -10,9 +10,19 @@ from typing import Final, NamedTuple
 from cloudverge_metaserver.database.rows import Connection
 
 _ROOMS: Final = """
-    select free_bytes, open_bytes, disk, disk_free_bytes, not draining and not "full" as takes_more
+    select free_bytes, open_bytes, disk, disk_free_bytes, not draining and not "full" as takes_more, bucket
     from meta.servers where last_seen > now() - interval '1 min'
 """
+UNLIMITED_BYTES: Final = 1 << 50  # what a bucket without a limit counts for
+# SQL about a bucket ``b``. Chunks that are on their way may exceed the limit a little.
+BUCKET_HAS_ROOM: Final = "(not b.draining and (b.limit_bytes = 0 or b.stored_bytes < b.limit_bytes))"
+_IN_BUCKETS: Final = f"""
+    select coalesce(sum(coalesce(nullif(b.limit_bytes, 0) - b.stored_bytes, $1)), 0) from meta.buckets b
+    where {BUCKET_HAS_ROOM} and exists (
+        select from meta.servers s where s.bucket = b.bucket and s.last_seen > now() - interval '1 min'
+            and s.bucket_trouble = '' and s.bucket_owner = (select history from public.cluster)
+    )
+"""  # noqa: S608  # our own text
 
 
 class Room(NamedTuple):
@@ -52,9 +62,12 @@ def placeable_bytes(free: Iterable[int], replicas: int) -> int:
 
 
 async def placeable_now(connection: Connection, replicas: int) -> int:
-    """``placeable_bytes`` on the chunkservers that report and accept new chunks."""
+    """``placeable_bytes`` on the chunkservers that report and accept new chunks, and the room in buckets."""
     records = await connection.fetch(_ROOMS)
     free = shares([Room(*record[:4]) for record in records])
-    return placeable_bytes(
+    on_disks = placeable_bytes(
         [each for each, record in zip(free, records, strict=True) if record["takes_more"]], replicas
     )
+    if not any(record["bucket"] for record in records):
+        return on_disks
+    return on_disks + min(UNLIMITED_BYTES, int(await connection.fetchval(_IN_BUCKETS, UNLIMITED_BYTES)))

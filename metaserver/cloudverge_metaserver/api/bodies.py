@@ -4,6 +4,7 @@ from typing import Annotated, Literal
 
 import pydantic
 
+from cloudverge_protocol.bucketfile import NAME_PATTERN
 from cloudverge_protocol.ids import ID_MAX
 from cloudverge_wire.marks import HISTORIES_MAX, Mark, Seen
 
@@ -19,6 +20,15 @@ class MarkBody(pydantic.BaseModel):
     history: Text255
     run: Text255
     number: Bytes64
+
+
+class GatewayBody(pydantic.BaseModel):
+    """What a gateway says of its bucket."""
+
+    name: Annotated[str, pydantic.Field(pattern=NAME_PATTERN)]
+    proof: Text255 = pydantic.Field(description="that it has the bucket's key")
+    owner: Text255 = pydantic.Field("", description="the history that may change the bucket")
+    trouble: Annotated[str, pydantic.Field(max_length=1000, pattern=_NO_NUL)] = ""
 
 
 class SeenBody(pydantic.BaseModel):
@@ -50,6 +60,7 @@ class RegisterBody(SeenBody):
     folder: Text255 = ""
     cluster: str = ""
     csr: Annotated[str, pydantic.Field(max_length=16_384)] = ""  # a request for a new certificate
+    bucket: GatewayBody | None = None
 
 
 class HeartbeatBody(SeenBody):
@@ -66,6 +77,7 @@ class HeartbeatBody(SeenBody):
     stored_bytes: Bytes64 = 0
     hosts_version: Text255 = ""
     clock_ahead_s: pydantic.FiniteFloat = 0.0
+    bucket: GatewayBody | None = None
 
 
 class Greeting(pydantic.BaseModel):
@@ -116,6 +128,7 @@ class ServerOut(pydantic.BaseModel):
     last_seen_s: float
     label: str = pydantic.Field("", description="its name in messages")
     clock_ahead_s: float = pydantic.Field(0.0, description="against the metaserver; negative: behind")
+    bucket: str = pydantic.Field("", description="if it is a gateway to one")
 
 
 class BackupOut(pydantic.BaseModel):

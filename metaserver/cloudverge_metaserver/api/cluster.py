@@ -13,6 +13,7 @@ from cloudverge_auth.keys import KeyRing
 from cloudverge_metaserver.access.keys import PublishedKeys
 from cloudverge_metaserver.access.ownkeys import KeySet
 from cloudverge_metaserver.access.tickets import TicketDesk
+from cloudverge_metaserver.chunks.buckets import Bucket, all_buckets
 from cloudverge_metaserver.chunks.counts import count_chunks
 from cloudverge_metaserver.chunks.servers import HEARTBEAT_S, Servers
 from cloudverge_metaserver.database.continuity import Continuity
@@ -158,4 +159,15 @@ class Cluster:
             size.labels(str(row.state.server)).set(row.capacity_bytes)
             stored.labels(str(row.state.server)).set(row.stored_bytes)
             unheard.labels(str(row.state.server)).set(row.unheard_s)
+        _measure_buckets(registry, await all_buckets(self.database, self.servers))
         return generate_latest(registry) + self.lease_metrics() + self.meter.text()
+
+
+def _measure_buckets(registry: CollectorRegistry, buckets: list[Bucket]) -> None:
+    stored = Gauge("cloudverge_bucket_stored_bytes", "Size of its objects", ["bucket"], registry=registry)
+    state = Gauge(
+        "cloudverge_bucket_state", "1 for its present state", ["bucket", "state"], registry=registry
+    )
+    for bucket in buckets:
+        stored.labels(bucket.name).set(bucket.stored_bytes)
+        state.labels(bucket.name, bucket.state).set(1)

@@ -16,6 +16,7 @@ from cloudverge_metaserver.api.bodies import (
     RemoveBody,
     RepairsOut,
 )
+from cloudverge_metaserver.api.bucketroutes import add_bucket_routes
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.api.copybodies import AllCopiesOut, CopiesBody, SpaceCopiesOut
 from cloudverge_metaserver.database.database import Database
@@ -102,6 +103,7 @@ def make_operator_routes(cluster: Cluster) -> APIRouter:
     _add_check(router, cluster)
     _add_copies(router, cluster)
     _add_addresses(router, cluster)
+    add_bucket_routes(router, cluster)
 
     @router.get(METRICS, response_class=Response, responses={200: text("Prometheus' text format")})
     async def metrics() -> Response:
@@ -116,7 +118,9 @@ def _add_addresses(router: APIRouter, cluster: Cluster) -> None:
     @router.get(ADDRESSES)
     async def addresses() -> list[str]:
         """HOST:PORT of the frame listener of each storage server."""
-        return [f"{bracketed(row.state.host)}:{row.state.port}" for row in await cluster.servers.all()]
+        return [
+            f"{bracketed(row.state.host)}:{row.state.port}" for row in await cluster.servers.with_gateways()
+        ]
 
 
 def _add_copies(router: APIRouter, cluster: Cluster) -> None:

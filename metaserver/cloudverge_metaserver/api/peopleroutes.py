@@ -45,7 +45,7 @@ def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
 
     @router.get("/v1/servers", response_model=ServersOut, responses=_REFUSALS)
     async def servers(request: Request) -> dict[str, object]:
-        rows, claims = await cluster.servers.all(), request.state.claims
+        rows, claims = await cluster.servers.with_gateways(), request.state.claims
         shown: dict[str, object] = {"servers": [_shown(row) for row in rows], "is_known": False}
         shown |= await _protection(cluster, rows)
         with suppress(TimeoutError):
@@ -59,7 +59,7 @@ def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
 
     @router.get("/v1/status", response_model=StatusOut, responses=_REFUSALS)
     async def status() -> dict[str, object]:
-        rows, counts = await cluster.servers.all(), await cluster.counts.get()
+        rows, counts = await cluster.servers.with_gateways(), await cluster.counts.get()
         return {
             "cluster": cluster.ids.cluster,
             "history": cluster.ids.history,
@@ -81,7 +81,10 @@ def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
 
 async def _protection(cluster: Cluster, rows: list[ServerRow]) -> dict[str, object]:
     backup = await complete_backups(cluster.database)
-    return {"backup": asdict(backup), "is_on_one_disk": is_on_one_disk(rows)}
+    return {
+        "backup": asdict(backup),
+        "is_on_one_disk": is_on_one_disk([row for row in rows if not row.bucket]),
+    }
 
 
 def _add_space(router: APIRouter, paths: Paths, log: AuditLog) -> None:
@@ -181,4 +184,5 @@ def _shown(row: ServerRow) -> dict[str, Any]:
         "last_seen_s": round(row.unheard_s, 1),
         "label": row.label,
         "clock_ahead_s": round(row.clock_ahead_s, 1),
+        "bucket": row.bucket,
     }

@@ -53,7 +53,8 @@ def make_server_routes(cluster: Cluster) -> APIRouter:
                 body.capacity_bytes,
                 body.free_bytes,
                 node,
-                body.folder if not node and body.folder.startswith("chunkserver-") else "",
+                body.folder if not node and body.folder.startswith(("chunkserver-", "gateway-")) else "",
+                *((body.bucket.name, body.bucket.proof) if body.bucket else ()),
             )
         )
         cluster.servers.admit(server)
@@ -87,6 +88,7 @@ async def _take_heartbeat(cluster: Cluster, server: ServerId, body: HeartbeatBod
         body.disk,
         body.disk_free_bytes,
         body.stored_bytes,
+        *((body.bucket.owner, body.bucket.trouble) if body.bucket else ()),
     )
     await cluster.servers.beat(server, said)
     cluster.servers.admit(server, body.clock_ahead_s)

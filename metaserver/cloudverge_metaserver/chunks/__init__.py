@@ -2,5 +2,6 @@
 
 Reading order: ``durability`` (counts receipts, pure) and ``rows`` (chunks in the database); ``servers`` and
 ``connections`` (the chunkservers); ``placement`` (selects servers for a chunk, pure); ``allocate`` and ``rangetickets``
-(requests of mounts); ``sealplan`` (decides the final length, pure) and ``seal``; ``counts`` (for operators).
+(requests of mounts); ``sealplan`` (decides the final length, pure) and ``seal``; ``counts`` (for operators);
+``objects`` and ``buckets`` (chunks in buckets).
 """

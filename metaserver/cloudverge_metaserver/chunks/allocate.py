@@ -22,6 +22,7 @@ from cloudverge_metaserver.access.admission import (
     sharer_of,
 )
 from cloudverge_metaserver.access.tickets import TicketDesk, life_left_s
+from cloudverge_metaserver.chunks.buckets import explain_full_disks
 from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES, Placement, ServerState, place_chunk
 from cloudverge_metaserver.chunks.rangetickets import RangeTickets
 from cloudverge_metaserver.chunks.rows import chunk_places
@@ -80,7 +81,7 @@ _FREEABLE: Final = """
         or exists (select from meta.replicas where state = 6 and state in (3, 4, 5, 6))
         or exists (select from meta.chunks where state = 2 and pinned_by is null and live_bytes > 0
             and (coalesce(kept_bytes, sealed_length) - live_bytes + past_bytes) * 8 > sealed_length)
-        or exists (select from meta.chunks where past_bytes > 0)
+        or exists (select from meta.chunks where past_bytes > 0) and not exists (select from meta.buckets)
         or exists (select from meta.chunks where space = $1 and pinned_by is not null and session = $2 and state = 2
             and (sealed_length - live_bytes) * 8 > sealed_length)
 """
@@ -200,6 +201,7 @@ class Chunks:
             )
         except NoRoom as error:
             is_freeing = self.free_space() or self._servers.will_report_more()
+            is_freeing |= await explain_full_disks(connection, self._servers, error)
             if is_freeing or await connection.fetchval(_FREEABLE, admitted.space, admitted.session):
                 error.retry_after_s = FREED_AFTER_S
             raise

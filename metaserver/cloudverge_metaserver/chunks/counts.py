@@ -5,6 +5,7 @@ from collections import Counter
 from typing import Final, NamedTuple
 
 from cloudverge_metaserver.chunks.durability import ChunkState
+from cloudverge_metaserver.chunks.objects import HAS_ALL_COPIES, has_all_copies_now
 from cloudverge_metaserver.chunks.servers import SILENT_AFTER_S
 from cloudverge_metaserver.database.database import Database
 
@@ -14,24 +15,27 @@ SEALED_WITHIN_S: Final = (
     20.0  # after a start, a chunk is DAMAGED until its servers answer and it is tried again
 )
 
-_STEP: Final = """
+_RUNS: Final = "($3 or s.last_seen > clock_timestamp() - $4::float8 * interval '1 s')"
+_STEP: Final = f"""
     select max(chunk) as last, state, count(*) as chunks, sum(live_bytes)::bigint as live_bytes,
         count(*) filter (where readable = 0) as unavailable,
         array_agg(distinct space) filter (where readable = 0 and live_bytes > past_bytes) as spaces,
         count(*) filter (where copies < wanted_replicas) as incomplete,
         coalesce(
             sum(coalesce(sealed_length, durable_length) * (wanted_replicas - copies))
-                filter (where copies < wanted_replicas), 0
+                filter (where copies < wanted_replicas and not {HAS_ALL_COPIES}), 0
         )::bigint as missing_bytes
     from (select * from meta.chunks where chunk > $1 order by chunk limit $2) c
     left join lateral (
-        select count(*) as readable, count(*) filter (where not s.draining) as copies
-        from meta.replicas r join meta.servers s on s.server = r.server
-        where r.chunk = c.chunk and r.state in (1, 2, 3) and s.removed_at is null
-            and ($3 or s.last_seen > clock_timestamp() - $4::float8 * interval '1 s') and (c.state <> 3 or $5)
+        select readable + in_bucket as readable, greatest(copies, in_bucket * c.wanted_replicas) as copies from (
+            select count(*) as readable, count(*) filter (where not s.draining) as copies
+            from meta.replicas r join meta.servers s on s.server = r.server
+            where r.chunk = c.chunk and r.state in (1, 2, 3) and s.removed_at is null
+                and {_RUNS} and (c.state <> 3 or $5)
+        ) on_disks, (select {has_all_copies_now(_RUNS)}::integer as in_bucket offset 0) stored
     ) found on c.state <> 4 and c.live_bytes > 0
     group by state
-"""
+"""  # noqa: S608  # our own text
 _UNHEARD: Final = """
     select exists (
         select from meta.servers where removed_at is null and last_seen < now() - $1::float8 * interval '1 s'

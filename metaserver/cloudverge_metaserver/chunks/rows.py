@@ -1,7 +1,8 @@
 """Reads chunks and replicas from the database, for transactions on a space and for readers of bytes.
 
 Replicas for readers are sorted: the one that will most probably answer correctly comes first. Replicas that will be
-deleted are left out. Incomplete ones are left out unless the chunk has no better one.
+deleted are left out. Incomplete ones are left out unless the chunk has no better one. Gateways follow the
+disks, and only if the chunk relies on its object.
 """
 
 from collections.abc import Collection, Iterable
@@ -10,6 +11,7 @@ from typing import Final
 import asyncpg
 
 from cloudverge_metaserver.chunks.durability import ChunkFacts, ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import GATEWAYS, NEEDS_NO_REPLICAS
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.database.statement import Statement
 from cloudverge_protocol.ids import ID_MAX, ChunkId, ServerId, SpaceId
@@ -33,14 +35,20 @@ _REPLICAS: Final = """update meta.replicas r set receipted = greatest(r.receipte
     from unnest({0}::bigint[], {1}::bigint[], {2}::bigint[]) k(chunk, server, length)
     where r.chunk = k.chunk and r.server = k.server and $1::bigint is not null"""
 _PLACES: Final = f"""
-    select c.chunk, c.state, coalesce(c.sealed_length, c.durable_length) as length,
-        r.server, s.host, s.frame_port
+    select c.chunk, c.state, coalesce(c.sealed_length, c.durable_length) as length, p.server, p.host, p.frame_port
     from unnest($2::bigint[]) k(chunk)
     join meta.chunks c on c.chunk = k.chunk and c.space = $1 and c.state <> {ChunkState.DELETED:d}
-    join meta.replicas r on r.chunk = c.chunk and r.state <> {ReplicaState.DOOMED:d}
-        and (r.state <> {ReplicaState.STALE:d} or c.state = {ChunkState.DAMAGED:d})
-    join meta.servers s on s.server = r.server and s.removed_at is null
-    order by c.chunk, r.state = {ReplicaState.BAD:d}, s.last_seen < now() - interval '10 s', r.position
+    cross join lateral (
+        select s.server, s.host, s.frame_port, s.last_seen, r.state = {ReplicaState.BAD:d} as is_bad, r.position
+        from meta.replicas r join meta.servers s on s.server = r.server and s.removed_at is null
+        where r.chunk = c.chunk and r.state <> {ReplicaState.DOOMED:d}
+            and (r.state <> {ReplicaState.STALE:d} or c.state = {ChunkState.DAMAGED:d})
+            and (r.state <> {ReplicaState.BAD:d} or not {NEEDS_NO_REPLICAS})
+        union all
+        select g.server, g.host, g.frame_port, g.last_seen, g.bucket_trouble <> '', 32767 from {GATEWAYS}
+        where o.chunk = c.chunk
+    ) p
+    order by c.chunk, p.is_bad, p.last_seen < now() - interval '10 s', p.position
 """  # noqa: S608  # our own numbers
 
 

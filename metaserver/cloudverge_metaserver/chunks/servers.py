@@ -13,12 +13,13 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import astuple, dataclass
+from hashlib import sha256
 from typing import Final
 
 import asyncpg
 import structlog
 
-from cloudverge_metaserver.access.freespace import Room, shares
+from cloudverge_metaserver.access.freespace import BUCKET_HAS_ROOM, Room, shares
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
@@ -43,13 +44,14 @@ _log = structlog.get_logger("cloudverge.metaserver")
 _NOT_REGISTERED: Final = "this chunkserver is not registered: register it first"
 _REGISTER: Final = """
     insert into meta.servers as s (uuid, host, frame_port, http_url, rack, receipt_key, capacity_bytes, free_bytes,
-        node, folder)
-    values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)
+        node, folder, bucket)
+    values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)
     on conflict (uuid) do update set host = excluded.host, frame_port = excluded.frame_port,
         http_url = excluded.http_url, rack = excluded.rack, capacity_bytes = excluded.capacity_bytes,
         free_bytes = excluded.free_bytes, last_seen = clock_timestamp(), node = excluded.node,
-        draining = s.draining and s.removed_at is null, removed_at = null, folder = excluded.folder
-    where s.receipt_key = excluded.receipt_key
+        draining = s.draining and s.removed_at is null, removed_at = null, folder = excluded.folder,
+        bucket_owner = '', bucket_trouble = ''
+    where s.receipt_key = excluded.receipt_key and s.bucket is not distinct from excluded.bucket
     returning server
 """
 _REMOVED: Final = """
@@ -66,16 +68,28 @@ _HAS_ANOTHER: Final = """
     select $2 <> '' and exists (select from meta.servers where node = $2 and uuid <> $1 and removed_at is null)
         and not exists (select from meta.servers where node = $2 and uuid = $1 and removed_at is null)
 """
+# The cluster's own gateway has the key from ``secrets``, also if the database is from before the bucket. One whose data
+# folder is new takes the place of its former self, which has no contents.
+_OWN_GATEWAY: Final = """
+    with former as (
+        delete from meta.servers where bucket is not null and node = '' and folder = $3 and folder <> '' and uuid <> $4
+    ) insert into meta.buckets (bucket, proof) values ($1, $2) on conflict (bucket) do update set proof = $2
+"""
+_HAS_KEY: Final = "select exists (select from meta.buckets where bucket = $1 and proof = $2)"
+_MAY_LEAVE: Final = f"select exists (select from meta.buckets b where {BUCKET_HAS_ROOM})"  # noqa: S608
 # A heartbeat need not survive a crash of PostgreSQL, because the next one follows in seconds. So it waits for no disk.
 _BEAT: Final = """
     update meta.servers set free_bytes = $2, capacity_bytes = $3, open_bytes = $4, chunks = $5, "full" = $6,
-        disk = $7, disk_free_bytes = $8, stored_bytes = $9, last_seen = clock_timestamp()
+        disk = $7, disk_free_bytes = $8, stored_bytes = $9, last_seen = clock_timestamp(),
+        bucket_owner = $10, bucket_trouble = $11
     where server = $1 and removed_at is null and set_config('synchronous_commit', 'off', true) = 'off'
     returning server
 """
 _SNAPSHOT: Final = """
     select s.server, s.uuid, s.host, s.frame_port, s.http_url, s.rack, s.free_bytes, s.capacity_bytes, s.chunks,
         s."full", s.draining, s.open_bytes, s.disk, s.disk_free_bytes, s.stored_bytes, s.folder,
+        s.bucket, s.bucket_owner, s.bucket_trouble,
+        s.bucket is not null and s.bucket_owner = (select history from public.cluster) as owns_bucket,
         extract(epoch from clock_timestamp() - s.last_seen)::float8 as unheard_s,
         o.chunks as open_chunks, o.promised
     from meta.servers s cross join lateral (
@@ -85,7 +99,9 @@ _SNAPSHOT: Final = """
         where r.server + 0 = s.server and r.state = 1
     ) o where s.removed_at is null {} order by s.server
 """
-_OF_ALL, _OF_SOME = _SNAPSHOT.format(""), _SNAPSHOT.format("and s.server = any($1::bigint[])")
+_OF_ALL: Final = _SNAPSHOT.format("and s.bucket is null")
+_OF_SOME: Final = _SNAPSHOT.format("and s.server = any($1::bigint[])")
+_OF_GATEWAYS: Final = _SNAPSHOT.format("and s.bucket is not null")
 
 
 def is_silent(unheard_s: float, steady_s: float) -> bool:
@@ -114,6 +130,8 @@ class Registration:
     free_bytes: int
     node: str = ""  # the storage node whose token it used; empty: the cluster's own token
     folder: str = ""
+    bucket: str | None = None  # of a gateway
+    bucket_proof: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +146,8 @@ class Heartbeat:
     disk: str = ""
     disk_free_bytes: int = 0
     stored_bytes: int = 0
+    bucket_owner: str = ""
+    bucket_trouble: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,6 +165,10 @@ class ServerRow:
     is_known: bool = True  # False: the metaserver has just started, and has not heard of it yet
     folder: str = ""
     clock_ahead_s: float = 0.0
+    bucket: str = ""  # of a gateway, as are the others below
+    reaches_bucket: bool = False
+    owns_bucket: bool = False  # this database may change it
+    trouble: str = ""
 
     @property
     def label(self) -> str:
@@ -203,6 +227,7 @@ class Servers:
                     Code.FORBIDDEN,
                     "this storage node already has another data folder: get a new code with cv add-node",
                 )
+            await _admit_gateway(connection, said)
             await connection.execute(_END_FORMER_NODE, said.uuid, said.node, said.receipt_key)
             server = await connection.fetchval(
                 _REGISTER,
@@ -216,6 +241,7 @@ class Servers:
                 said.free_bytes,
                 said.node,
                 said.folder,
+                said.bucket,
             )
         if server is None:
             _log.warning("a server claims another's place", uuid=said.uuid, host=said.host)
@@ -256,9 +282,22 @@ class Servers:
         self._beating.add(server)
 
     async def all(self) -> list[ServerRow]:
-        """Every server."""
+        """Every server with a disk."""
         async with self._database.connection() as connection:
             return await self.snapshot(connection)
+
+    async def gateways(self) -> list[ServerRow]:
+        """Every server with a bucket."""
+        async with self._database.connection() as connection:
+            return await self.read_gateways(connection)
+
+    async def read_gateways(self, connection: Connection) -> list[ServerRow]:
+        """The same, read through this connection."""
+        return self._rows(await connection.fetch(_OF_GATEWAYS))
+
+    async def with_gateways(self) -> list[ServerRow]:
+        """Every server from which mounts read."""
+        return [*await self.all(), *await self.gateways()]
 
     async def is_tight(self) -> bool:
         """Whether one of the servers is getting full. Then unused space is freed sooner."""
@@ -268,11 +307,15 @@ class Servers:
         """Whether so many servers are full that new contents have no place.
 
         A single server, which may belong to somebody else, cannot cause this. Servers that are away are not full.
+        Nor are any while a bucket has room, even one that is away: writers can wait, and deleted history is gone.
         """
         rows = await self.all()
         full = _have_free(rows, FULL_SHARE).count(False)
         if not full:
             return False
+        async with self._database.connection() as connection:
+            if await connection.fetchval(_MAY_LEAVE):
+                return False
         return len(rows) - full < await self.most_copies()
 
     async def most_copies(self) -> int:
@@ -353,6 +396,24 @@ class Servers:
             state.silent or unheard_s <= steady_s,
             record["folder"],
             self._clocks.get(state.server, 0.0),
+            record["bucket"] or "",
+            bool(record["bucket_owner"]) and not record["bucket_trouble"],
+            record["owns_bucket"],
+            record["bucket_trouble"],
+        )
+
+
+async def _admit_gateway(connection: Connection, said: Registration) -> None:
+    """Replicas go on the word of a gateway, so a storage node cannot become one without the bucket's key."""
+    if said.bucket is None:
+        return
+    proof = sha256(said.bucket_proof.encode()).hexdigest()
+    if not said.node:
+        await connection.execute(_OWN_GATEWAY, said.bucket, proof, said.folder, said.uuid)
+    elif not await connection.fetchval(_HAS_KEY, said.bucket, proof):
+        raise Denied(
+            Code.FORBIDDEN,
+            f"this cluster has no bucket {said.bucket} with this key: cv add-node --gateway NAME names the right file",
         )
 
 

@@ -4,4 +4,7 @@ Reading order: ``jobs`` (runs the others; seals abandoned chunks); ``repairplan`
 ``spreading``, ``damagereports``, ``inventory``, ``movedcopies``; ``deadchunks``, ``cleaning``, ``allextents``,
 ``backups``; ``thinning``, ``purging``; ``orphans``, ``deletedspaces``, ``oplogpruning``, ``revokedtickets``;
 ``serverremoval``, ``copycount``; ``filehealth`` (``cv doctor``), ``consistency`` (``cv fsck``).
+
+Buckets: ``bucketplan`` (decides, pure), ``bucketcalls``, ``moving``, ``returning``, ``bucketjob`` (runs these two),
+``bucketlisting``, ``bucketchanges`` (``cv bucket``).
 """

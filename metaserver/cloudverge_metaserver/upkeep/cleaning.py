@@ -17,7 +17,7 @@ some time later, because reads that are under way may still use older extents. A
 error, never zeroes. A backup that was taken before a page was found unused may need it, so the page is kept for as long
 as the backup keeps contents.
 
-A server that is away frees the pages after its return.
+A server that is away frees the pages after its return. The pages of a chunk in a bucket wait for ``returning``.
 """
 
 import asyncio
@@ -78,6 +78,7 @@ _DUE: Final = f"""
     join meta.chunks c on c.chunk = u.chunk and c.state = 2
     where u.found_at < clock_timestamp() - $1::float8 * interval '1 s' and not {needed_since("u.found_at")}
         and (u.waits_for is null or u.waits_for && $3::bigint[])
+        and not exists (select from meta.objects o where o.chunk = u.chunk and o.state <> 1)
     order by u.waits_for is not null, u.found_at limit $2
 """  # noqa: S608
 _FREED: Final = "delete from meta.unused_pages where chunk = $1 and found_at <= $2"

@@ -185,7 +185,7 @@ class Consistency:
         if self._servers is None or self._health is None:
             return
         for _ in range(SETTLED_WITHIN_S):
-            servers = await self._servers.all()
+            servers = await self._servers.with_gateways()
             if all(row.is_known for row in servers):
                 break
             await asyncio.sleep(1)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Final
 
+from cloudverge_metaserver.chunks.objects import NEEDS_NO_REPLICAS
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import Code, Refused
@@ -16,13 +17,13 @@ from cloudverge_protocol.ids import SpaceId
 AT_ONCE: Final = 10_000
 EVERY_S: Final = 3600.0  # for a pass that has failed
 
-_SPACES: Final = """
+_SPACES: Final = f"""
     select s.space, s.replicas as copies, coalesce(c.size_bytes, 0)::bigint as size_bytes
     from meta.spaces s left join (
         select space, sum(coalesce(kept_bytes, sealed_length, durable_length)) as size_bytes
-        from meta.chunks where state <> 4 group by space
+        from meta.chunks c where state <> 4 and not {NEEDS_NO_REPLICAS} group by space
     ) c on c.space = s.space order by s.space
-"""
+"""  # noqa: S608  # our own text
 _SET: Final = "update meta.spaces set replicas = $2 where space = $1"
 # With a lower number, a chunk can be complete at once. Commits that wait for this would otherwise wait for ever.
 _FOLLOW: Final = """
@@ -44,7 +45,7 @@ _BEHIND: Final = """
 
 @dataclass(frozen=True, slots=True)
 class SpaceCopies:
-    """``size_bytes``: of one copy, with the earlier states."""
+    """``size_bytes``: of one copy on the disks, with the earlier states."""
 
     space: SpaceId
     copies: int

@@ -37,6 +37,12 @@ _REPLICA: Final = """
     join meta.servers s on s.server = r.server
     where c.chunk = $1 and c.state in (1, 2) and r.state in (1, 2, 3)
 """
+# The job for buckets verifies it.
+_OBJECT: Final = """
+    update meta.objects o set due_at = clock_timestamp() from meta.chunks c, meta.servers s
+    where o.chunk = $1 and o.state = 3 and o.due_at is null and c.chunk = o.chunk and c.space = coalesce($3, c.space)
+        and s.server = $2 and s.bucket = o.bucket
+"""
 _BAD: Final = """
     update meta.replicas set state = 4, changed_at = clock_timestamp()
     where chunk = $1 and server = $2 and state in (2, 3)
@@ -94,6 +100,8 @@ class Suspicions:
     async def _look_into(self, space: SpaceId | None, server: ServerId, chunk: ChunkId) -> None:
         async with self._database.connection() as connection:
             row = await connection.fetchrow(_REPLICA, chunk, server)
+            if row is None:
+                await connection.execute(_OBJECT, chunk, server, space)
         if row is None or space not in (None, row["space"]):
             return
         place = Place(server, row["host"], row["frame_port"])

@@ -4,6 +4,7 @@ A chunk is deleted when it is sealed, is not pinned, no backup needs it, and it 
 period, because reads under way may need it. While a chunkserver is getting full, this period is short. Under the
 space's lock, the chunk becomes DELETED and its replicas DOOMED. Doomed replicas are removed as soon as their servers
 can be reached. The row of the chunk stays for a day after the last of them, so that late requests get a clear answer.
+``bucketjob`` deletes the objects of DELETED chunks.
 """
 
 import time
@@ -51,7 +52,8 @@ _FORGET: Final = """
     with gone as (
         delete from meta.chunks c where c.state = 4
             and c.idle_since < clock_timestamp() - $1::float8 * interval '1 s'
-            and not exists (select from meta.replicas r where r.chunk = c.chunk) returning chunk
+            and not exists (select from meta.replicas r where r.chunk = c.chunk)
+            and not exists (select from meta.objects o where o.chunk = c.chunk) returning chunk
     ) delete from meta.unused_pages where chunk in (select chunk from gone)
 """
 

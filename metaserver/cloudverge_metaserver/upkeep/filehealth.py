@@ -19,10 +19,12 @@ from typing import Final, Literal, NamedTuple
 
 import asyncpg
 import pydantic
+from msgspec.structs import replace
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_metaserver.chunks.objects import GATEWAYS, HAS_ALL_COPIES
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import unpack_extents
@@ -30,7 +32,15 @@ from cloudverge_metaserver.namespace.paths import PathOut, Paths, real_ino, show
 from cloudverge_metaserver.upkeep.allextents import all_extents
 from cloudverge_metaserver.upkeep.movedcopies import MovedCopies
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
-from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, ChunkId, InodeId, ServerId, SpaceId
+from cloudverge_protocol.ids import (
+    BLOCK_BYTES,
+    CHUNK_BYTES,
+    OBJECTS_AT_ONCE,
+    ChunkId,
+    InodeId,
+    ServerId,
+    SpaceId,
+)
 from cloudverge_protocol.inodes import Extent, Extents
 from cloudverge_protocol.messages import (
     FrameType,
@@ -51,14 +61,14 @@ NAMED_AT_ONCE: Final = 500
 EXAMINED_WITHIN_S: Final = 240.0
 _ALL_BLOCKS: Final = frozenset(range(CHUNK_BYTES // BLOCK_BYTES))
 
-_DOUBTFUL: Final = """
+_DOUBTFUL: Final = f"""
     select c.chunk from meta.chunks c cross join lateral (
         select count(*) as copies from meta.replicas r join meta.servers s on s.server = r.server
         where r.chunk = c.chunk and r.state in (1, 2, 3) and s.removed_at is null
             and s.last_seen > clock_timestamp() - interval '1 min'
     ) good where c.space + 0 = $1 and c.state <> 4 and c.live_bytes > c.past_bytes
-    order by good.copies, c.chunk limit $2
-"""
+    order by good.copies + c.wanted_replicas * {HAS_ALL_COPIES}::integer, c.chunk limit $2
+"""  # noqa: S608  # our own text
 _IN_USE: Final = """
     select chunk from meta.chunks where space + 0 = $1 and state <> 4 and live_bytes > past_bytes and chunk > $2
     order by chunk limit $3
@@ -70,6 +80,12 @@ _COPIES: Final = """
     left join meta.replicas r on r.chunk = c.chunk and r.state <> 6
     left join meta.servers s on s.server = r.server and s.removed_at is null
 """
+_OBJECTS: Final = f"""
+    select c.chunk, c.sealed_length as length, g.server, g.host, g.frame_port, g.bucket, o.state = 4 as is_bad,
+        coalesce(extract(epoch from o.verified_at), 0)::float8 as verified_at_s
+    from unnest($1::bigint[]) k(chunk) join meta.chunks c on c.chunk = k.chunk
+    cross join {GATEWAYS} where o.chunk = c.chunk
+"""  # noqa: S608  # our own text
 
 
 class CopiesOut(pydantic.BaseModel):
@@ -81,6 +97,7 @@ class CopiesOut(pydantic.BaseModel):
     chunks: int
     good: int
     verified_at_s: float
+    bucket: str = pydantic.Field("", description="if the server is a gateway to one")
 
 
 class FileOut(pydantic.BaseModel):
@@ -109,6 +126,7 @@ class Copy(NamedTuple):
     place: Place
     state: ReplicaState | None
     length: int  # that it should have
+    bucket: str = ""  # if the server is a gateway to one
 
     @property
     def is_good(self) -> bool:
@@ -125,8 +143,8 @@ class Chunk(NamedTuple):
 
     @property
     def lacks_copies(self) -> bool:
-        """Whether there are fewer good copies than there should be."""
-        return sum(copy.is_good for copy in self.copies) < self.wanted
+        """Whether there are fewer good copies than there should be. An object counts as all of them."""
+        return sum(self.wanted if copy.bucket else 1 for copy in self.copies if copy.is_good) < self.wanted
 
 
 class FileHealth:
@@ -238,9 +256,10 @@ class FileHealth:
         """Ask all servers about their copies of these chunks."""
         async with self._database.connection() as connection:
             rows = await connection.fetch(_COPIES, list(chunks))
+            objects = await connection.fetch(_OBJECTS, list(chunks))
         found = {ChunkId(row["chunk"]): Chunk(row["wanted_replicas"], []) for row in rows}
         by_place = defaultdict(list)
-        for row in rows:
+        for row in (*rows, *objects):
             if row["server"] is not None:
                 by_place[Place(ServerId(row["server"]), row["host"], row["frame_port"])].append(row)
         for copies in await asyncio.gather(
@@ -253,13 +272,12 @@ class FileHealth:
     async def _ask(
         self, place: Place, asked: list[asyncpg.Record], away: set[ServerId]
     ) -> list[tuple[ChunkId, Copy]]:
-        copies = []
-        for at in range(0, len(asked), ASKED_AT_ONCE):
-            part = asked[at : at + ASKED_AT_ONCE]
+        copies, at_once = [], OBJECTS_AT_ONCE if asked[0].get("bucket") else ASKED_AT_ONCE
+        for at in range(0, len(asked), at_once):
+            part = asked[at : at + at_once]
             states = await self._states(place, [row["chunk"] for row in part], away)
             copies += [
-                (row["chunk"], Copy(place, state, row["length"]))
-                for row, state in zip(part, states, strict=True)
+                (row["chunk"], _copy(place, row, state)) for row, state in zip(part, states, strict=True)
             ]
         return copies
 
@@ -308,6 +326,14 @@ class FileHealth:
         return sorted(found, key=lambda file: -file.lost_bytes)
 
 
+def _copy(place: Place, row: asyncpg.Record, state: ReplicaState | None) -> Copy:
+    """A gateway keeps no notes, so the database adds what the last check of an object has found."""
+    if state is not None and row.get("bucket"):
+        word = "DAMAGED" if row["is_bad"] and state.state == "SEALED" else state.state
+        state = replace(state, state=word, verified_at_s=row["verified_at_s"])
+    return Copy(place, state, row["length"], row.get("bucket", ""))
+
+
 def lost_bytes(extent: Extent, lost: frozenset[int]) -> int:
     """The number of bytes of an extent in these blocks. Pure."""
     start, end = extent.chunk_offset, extent.chunk_offset + extent.length
@@ -344,6 +370,7 @@ def _by_server(chunks: Iterable[Chunk]) -> list[CopiesOut]:
                 chunks=len(copies),
                 good=good,
                 verified_at_s=min((state.verified_at_s for state in answers), default=0.0),
+                bucket=copies[0].bucket,
             )
         )
     return servers

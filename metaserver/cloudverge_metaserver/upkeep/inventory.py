@@ -15,7 +15,10 @@ import structlog
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.chunks.seal import confirms
+from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.upkeep.bucketcalls import Calls
+from cloudverge_metaserver.upkeep.bucketlisting import Listing
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ServerId, SpaceId
 from cloudverge_protocol.messages import FrameType, Place, ReplicaStat, ReplicaStates
@@ -42,12 +45,22 @@ _BAD: Final = """
 class Inventory:
     """Each pass compares some replicas, and the next one continues there."""
 
-    def __init__(self, database: Database, links: Links, desk: TicketDesk) -> None:
+    def __init__(
+        self, database: Database, links: Links, desk: TicketDesk, servers: Servers | None = None
+    ) -> None:
         self._database, self._links, self._desk = database, links, desk
         self._after = (0, 0)  # the chunk and the server that were compared last
+        self._listing = Listing(database, servers, Calls(links, desk)) if servers else None
+        self._is_listing = False
 
     async def run(self) -> bool:
-        """Compare the next replicas; returns whether the round goes on."""
+        """Compare the next replicas, or after them the next objects; returns whether the round goes on."""
+        if not self._is_listing and await self._compare_replicas():
+            return True
+        self._is_listing = self._listing is not None and await self._listing.run()
+        return self._is_listing
+
+    async def _compare_replicas(self) -> bool:
         async with self._database.connection() as connection:
             rows = await connection.fetch(_LISTED, *self._after, AT_ONCE)
         by_server: dict[Place, list[asyncpg.Record]] = defaultdict(list)

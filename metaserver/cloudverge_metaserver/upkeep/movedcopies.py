@@ -2,6 +2,8 @@
 
 *Moved copies*: repair or an operator may have moved copies since the backup. If no running server has a good listed
 copy of a chunk, all chunkservers are asked for others. A chunk that was still written at the backup is sealed there.
+The buckets are asked, too, because chunks may have moved there. An object that is found counts at once, but the
+replicas that are listed stay until it is verified.
 
 *Lost chunks*: chunks that were made after the backup are in no list, but use disk space. They are deleted a week after
 the restore. Until then, a newer backup can still be restored.
@@ -16,13 +18,21 @@ import structlog
 
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_metaserver.chunks.objects import VERIFY_AGAIN
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.seal import confirms
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import CloudVergeError
-from cloudverge_protocol.ids import ChunkId, ServerId
-from cloudverge_protocol.messages import Empty, FrameType, ReplicaDelete, ReplicaStat, ReplicaStates
+from cloudverge_protocol.ids import OBJECTS_AT_ONCE, ChunkId, ServerId
+from cloudverge_protocol.messages import (
+    Empty,
+    FrameType,
+    ReplicaDelete,
+    ReplicaStat,
+    ReplicaState,
+    ReplicaStates,
+)
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
@@ -34,8 +44,27 @@ AT_ONCE: Final = 1000
 GAP_MAX: Final = 20  # requests without an answer: then there are no more lost chunks
 
 _SOUGHT: Final = """
-    select chunk, space, coalesce(sealed_length, greatest(durable_length, committed_end)) as length
-    from meta.chunks where chunk = any($1::bigint[]) and state <> 4
+    select chunk, space, coalesce(sealed_length, greatest(durable_length, committed_end)) as length,
+        (select bucket from meta.objects o where o.chunk = c.chunk and o.state in (3, 4, 5)) as bucket
+    from meta.chunks c where chunk = any($1::bigint[]) and state <> 4
+"""
+_FOUND_OBJECT: Final = """
+    with whole as (
+        update meta.chunks set state = 2, sealing = false, epoch = greatest(epoch, $4),
+            sealed_length = coalesce(sealed_length, $3), durable_length = coalesce(sealed_length, $3),
+            sealed_at = coalesce(sealed_at, clock_timestamp()),
+            kept_bytes = case when $6 then coalesce(kept_bytes, sealed_length, $3) else kept_bytes end
+        where chunk = $1 and state <> 4 and coalesce(sealed_length, greatest(durable_length, committed_end)) <= $3
+        returning chunk
+    ), unsealed as (
+        update meta.replicas set state = 5, changed_at = clock_timestamp()
+        where chunk in (select chunk from whole) and state = 1
+    )
+    insert into meta.objects as o (chunk, bucket, state, size_bytes, due_at)
+    select chunk, b.bucket, 3, $5, clock_timestamp() + b.settle_s * interval '1 s'
+    from whole, meta.buckets b where b.bucket = $2
+    on conflict (chunk) do update set bucket = $2, state = 3, size_bytes = $5, changed_at = clock_timestamp(),
+        due_at = excluded.due_at
 """
 # An unsealed chunk gets another member, which its seal then asks.
 _FOUND: Final = """
@@ -80,25 +109,38 @@ class MovedCopies:
             self._due_s.clear()
         async with self._database.connection() as connection:
             rows = [row for row in await connection.fetch(_SOUGHT, list(chunks)) if row["length"]]
-        for server in [row.state for row in await self._servers.all() if not row.state.silent]:
-            now_s = time.monotonic()
-            due = [row for row in rows if self._due_s.get((server.server, row["chunk"]), now_s) <= now_s]
-            for at in range(0, len(due), AT_ONCE):
-                if not await self._ask(server, due[at : at + AT_ONCE], found):
+        for server in [row for row in await self._servers.with_gateways() if not row.state.silent]:
+            now_s, at_once = time.monotonic(), OBJECTS_AT_ONCE if server.bucket else AT_ONCE
+            due = [
+                row
+                for row in rows
+                if self._due_s.get((server.state.server, row["chunk"]), now_s) <= now_s
+                and row["bucket"] != server.bucket
+            ]
+            for at in range(0, len(due), at_once):
+                if not await self._ask(server.state, server.bucket, due[at : at + at_once], found):
                     break
         return found
 
-    async def _ask(self, server: ServerState, rows: Sequence[asyncpg.Record], found: set[ChunkId]) -> bool:
+    async def _note(self, server: ServerState, bucket: str, row: asyncpg.Record, state: ReplicaState) -> bool:
+        """List a complete copy; returns whether that is news."""
+        async with self._database.on_space(row["space"]) as connection:
+            if bucket:
+                facts = state.length, state.epoch, state.object_bytes, state.is_cleaned
+                return await connection.execute(_FOUND_OBJECT, row["chunk"], bucket, *facts) != "INSERT 0 0"
+            if await connection.execute(_FOUND, row["chunk"], server.server, state.length) == "INSERT 0 0":
+                return False
+            await connection.execute(VERIFY_AGAIN, row["chunk"])
+            return True
+
+    async def _ask(
+        self, server: ServerState, bucket: str, rows: Sequence[asyncpg.Record], found: set[ChunkId]
+    ) -> bool:
         """Whether the server has answered."""
         held = await _held(self._links, self._desk, server, [row["chunk"] for row in rows])
         for row, state in zip(rows, held.states if held else (), strict=False):
-            if confirms(state, row["length"]):
-                async with self._database.on_space(row["space"]) as connection:
-                    if (
-                        await connection.execute(_FOUND, row["chunk"], server.server, state.length)
-                        != "INSERT 0 0"
-                    ):
-                        found.add(row["chunk"])
+            if confirms(state, row["length"]) and await self._note(server, bucket, row, state):
+                found.add(row["chunk"])
         due_s = time.monotonic() + (AGAIN_AFTER_S if held else FAILED_AGAIN_AFTER_S)
         self._due_s.update(((server.server, row["chunk"]), due_s) for row in rows)
         return held is not None

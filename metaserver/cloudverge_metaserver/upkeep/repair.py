@@ -5,7 +5,7 @@ answer gets no more work in the same pass.
 
 Replicas that were not told the final length are told now. Then the job carries out the decisions of ``repairplan``. A
 replica is removed only after R others have been verified completely (REPLICA_VERIFY). With nothing else to do, it
-takes the chunks that ``spreading`` finds.
+takes the chunks that ``spreading`` finds. A chunk in a bucket needs no replicas, unless it is to come back.
 """
 
 import asyncio
@@ -21,6 +21,7 @@ import structlog
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.chunks.durability import ReplicaState
+from cloudverge_metaserver.chunks.objects import GATEWAYS, NEEDS_NO_REPLICAS, VERIFY_AGAIN
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.seal import Sealer, confirms
 from cloudverge_metaserver.chunks.servers import Servers
@@ -68,7 +69,7 @@ _UNTOLD: Final = """
 """
 # A lost server can have had hundreds of thousands of chunks, so the query stops at the first ones. In each round, every
 # chunk is tried once: those that cannot be repaired keep no others waiting.
-_UNWELL: Final = """
+_UNWELL: Final = f"""
     select c.chunk from (
         select chunk from meta.replicas where state in (4, 5)
             and (state = 4 or changed_at < clock_timestamp() - $2::float8 * interval '1 s')
@@ -78,21 +79,23 @@ _UNWELL: Final = """
         ) l(server) cross join lateral (
             select chunk from meta.replicas where server + 0 = l.server and state in (2, 3) offset 0
         ) k
-    ) unwell join meta.chunks c on c.chunk = unwell.chunk and c.state = 2
+        union all
+        select chunk from meta.objects where state = 5
+    ) unwell join meta.chunks c on c.chunk = unwell.chunk and c.state = 2 and not {NEEDS_NO_REPLICAS}
         and (c.tried_at is null
             or c.tried_at < least($4::timestamptz, clock_timestamp() - $2::float8 * interval '1 s'))
     limit $3
-"""
-_CHUNKS: Final = """
+"""  # noqa: S608  # our own text
+_CHUNKS: Final = f"""
     select c.chunk, c.space, c.epoch, c.sealed_length, c.wanted_replicas, c.kept_bytes is not null as cleaned,
-        r.servers, r.states
+        r.servers, r.states, array(select g.server from {GATEWAYS} where o.chunk = c.chunk) as gateways
     from unnest($1::bigint[]) k(chunk)
-    join meta.chunks c on c.chunk = k.chunk and c.state = 2
+    join meta.chunks c on c.chunk = k.chunk and c.state = 2 and not {NEEDS_NO_REPLICAS}
     cross join lateral (
-        select coalesce(array_agg(server), '{}') as servers, coalesce(array_agg(state), '{}') as states
+        select coalesce(array_agg(server), '{{}}') as servers, coalesce(array_agg(state), '{{}}') as states
         from meta.replicas where chunk = c.chunk and state <> 6
     ) r
-"""
+"""  # noqa: S608  # our own text
 _DAMAGED: Final = "select chunk from meta.chunks where state in (1, 3) and state = 3 limit $1"
 _TRIED: Final = """
     update meta.chunks set tried_at = clock_timestamp() + $2::float8 * interval '1 s' where chunk = any($1::bigint[])
@@ -218,6 +221,10 @@ class Repairer:
             return []
         async with self._database.connection() as connection:
             rows = await connection.fetch(_CHUNKS, list(wanted))
+            gateways = (
+                await self._servers.read_gateways(connection) if any(r["gateways"] for r in rows) else []
+            )
+        working = [each.state for each in gateways if each.reaches_bucket and not each.state.silent]
         return [
             SealedChunk(
                 row["chunk"],
@@ -227,6 +234,7 @@ class Repairer:
                 row["wanted_replicas"],
                 {s: ReplicaState(state) for s, state in zip(row["servers"], row["states"], strict=True)},
                 row["cleaned"],
+                tuple(each for each in working if each.server in row["gateways"]),
             )
             for row in rows
         ]
@@ -327,6 +335,7 @@ class Repairer:
         async with self._writing, self._database.on_space(chunk.space) as connection:
             done = await connection.execute(_PUT, chunk.chunk, server, int(state))
             await connection.execute(_WHOLE, chunk.chunk)
+            await connection.execute(VERIFY_AGAIN, chunk.chunk)
         return bool(done == "INSERT 0 1")
 
     async def _drop_surplus(self, plan: RepairPlan) -> bool:

@@ -34,6 +34,7 @@ class SealedChunk:
     wanted: int
     replicas: Mapping[ServerId, ReplicaState]
     is_cleaned: bool = False  # replicas may differ in unused bytes
+    gateways: tuple[ServerState, ...] = ()  # those that run, if its object is needed
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +74,7 @@ def plan_repair(
         return RepairPlan(chunk, well, (), (), (), _surplus(chunk, well, servers, lost), len(good))
     fresh = [s for s in roomy if s.server not in chunk.replicas]
     chosen = choose(fresh, missing, beside, random)
-    sources = (*well, *bad, *stale)
+    sources = (*well, *chunk.gateways, *bad, *stale)
     copy_to = tuple([*chosen, *stale][:missing]) if sources else ()
     return RepairPlan(chunk, sources, bad, stale, copy_to, (), len(good))
 

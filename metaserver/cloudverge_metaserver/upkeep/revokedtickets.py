@@ -64,7 +64,7 @@ class Barring:
     async def _tell_chunkservers(
         self, raised: dict[SpaceId, Epoch], removed: tuple[ServerId, ...] = ()
     ) -> None:
-        rows = [row.state for row in await self._servers.all() if not row.state.silent]
+        rows = [row.state for row in await self._servers.with_gateways() if not row.state.silent]
         await asyncio.gather(*(self._tell(state.place, raised, removed) for state in rows))
 
     async def _tell(self, place: Place, raised: dict[SpaceId, Epoch], removed: tuple[ServerId, ...]) -> None:

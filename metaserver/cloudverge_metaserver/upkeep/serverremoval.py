@@ -11,6 +11,7 @@ from typing import Final
 
 import structlog
 
+from cloudverge_metaserver.chunks.objects import HAS_ALL_COPIES
 from cloudverge_metaserver.chunks.servers import ONE_AT_A_TIME, ServerRow, Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import Code, Refused
@@ -23,16 +24,16 @@ PLACED_WITHIN_S: Final = 1.0  # a chunk that is being placed may still land on t
 _DRAIN: Final = "update meta.servers set draining = $2 where server = $1"
 # Storage nodes come back with new credentials instead.
 _TAKE_BACK: Final = "update meta.servers set removed_at = null where server = $1 and node = ''"
-_LEFT: Final = """
+_LEFT: Final = f"""
     select count(*) as chunks, count(*) filter (where c.state = 1) as open_chunks,
         coalesce(sum(coalesce(c.sealed_length, c.durable_length)), 0)::bigint as size_bytes,
-        count(*) filter (where c.state <> 4 and r.state <> 6 and not exists (
+        count(*) filter (where c.state <> 4 and r.state <> 6 and not {HAS_ALL_COPIES} and not exists (
             select from meta.replicas o join meta.servers s on s.server = o.server and s.removed_at is null
             where o.chunk = r.chunk and o.server <> $1 and o.state in (1, 2, 3)
         )) as only_copies
     from meta.replicas r join meta.chunks c on c.chunk = r.chunk
     where r.server + 0 = $1
-"""
+"""  # noqa: S608  # our own text
 _REMOVE: Final = """
     with gone as (
         update meta.servers s set removed_at = clock_timestamp(), draining = true from meta.servers k
@@ -72,6 +73,11 @@ class Removal:
         Raises Refused if it is unknown or silent, or if too few others can take its chunks.
         """
         row, others = await self._find(server)
+        if row.bucket:
+            raise Refused(
+                Code.INVALID,
+                f"storage server {server} is a gateway, and has no contents: cv drain {row.bucket} empties its bucket",
+            )
         if not row.state.silent and len(others) < (copies := await self._servers.most_copies()):
             raise Refused(
                 Code.INVALID,
@@ -96,7 +102,7 @@ class Removal:
     async def remove(self, server: ServerId, *, dead: bool) -> Left:
         """Remove the server if it is empty, or if it is silent and ``dead``. Otherwise start to empty it."""
         row, _ = await self._find(server)
-        if not (dead and row.state.silent):
+        if not row.bucket and not (dead and row.state.silent):
             left = await self.drain(server)
             if left.chunks:
                 return left
@@ -115,7 +121,9 @@ class Removal:
     async def _find(self, server: ServerId) -> tuple[ServerRow, list[ServerRow]]:
         """The server, and the others that can take its replicas."""
         rows = await self._servers.all()
-        found = next((row for row in rows if row.state.server == server), None)
+        found = next(
+            (row for row in (*rows, *await self._servers.gateways()) if row.state.server == server), None
+        )
         if found is None:
             raise Refused(Code.NOT_FOUND, f"there is no storage server {server}")
         return found, [

@@ -84,6 +84,8 @@ from cloudverge_protocol.messages.past import (
 from cloudverge_protocol.messages.replicas import (
     Append,
     AppendReply,
+    BucketList,
+    BucketListed,
     Epochs,
     Read,
     ReadReply,
@@ -110,7 +112,8 @@ from cloudverge_protocol.messages.sessions import (
 
 __all__ = [
     "LEASE_WAIT_S", "LOCKS_AT_ONCE", "PURGED_AT_ONCE", "REPLIES", "REQUESTS", "UNITS_MAX", "WHOLE_SPACE",
-    "Acquire", "AcquireReply", "Append", "AppendReply", "Batch", "BatchReply", "Change", "ChangedBy",
+    "Acquire", "AcquireReply", "Append", "AppendReply", "Batch", "BatchReply", "BucketList", "BucketListed",
+    "Change", "ChangedBy",
     "ChangedByReply", "ChunkAllocate", "ChunkGrant", "ChunkGrants", "ChunkLocate", "ChunkLocateReply",
     "ChunkPlaces", "ChunkSeal", "ChunkSealed", "Damage", "Deleted", "Empty", "Epochs", "ErrorReply", "Events",
     "EventsReply", "Feed", "FeedReply", "Folder", "FrameType", "Hello", "HelloReply", "Ids", "IdsReply",
@@ -165,6 +168,7 @@ class FrameType(enum.IntEnum):
     REPLICA_FETCH = 66
     EPOCHS = 67
     REPLICA_CLEAN = 68
+    BUCKET_LIST = 69
 
 
 REQUESTS: Final[dict[FrameType, type[Message]]] = {
@@ -205,6 +209,7 @@ REQUESTS: Final[dict[FrameType, type[Message]]] = {
     FrameType.REPLICA_FETCH: ReplicaFetch,
     FrameType.EPOCHS: Epochs,
     FrameType.REPLICA_CLEAN: ReplicaClean,
+    FrameType.BUCKET_LIST: BucketList,
 }
 
 REPLIES: Final[dict[FrameType, type[Message]]] = {
@@ -245,4 +250,5 @@ REPLIES: Final[dict[FrameType, type[Message]]] = {
     FrameType.REPLICA_FETCH: ReplicaState,
     FrameType.EPOCHS: Empty,
     FrameType.REPLICA_CLEAN: Empty,
+    FrameType.BUCKET_LIST: BucketListed,
 }

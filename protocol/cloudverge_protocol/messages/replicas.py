@@ -82,7 +82,8 @@ class ReplicaState(Message, frozen=True, omit_defaults=True):
     """What a chunkserver knows of one of its replicas; ``length`` is verified and fsynced.
 
     ``verified_at_s``: only in the reply to REPLICA_STAT, and 0 if it is unknown. Only that reply has ``is_cleaned``,
-    and, if it is about a single chunk, the ranges (start, end) that were cleaned.
+    and, if it is about a single chunk, the ranges (start, end) that were cleaned. ``object_bytes``: only from a
+    gateway, the size of the chunk's object.
     """
 
     chunk: ChunkId
@@ -93,6 +94,7 @@ class ReplicaState(Message, frozen=True, omit_defaults=True):
     verified_at_s: float = 0.0
     is_cleaned: bool = False
     unused: tuple[tuple[int, int], ...] = ()
+    object_bytes: int = 0
 
 
 class ReplicaStat(Message, frozen=True):
@@ -155,6 +157,19 @@ class ReplicaClean(Message, frozen=True):
     ticket: str
     chunk: ChunkId
     unused: tuple[tuple[int, int], ...]
+
+
+class BucketList(Message, frozen=True):
+    """Metaserver, to a gateway: the next objects in its bucket, of chunks above ``after``."""
+
+    ticket: str
+    after: ChunkId
+
+
+class BucketListed(Message, frozen=True):
+    """Chunks in rising order, each with the size of its object. None: the listing is at its end."""
+
+    objects: tuple[tuple[ChunkId, int], ...]
 
 
 class Epochs(Message, frozen=True):

@@ -133,6 +133,7 @@ async def _cluster(visit: Visit) -> dict[str, Any]:
             "share": round(100 - 100 * each["free_bytes"] / max(1, each["capacity_bytes"])),
         }
         for each in found["servers"]
+        if not each.get("bucket")  # a gateway has no disk
     ]
     missing = size_in_words(found["missing_bytes"]) if found["incomplete_chunks"] else ""
     return {

@@ -1,0 +1,44 @@
+"""The objects of chunks in buckets: their states, and what they count for, as SQL about a chunk ``c``.
+
+Whoever counts copies uses these conditions, so that all agree on whether a chunk has enough.
+"""
+
+from enum import IntEnum
+from typing import Final
+
+
+class ObjectState(IntEnum):
+    """The values of meta.objects.state."""
+
+    SENDING = 1
+    SENT = 2
+    STORED = 3
+    BAD = 4
+    RETURNING = 5
+    DOOMED = 6
+
+
+def _has_object(*states: ObjectState, join: str = "") -> str:
+    numbers = ", ".join(f"{state:d}" for state in states)
+    return f"exists (select from meta.objects o {join} where o.chunk = c.chunk and o.state in ({numbers}) offset 0)"
+
+
+# A verified object counts as all copies, however many the space wants.
+HAS_ALL_COPIES: Final = _has_object(ObjectState.STORED, ObjectState.RETURNING)
+# Then repair makes no replica, unless the chunk is on its way back.
+NEEDS_NO_REPLICAS: Final = _has_object(ObjectState.STORED)
+# The gateways ``g`` that readers may need. A damaged object still has good blocks.
+GATEWAYS: Final = f"""meta.objects o join meta.servers g on g.bucket = o.bucket and g.removed_at is null
+    and o.state in ({ObjectState.STORED:d}, {ObjectState.BAD:d}, {ObjectState.RETURNING:d})"""
+# A replica has appeared beside the object of chunk $1. It goes once the object is verified again.
+VERIFY_AGAIN: Final = f"""
+    update meta.objects set due_at = clock_timestamp()
+    where chunk = $1 and state = {ObjectState.STORED:d} and due_at is null
+"""  # noqa: S608  # our own number
+
+
+def has_all_copies_now(is_running: str) -> str:
+    """``HAS_ALL_COPIES``, and a gateway ``s`` for which this condition holds reaches the bucket."""
+    join = f"""join meta.servers s on s.bucket = o.bucket and s.removed_at is null and s.bucket_trouble = ''
+        and {is_running}"""
+    return _has_object(ObjectState.STORED, ObjectState.RETURNING, join=join)

@@ -1,0 +1,118 @@
+"""Reads bytes of chunks from the cluster's buckets, without a gateway. This changes nothing there."""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from cloudverge_chunkserver.blockchecks import unused_in
+from cloudverge_chunkserver.datafolder import read_bucket_file
+from cloudverge_chunkserver.gateway.bucket import Bucket
+from cloudverge_chunkserver.gateway.objectformat import StoredChunk
+from cloudverge_chunkserver.gateway.s3 import open_store
+from cloudverge_chunkserver.sidecar import SidecarDamaged
+from cloudverge_offsite.contents import Parts, Source
+from cloudverge_offsite.ranges import Range, Ranges, merged, windows, without
+from cloudverge_protocol.errors import Code, Refused, Unavailable
+from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId
+
+READ_BYTES = 4 * 1024 * 1024
+
+
+class Held(NamedTuple):
+    """An object that has all needed bytes of its chunk."""
+
+    bucket: str
+    size_bytes: int
+
+
+def bucket_files(*folders: Path) -> list[Path]:
+    """The files of buckets in these folders of backups or clusters."""
+    return [path for folder in folders for path in sorted(folder.glob("secrets/bucket-*.json"))]
+
+
+class BucketContents:
+    """A ``Source``. Of several files for one bucket the last counts. A bucket that fails is not asked again."""
+
+    def __init__(self, files: Iterable[Path], cluster: str) -> None:
+        self.faults: list[str] = []
+        known = {}
+        for path in files:
+            access = read_bucket_file(path, is_private=False)
+            if access.cluster != cluster:
+                raise Refused(
+                    Code.INVALID, f"{path} belongs to another cluster than this backup: name the right one"
+                )
+            known[access.name, access.key] = access
+        self._buckets = [Bucket(access, open_store(access)) for access in known.values()]
+        self._away = set[Bucket]()
+
+    def read(self, chunk: int, ranges: Ranges) -> Parts:
+        for bucket in self._buckets:
+            parts = self._read(bucket, chunk, ranges)[1]
+            yield from parts
+            ranges = without(ranges, _ranges_of(parts))
+
+    def find(self, chunk: int, length: int, ranges: Ranges) -> Held | None:
+        """The object of a chunk of this length, if these ranges can be read from it now."""
+        for bucket in self._buckets:
+            stored, parts = self._read(bucket, chunk, ranges)
+            if stored and stored.table.length >= length and not without(ranges, _ranges_of(parts)):
+                return Held(bucket.access.name, stored.stored_bytes)
+        return None
+
+    def _read(
+        self, bucket: Bucket, chunk: int, ranges: Ranges
+    ) -> tuple[StoredChunk | None, list[tuple[int, memoryview]]]:
+        if bucket in self._away or not ranges:
+            return None, []
+        try:
+            return asyncio.run(_good_parts(bucket, ChunkId(chunk), ranges))
+        except SidecarDamaged:
+            self.faults.append(f"the object of chunk {chunk} in the bucket {bucket.access.name} is damaged")
+        except Unavailable as error:
+            self._away.add(bucket)
+            self.faults.append(error.message)
+        return None, []
+
+
+async def _good_parts(
+    bucket: Bucket, chunk: ChunkId, ranges: Ranges
+) -> tuple[StoredChunk | None, list[tuple[int, memoryview]]]:
+    stored, parts = await bucket.head(chunk), list[tuple[int, memoryview]]()
+    for window in windows(ranges, READ_BYTES) if stored else ():
+        assert stored is not None
+        first, last = (
+            window[0][0] // BLOCK_BYTES * BLOCK_BYTES,
+            -(-window[-1][1] // BLOCK_BYTES) * BLOCK_BYTES,
+        )
+        async for span, blocks in bucket.read_all(stored, first, min(last, stored.table.length)):
+            bad = [(block * BLOCK_BYTES, (block + 1) * BLOCK_BYTES) for block in blocks.bad]
+            for start, end in without(
+                [(span.start, sum(span))], merged([*bad, *unused_in(stored.view, span)])
+            ):
+                parts.append((start, blocks.data[start - span.start : end - span.start]))
+    return stored, parts
+
+
+def _ranges_of(parts: Iterable[tuple[int, memoryview]]) -> list[Range]:
+    return merged((start, start + len(data)) for start, data in parts)
+
+
+class Sources:
+    """A ``Source`` that asks each of several for what the earlier ones lack."""
+
+    def __init__(self, sources: Sequence[Source]) -> None:
+        self._sources = sources
+
+    @property
+    def faults(self) -> list[str]:
+        return list(dict.fromkeys(fault for source in self._sources for fault in source.faults))
+
+    def read(self, chunk: int, ranges: Ranges) -> Parts:
+        for source in self._sources:
+            found = []
+            for start, data in source.read(chunk, ranges) if ranges else ():
+                found.append((start, start + len(data)))
+                yield start, data
+            ranges = without(ranges, merged(found))
