@@ -83,6 +83,14 @@ class Line:
             client.shutdown(socket.SHUT_RDWR)
 
 
+def store_of(s3, prefix):
+    key_id, secret = read_credentials(s3.credentials)
+    return S3Store(
+        BUCKET, prefix=prefix, endpoint=s3.endpoint, region="us-east-1", access_key_id=key_id, secret_access_key=secret,
+        client_options={"allow_http": True},
+    )  # fmt: skip
+
+
 class Site:
     """``store``: the cluster's folder in the bucket, as the provider sees it."""
 
@@ -90,11 +98,7 @@ class Site:
         self.cluster = cluster
         self.address = f"s3://{BUCKET}/cloud", "--endpoint", endpoint or s3.endpoint
         self.credentials = "--credentials-file", s3.credentials
-        key_id, secret = read_credentials(s3.credentials)
-        self.store = S3Store(
-            BUCKET, prefix=f"cloud/{cluster.report['cluster']}", endpoint=s3.endpoint, region="us-east-1",
-            access_key_id=key_id, secret_access_key=secret, client_options={"allow_http": True},
-        )  # fmt: skip
+        self.store = store_of(s3, f"cloud/{cluster.report['cluster']}")
 
     def cv(self, *words):
         return program("cv", *words, "--dir", self.cluster.home, within_s=WITHIN_S)

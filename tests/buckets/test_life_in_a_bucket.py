@@ -10,9 +10,9 @@ import httpx
 import pytest
 
 from tests.buckets.site import MIB, NAME, QUICK, WITHIN_S, Line, Site
+from tests.buckets.stores import check_store
 from tests.fixtures.cluster import Cluster, assert_consistent, program, try_program, wait_until
 from tests.fixtures.garage import garage
-from tests.fixtures.serviceusers import assert_unprivileged, readable_by
 from tests.fixtures.sharing import Sharer
 from tests.releases.installed import RELEASES, Device, install
 
@@ -95,14 +95,8 @@ def test_files_leave_the_disks_encrypted_and_every_kind_of_reader_gets_them(site
     check(site)
 
 
-def test_only_the_gateway_can_read_the_key(site):
-    assert_unprivileged(site.cluster.report)
-    paths = [
-        site.cluster.home / "secrets" / f"bucket-{NAME}.json",
-        site.cluster.home / "given/gateway-1/bucket",
-    ]
-    assert readable_by("cloudverge-gateway", paths) == paths[1:]
-    assert readable_by("cloudverge-store", paths) == readable_by("cloudverge", paths) == []
+def test_the_store_does_what_gateways_rely_on(site):
+    check_store(site.s3)
 
 
 def test_bad_input_is_refused_with_advice_and_changes_nothing(site, tmp_path):

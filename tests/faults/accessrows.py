@@ -122,5 +122,6 @@ ROWS: dict[FrameType, tuple[Row, ...]] = {
     FrameType.REPLICA_FETCH: (
         lambda a: m.ReplicaFetch(a.append, a.other.chunk, a.other.space, 9, 1, (m.Place(1, "127.0.0.1", 1),)),
     ),
+    FrameType.BUCKET_LIST: (lambda a: m.BucketList(a.append, a.other.chunk),),
     FrameType.EPOCHS: (lambda a: m.Epochs(a.append, ((a.other.space, 1 << 40),)),),
 }

@@ -224,7 +224,8 @@ def _home_of(cluster: Cluster, chunk: int) -> tuple[tuple[str, int], ServerId]:
 
 
 def test_every_request_of_chunkservers_takes_a_ticket():
-    assert set(CHUNK_REQUESTS) == {kind for kind in FrameType if kind in CHUNKSERVER_TYPES}
+    of_gateways = {FrameType.BUCKET_LIST}  # see tests/chunkserver/test_gateway.py
+    assert set(CHUNK_REQUESTS) | of_gateways == {kind for kind in FrameType if kind in CHUNKSERVER_TYPES}
 
 
 @pytest.mark.parametrize("kind", CHUNK_REQUESTS, ids=lambda kind: kind.name)

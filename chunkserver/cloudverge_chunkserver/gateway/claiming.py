@@ -10,6 +10,7 @@ The bucket's file comes on stdin. A refusal is the last line on stderr.
 """
 
 import asyncio
+import os
 import secrets
 import sys
 from contextlib import suppress
@@ -79,13 +80,17 @@ async def _check_place(bucket: Bucket, step: str, owner: str | None) -> None:
 
 def main(step: str, history: str) -> None:
     """Entry point."""
+    refusal = ""
     try:
         access = parse_bucket_file(sys.stdin.buffer.read(), "the input")
         asyncio.run(asyncio.wait_for(claim(Bucket(access, open_store(access)), step, history), _WITHIN_S))
     except CloudVergeError as error:
-        sys.exit(error.message)
+        refusal = error.message
     except TimeoutError:
-        sys.exit(f"{access.location} does not answer: check the store, the network and --endpoint")
+        refusal = f"{access.location} does not answer: check the store, the network and --endpoint"
+    print(refusal, file=sys.stderr, flush=True)
+    # A thread of the S3 library may still be calling into Python, which crashes an interpreter that is ending.
+    os._exit(bool(refusal))
 
 
 if __name__ == "__main__":
