@@ -14,6 +14,7 @@ import os
 import random
 import shutil
 import statistics
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -68,7 +69,7 @@ class Site:
 
     def remount(self, *, when_moved: bool = False) -> None:
         """With an empty cache."""
-        run(PROGRAMS / "cvumount", self.made.path)
+        subprocess.run([PROGRAMS / "cvumount", self.made.path], check=True)
         while when_moved and any(self.made.home.glob("chunkserver-*/chunks/*/*.data")):
             time.sleep(0.5)
         shutil.rmtree(cache := self.made.home.parent / "cache")

@@ -21,7 +21,15 @@ from msgspec.structs import replace
 
 from cloudverge_embedded.accesskeys import CredentialsFile, Endpoint, Region, read_credentials
 from cloudverge_embedded.atomicfile import read_optional, write_json
-from cloudverge_embedded.bucketstate import Bucket, Buckets, await_state, buckets_of, find_bucket
+from cloudverge_embedded.bucketstate import (
+    Bucket,
+    Buckets,
+    Needed,
+    await_state,
+    buckets_of,
+    find_bucket,
+    needed_in,
+)
 from cloudverge_embedded.clusterfile import reasons_for_root
 from cloudverge_embedded.folder import Folder, chosen_folder
 from cloudverge_embedded.launcher import bring_up
@@ -123,8 +131,7 @@ def add(
 @bucket.command("list")
 def list_buckets(as_json: AsJson = False, folder: ClusterFolder = None) -> None:
     """Show the buckets: their state, their rules, and how much they have."""
-    cluster = RunningCluster(folder)
-    found = [find_bucket(cluster, each.name) for each in buckets_of(cluster)]
+    found = buckets_of(RunningCluster(folder))
     if as_json:
         typer.echo(msgspec.json.encode(found).decode())
     else:
@@ -164,10 +171,9 @@ def remove(
 ) -> None:
     """Remove a bucket that cv drain has emptied, and its gateways."""
     cluster, home = RunningCluster(folder), chosen_folder(folder)
-    find_bucket(cluster, name)
     found = await_state(cluster, name, (*_REACHED, "away"))
     if dead:
-        _check_dead(found, yes=yes)
+        _check_dead(found, needed_in(cluster, name), yes=yes)
     else:
         _check_empty(cluster, found)
         cluster.metaserver("POST", f"servers/buckets/{name}/drain", object)  # so that it stays empty
@@ -202,15 +208,15 @@ def _check_empty(cluster: RunningCluster, found: Bucket) -> None:
         )
 
 
-def _check_dead(found: Bucket, *, yes: bool) -> None:
-    if found.state != "away" and found.only_copies != found.damaged:
+def _check_dead(found: Bucket, needed: Needed, *, yes: bool) -> None:
+    if found.state != "away" and needed.only_copies != needed.damaged:
         raise Refused(
             Code.BUSY,
             f"the bucket {found.name} answers, and has the only copy of chunks: run cv drain {found.name}",
         )
-    if found.only_copies and not yes:
+    if needed.only_copies and not yes:
         typer.confirm(
-            f"It has the only copy of {found.only_copies} chunks, and files that use them cannot be read. Remove it?",
+            f"It has the only copy of {needed.only_copies} chunks, and files that use them cannot be read. Remove it?",
             abort=True,
         )
 

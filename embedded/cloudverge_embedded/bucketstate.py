@@ -12,11 +12,12 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailab
 
 AGAIN_S: Final = 0.5
 TELL_EVERY_S: Final = 2.0
+FEW_OBJECTS: Final = 10_000
 REPORTED_WITHIN_S: Final = 30.0
 
 
 class Bucket(msgspec.Struct, frozen=True):
-    """``only_copies`` and ``damaged`` are known only in the answer about one bucket."""
+    """As the metaserver describes it."""
 
     name: str
     state: str
@@ -27,8 +28,6 @@ class Bucket(msgspec.Struct, frozen=True):
     is_draining: bool
     objects: int
     stored_bytes: int
-    only_copies: int | None = None
-    damaged: int | None = None
 
     @property
     def problem(self) -> str:
@@ -41,6 +40,13 @@ class Bucket(msgspec.Struct, frozen=True):
         if self.state == "away" and not self.trouble:
             return f"no gateway of the bucket {self.name} runs: run cv up, or cv bucket add {self.name}"
         return self.trouble
+
+
+class Needed(msgspec.Struct):
+    """The chunks that only a bucket has, and how many of them are missing or damaged there."""
+
+    only_copies: int
+    damaged: int
 
 
 class Buckets(msgspec.Struct):
@@ -62,11 +68,16 @@ def buckets_of(cluster: RunningCluster) -> list[Bucket]:
 
 def find_bucket(cluster: RunningCluster, name: str) -> Bucket:
     """Raises Refused if there is none with this name."""
-    names = [each.name for each in buckets_of(cluster)]
-    if name not in names:
-        known = f"choose one of {', '.join(names)}" if names else "cv bucket add adds one"
+    found = {each.name: each for each in buckets_of(cluster)}
+    if name not in found:
+        known = f"choose one of {', '.join(found)}" if found else "cv bucket add adds one"
         raise Refused(Code.NOT_FOUND, f"this cluster has no bucket {name}: {known}")
-    return cluster.metaserver("GET", f"servers/buckets/{name}", Bucket)
+    return found[name]
+
+
+def needed_in(cluster: RunningCluster, name: str) -> Needed:
+    """The metaserver reads the rows of all objects for this."""
+    return cluster.metaserver("GET", f"servers/buckets/{name}", Needed)
 
 
 def await_state(cluster: RunningCluster, name: str, states: Collection[str]) -> Bucket:
@@ -84,10 +95,10 @@ def drain_bucket(cluster: RunningCluster, name: str) -> None:
     while (bucket := find_bucket(cluster, name)).objects:
         if bucket.state == "away":
             raise Unavailable(Code.UNAVAILABLE, f"{bucket.problem}. The rest is copied when it is back")
-        if bucket.damaged == bucket.objects:
+        if bucket.objects == told <= FEW_OBJECTS and needed_in(cluster, name).damaged == bucket.objects:
             raise Refused(
                 Code.INVALID,
-                f"{bucket.damaged} chunks are missing or damaged in the bucket {name}, and all others have left it. "
+                f"{bucket.objects} chunks are missing or damaged in the bucket {name}, and all others have left it. "
                 f"cv doctor lists their files; cv bucket remove {name} --dead gives them up",
             )
         if bucket.objects != told and time.monotonic() > told_at_s + TELL_EVERY_S:

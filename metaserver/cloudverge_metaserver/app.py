@@ -310,8 +310,10 @@ def _jobs(settings: MetaSettings, cluster: Cluster, links: Links, sealer: Sealer
         look_at_all_chunks()
 
     servers.copies_changed = copies_changed
-    buckets = bucketjob.BucketJob(database, servers, Calls(links, desk), repair.kick)
-    return _Jobs(
+    buckets = bucketjob.BucketJob(
+        database, servers, Calls(links, desk), lambda: jobs.kick("repair", "delete")
+    )
+    jobs = _Jobs(
         (
             Job("seal", Abandoned(database, sealer).run, 2.0),
             Job("reap", Reaper(database).run, 10.0),
@@ -328,6 +330,7 @@ def _jobs(settings: MetaSettings, cluster: Cluster, links: Links, sealer: Sealer
             Job("prune", Pruner(database).run, 3600.0),
         )
     )
+    return jobs
 
 
 def _hello(desk: TicketDesk, ids: ClusterIds) -> Hello:

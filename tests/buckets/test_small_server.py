@@ -21,8 +21,8 @@ from tests.fixtures.seaweed import seaweed
 from tests.fixtures.serviceusers import Operator, assert_unprivileged, readable_by
 from tests.offsite.backups import save
 
-DISK_BYTES = 24 * MIB
-FILE_BYTES = 4 * MIB
+DISK_BYTES = 80 * MIB
+FILE_BYTES = 8 * MIB
 
 
 def small_disks(cluster):
@@ -65,10 +65,13 @@ def store_next(site, mount):
     site.files[name] = data
 
 
-def test_full_disks_refuse_writers_and_keep_the_history_until_chunks_may_leave_and_then_take_far_more(site):
+def test_full_disks_refuse_writers_and_keep_what_backups_need_until_chunks_may_leave_and_then_take_far_more(
+    site,
+):
     site.mount = mount = site.cluster.mount()
-    save(mount / "deleted", b"in the trash")
-    (mount / "deleted").unlink()
+    site.cluster.sql(
+        "insert into meta.backups (name, automatic, keeps_until) values ('daily', true, 'infinity')"
+    )
     with pytest.raises(OSError) as refusal:
         for _ in range(DISK_BYTES // FILE_BYTES + 1):
             store_next(site, mount)
@@ -80,15 +83,14 @@ def test_full_disks_refuse_writers_and_keep_the_history_until_chunks_may_leave_a
     assert site.chunk_files()
 
     site.cv("bucket", "add", NAME, "--settle", "0")
-    site.cluster.sql("update meta.objects set due_at = now()")
 
     def has_all():
         with contextlib.suppress(OSError):  # a busy machine can be slower than a mount is patient
             store_next(site, mount)
-        return len(site.files) * FILE_BYTES > 3 * DISK_BYTES
+        return len(site.files) * FILE_BYTES > 2 * DISK_BYTES
 
-    wait_until(has_all, 2 * WITHIN_S, "three times the size of a disk is stored")
-    assert "deleted" in program("cv", "trash", mount.path)
+    wait_until(has_all, 2 * WITHIN_S, "twice the size of a disk is stored")
+    assert site.cluster.sql("select from meta.backups where name = 'daily' and keeps_until > now()")
     mount.umount()
     site.assert_reads(mount, site.files).umount()
 

@@ -76,13 +76,13 @@ class Gateway(Member):
     def report(self) -> Report:
         access = self.bucket.access
         bucket = BucketReport(access.name, proof_of(access), self._owner, self._trouble[:1000])
-        return Report(0, 0, 0, 0, list(self.service.damaged), False, bucket=bucket)
+        return Report(0, 0, 0, 0, self.service.damaged(), False, bucket=bucket)
 
     def figures(self) -> dict[str, float]:
         return {
             "bucket_is_away": bool(self._trouble),
             "bucket_requests_total": self.bucket.store.requests,
-            "damaged_chunks": len(self.service.damaged),
+            "damaged_chunks": len(self.service.damaged()),
             "clock_ahead_seconds": self.clock.ahead_s,
             "uploaded_bytes_total": self.service.uploaded_bytes,
             "read_bytes_total": self.service.read_bytes,

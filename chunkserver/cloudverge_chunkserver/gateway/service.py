@@ -4,6 +4,7 @@ Only READ uses the caches. What the metaserver asks is answered from the bucket 
 """
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
@@ -43,17 +44,18 @@ from cloudverge_wire.peer import Answer, Peer
 MOUNT_WAITS_S: Final = 3.5
 SERVER_WAITS_S: Final = 9.0
 DAMAGED_MAX: Final = 1000
+DAMAGED_FOR_S: Final = 60.0  # by then the metaserver has had the object verified, perhaps by another gateway
 
 
 class GatewayService:
-    """``history``: that of the metaserver's database. ``damaged``: chunks with bad blocks, the latest last."""
+    """``history``: that of the metaserver's database."""
 
     def __init__(
         self, bucket: Callable[[], Bucket], history: Callable[[], str], rights: Rights, links: Links
     ) -> None:
         self._bucket, self._history, self._rights, self._links = bucket, history, rights, links
         self.reader = Reader(bucket)
-        self.damaged: dict[ChunkId, None] = {}
+        self._damaged: dict[ChunkId, float] = {}  # when a read has failed
         self.read_bytes = self.uploaded_bytes = 0
         self._uploading = asyncio.Lock()
         self._handlers: dict[FrameType, Callable[[Any], Answer | Awaitable[Answer]]] = {
@@ -107,14 +109,20 @@ class GatewayService:
         self._note_damage(message.chunk)
         raise damaged(message.chunk, bad)
 
+    def damaged(self) -> list[int]:
+        """The chunks in which reads have lately found bad blocks."""
+        since_s = time.monotonic() - DAMAGED_FOR_S
+        self._damaged = {chunk: at_s for chunk, at_s in self._damaged.items() if at_s > since_s}
+        return list(self._damaged)
+
     def _note_damage(self, chunk: ChunkId) -> None:
-        self.damaged[chunk] = None
-        if len(self.damaged) > DAMAGED_MAX:
-            del self.damaged[next(iter(self.damaged))]
+        self._damaged[chunk] = time.monotonic()
+        if len(self._damaged) > DAMAGED_MAX:
+            del self._damaged[next(iter(self._damaged))]
 
     def _forget(self, chunk: ChunkId) -> None:
         self.reader.forget(chunk)
-        self.damaged.pop(chunk, None)
+        self._damaged.pop(chunk, None)
 
     async def _state(self, chunk: ChunkId, *, with_ranges: bool) -> ReplicaState:
         try:
@@ -126,7 +134,7 @@ class GatewayService:
         table = stored.table
         return ReplicaState(
             chunk,
-            (State.DAMAGED if chunk in self.damaged or stored.is_cut_short else State.SEALED).value,
+            (State.DAMAGED if chunk in self._damaged or stored.is_cut_short else State.SEALED).value,
             table.header.epoch,
             table.length,
             is_cleaned=bool(table.unused),
@@ -156,9 +164,7 @@ class GatewayService:
             return ReplicaVerified(0, ()), ()
         async for _, blocks in bucket.read_all(stored, 0, stored.table.length):
             bad += blocks.bad
-        if bad:
-            self._note_damage(message.chunk)
-        else:
+        if not bad:
             self._forget(message.chunk)
         return ReplicaVerified(stored.table.length, tuple(bad)), ()
 

@@ -18,6 +18,9 @@ _CHANGE: Final = """
     update meta.buckets set after_s = coalesce($2, after_s), settle_s = coalesce($3, settle_s),
         limit_bytes = coalesce($4, limit_bytes), draining = false where bucket = $1
 """
+_SETTLE: Final = """
+    update meta.objects set due_at = changed_at + $2::float8 * interval '1 s' where bucket || '' = $1 and state = 2
+"""
 _DRAIN: Final = "update meta.buckets set draining = true where bucket = $1"
 _NEEDED: Final = """
     select count(*) as chunks, count(*) filter (where o.state = 4) as damaged,
@@ -66,6 +69,9 @@ class BucketChanges:
         async with self._database.transaction() as connection:
             await connection.execute(_ADD, name)
             await connection.execute(_CHANGE, name, after_s, settle_s, limit)
+        if settle_s is not None:  # by itself, because the trigger locks an object before its bucket
+            async with self._database.connection() as connection:
+                await connection.execute(_SETTLE, name, settle_s)
 
     async def needed(self, name: str) -> Needed:
         """What would be lost with the bucket."""

@@ -50,12 +50,10 @@ _SCRUB: Final = """
 
 
 class BucketJob:
-    """``repair``: called when chunks need replicas."""
+    """``kick``: called when replicas are to be made or removed."""
 
-    def __init__(
-        self, database: Database, servers: Servers, calls: Calls, repair: Callable[[], None]
-    ) -> None:
-        self._database, self._servers, self._calls, self._repair = database, servers, calls, repair
+    def __init__(self, database: Database, servers: Servers, calls: Calls, kick: Callable[[], None]) -> None:
+        self._database, self._servers, self._calls, self._kick = database, servers, calls, kick
         self._moving, self._returning = Moving(database, servers, calls), Returning(database, calls)
         self._rewritten_at_s = -math.inf
 
@@ -85,12 +83,13 @@ class BucketJob:
     ) -> bool:
         async with self._database.connection() as connection:
             await connection.execute(_SCRUB, bucket.name, scrub_every_s(bucket.objects))
-        more = await self._moving.settle(bucket, gateways)
+        if more := await self._moving.settle(bucket, gateways):
+            self._kick()
         if bucket.state == "up":
             more |= await self._moving.upload(bucket, gateways, pressure)
         more |= await self._returning.finish(bucket, gateways[0])
         if may_return and await self._returning.begin(bucket):
-            self._repair()
+            self._kick()
         return await self._delete_dead(bucket, gateways[0]) or more
 
     async def _delete_dead(self, bucket: Bucket, gateway: Place) -> bool:

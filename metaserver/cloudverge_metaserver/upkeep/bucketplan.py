@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from cloudverge_metaserver.chunks.servers import TIGHT_SHARE, ServerRow
 from cloudverge_metaserver.upkeep.filehealth import bytes_within
-from cloudverge_protocol.ids import ChunkId, ServerId
+from cloudverge_protocol.ids import CHUNK_BYTES, ChunkId, ServerId
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.messages import ReplicaState
 
@@ -24,7 +24,7 @@ class Pressure(NamedTuple):
 
 
 def pressure_on(rows: Iterable[ServerRow]) -> Pressure:
-    """Servers on one disk share its space."""
+    """Servers on one disk share its space. A small one is full before it is tight: it has no room for a chunk."""
     disks: dict[str, list[ServerRow]] = defaultdict(list)
     for row in rows:
         if not row.state.silent:
@@ -33,9 +33,9 @@ def pressure_on(rows: Iterable[ServerRow]) -> Pressure:
     for sharing in disks.values():
         free = sum(row.state.free_bytes for row in sharing)
         size = max(row.capacity_bytes for row in sharing)
-        if free < TIGHT_SHARE * size:
+        if free < TIGHT_SHARE * size or any(row.state.full for row in sharing):
             servers += [row.state.server for row in sharing]
-            size_bytes += int(FREE_SHARE * size) - free
+            size_bytes += max(CHUNK_BYTES, int(FREE_SHARE * size) - free)
     return Pressure(servers, size_bytes)
 
 

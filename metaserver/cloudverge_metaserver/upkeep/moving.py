@@ -18,7 +18,7 @@ import asyncpg
 import structlog
 
 from cloudverge_metaserver.chunks.buckets import Bucket
-from cloudverge_metaserver.chunks.objects import ObjectState
+from cloudverge_metaserver.chunks.objects import VERIFY_AGAIN, ObjectState
 from cloudverge_metaserver.chunks.seal import confirms
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
@@ -61,7 +61,7 @@ _CANDIDATES: Final = f"""
 _LEAVING_BYTES: Final = """
     select coalesce(sum(o.size_bytes), 0)::bigint from meta.buckets b
     join meta.objects o on o.bucket || '' = b.bucket and o.state = 2
-    join meta.replicas r on r.chunk = o.chunk and r.server + 0 = any($1::bigint[])
+    join meta.replicas r on r.chunk = o.chunk and r.server = any($1::bigint[])
     where b.bucket = any($2::text[])
 """
 _SOURCES: Final = """
@@ -98,6 +98,10 @@ _PUT_OFF: Final = """
     update meta.objects set due_at = greatest(due_at, clock_timestamp() + $2::float8 * interval '1 s')
     where chunk = $1 and due_at is not null
 """
+# Repair may have made one while the object was read.
+_HAS_LATE_REPLICA: Final = f"""{VERIFY_AGAIN}
+    and exists (select from meta.replicas where chunk = $1 and state <> 6)
+"""  # our own text
 _LEAVE_DISKS: Final = """
     with whole as (update meta.chunks set durable_length = sealed_length where chunk = $1)
     update meta.replicas r set state = 6, changed_at = clock_timestamp()
@@ -208,11 +212,12 @@ class Moving:
         verified = await self._calls.verify(gateway, chunk)
         if is_whole(verified, row["sealed_length"]):
             async with self._database.on_space(row["space"]) as connection:
-                if (
-                    await connection.fetchval(_SET, chunk, row["changed_at"], ObjectState.STORED, None)
-                    and may_free
-                ):
+                is_stored = await connection.fetchval(
+                    _SET, chunk, row["changed_at"], ObjectState.STORED, None
+                )
+                if is_stored and may_free:
                     await connection.execute(_LEAVE_DISKS, chunk, [place.server for place in sources])
+                await connection.execute(_HAS_LATE_REPLICA, chunk)
             return
         _log.warning("an object is missing or damaged", chunk=chunk, bad_blocks=len(verified.bad))
         if row["state"] == ObjectState.SENT:
