@@ -5,13 +5,18 @@ import errno
 import json
 import os
 import threading
+import time
 
 import httpx
 import pytest
 
+from cloudverge_auth.keys import SigningKey
+from cloudverge_auth.tokens import ChunkTicket, sign_chunk
+from cloudverge_protocol.messages import FrameType, Read
 from tests.buckets.site import MIB, NAME, QUICK, WITHIN_S, Line, Site
 from tests.buckets.stores import check_store
 from tests.fixtures.cluster import Cluster, assert_consistent, program, try_program, wait_until
+from tests.fixtures.framecaller import calling
 from tests.fixtures.garage import garage
 from tests.fixtures.sharing import Sharer
 from tests.releases.installed import RELEASES, Device, install
@@ -93,6 +98,31 @@ def test_files_leave_the_disks_encrypted_and_every_kind_of_reader_gets_them(site
     assert f"(to {NAME})" in site.cv("nodes")
     assert site.listed()["stored_bytes"] == sum(site.objects().values())
     check(site)
+
+
+def test_a_revocation_ends_the_tickets_at_the_gateway(site):
+    cluster, ann, bob = site.cluster, Sharer(site.cluster, "ann"), Sharer(site.cluster, "bob")
+    (mount := ann.mount()).path.joinpath("given").mkdir()
+    mount.sync()
+    grant = ann.give(mount, "given", bob)
+    site.written({"given/file": b"shared"}, mount)
+    site.until_moved()
+    (chunk,), key = site.chunks_of(mount), cluster.sql("select private from meta.signing_keys")[0][0]
+    ((server,),) = cluster.sql("select server from meta.servers where bucket is not null")
+    ((epoch,),) = cluster.sql("select membership_epoch from meta.spaces where space = $1", ann.space)
+    claims = ChunkTicket(
+        "read", ann.space, chunk, servers=(server,), membership_epoch=epoch, ranges=((0, 6),)
+    )
+
+    def ticket():
+        return sign_chunk(SigningKey.from_bytes(key), cluster.report["cluster"], claims, time.time())
+
+    with calling(cluster.address("gateway-1"), ticket()) as caller:
+        assert caller.call(FrameType.READ, Read(ticket(), chunk, 0, 6))[1] == b"shared"
+        ann.end(f"/v1/grants/{grant}")
+        wait_until(
+            lambda: not caller.call(FrameType.READ, Read(ticket(), chunk, 0, 6))[1], WITHIN_S, "it refuses"
+        )
 
 
 def test_the_store_does_what_gateways_rely_on(site):

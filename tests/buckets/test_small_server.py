@@ -39,7 +39,7 @@ def site():
         operator.environment |= QUICK
         operator.up("--chunkservers", 2, "--listen", "127.0.0.1", "--no-web", "--restart", "never")
         made = Site(cluster, s3)
-        made.s3, made.files = s3, {}
+        made.s3, made.operator, made.files = s3, operator, {}
         made.add()
         yield made
 
@@ -137,7 +137,8 @@ def test_an_offsite_backup_has_the_chunks_of_the_bucket_and_restores_to_disks_th
     small_disks(cluster)
     site.store.delete(f"chunks/{min(site.objects()):016x}")
     before = site.versions()
-    site.cv("restore-backup", *source, "--yes")
-    site.look()
+    # Not with ``prefork``: its gateway would be a fork of this command, without the threads of the S3 library.
+    site.operator.cv("restore-backup", *source, "--yes")
+    assert_unprivileged(cluster.report)
     site.assert_reads(site.mount, site.files)
     assert (site.listed()["state"], site.versions()) == ("read-only", before)
