@@ -21,6 +21,8 @@ from msgspec.structs import replace
 
 from cloudverge_embedded.accesskeys import CredentialsFile, Endpoint, Region, read_credentials
 from cloudverge_embedded.atomicfile import read_optional, write_json
+from cloudverge_embedded.backup.folders import place_of
+from cloudverge_embedded.backup.make import KEEP_DAYS, make_backup
 from cloudverge_embedded.bucketstate import (
     Bucket,
     Buckets,
@@ -109,21 +111,21 @@ def add(
         access = _access(
             name, settings, old, (location.rstrip("/"), endpoint.rstrip("/"), region), credentials_file
         )
-        settings = _with_gateway(settings, name)
+        new = _with_gateway(settings, name)
         _claim(access, "same" if listed and old else "new", known.history)
         write_json(home.bucket_file(name), access)
         _claim(access, "own", known.history)
         cluster.metaserver(
             "PUT", f"servers/buckets/{name}", object, rules | {"limit_bytes": 0 if limit == NONE else limit}
         )
-        settings.save(home)
+        backup = _save_with_backup(home, settings, new) if new != settings else None
     for reason in reasons_for_root(bring_up(home.root, Wish())):
         typer.echo(reason, err=True)
     _report(await_state(cluster, name, _REACHED), access)
-    if old is None:
+    if backup is not None:
         typer.echo(
-            f"nothing in it can be read without {home.bucket_file(name)}. Backups from now on contain this file: "
-            "run cv backup or cv offsite run, and keep that backup on another machine",
+            f"nothing in it can be read without {home.bucket_file(name)}. Earlier backups lack this file: copy "
+            f"{backup} to another machine, or run cv offsite run",
             err=True,
         )
 
@@ -314,6 +316,16 @@ def _with_gateway(settings: Settings, name: str) -> Settings:
     new = replace(settings, gateways=settings.gateways | {gateway: name})
     settle_ports(new, settings.ports, random.SystemRandom())
     return new
+
+
+def _save_with_backup(home: Folder, old: Settings, new: Settings) -> Path:
+    """No chunk may move before a backup has the key: the earlier ones and the disks would not suffice any more."""
+    new.save(home)
+    try:
+        return make_backup(home, new, place_of(home, new), KEEP_DAYS, automatic=True, yields=False)
+    except BaseException:
+        old.save(home)
+        raise
 
 
 def _end_gateways(home: Folder, name: str) -> None:

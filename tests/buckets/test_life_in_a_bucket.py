@@ -129,6 +129,13 @@ def test_the_store_does_what_gateways_rely_on(site):
     check_store(site.s3)
 
 
+def test_a_backup_has_the_key_before_anything_moves(site):
+    key = f"secrets/bucket-{NAME}.json"
+    assert (site.cluster.home / key).read_bytes() in [
+        each.read_bytes() for each in site.cluster.home.glob(f"backups/*/{key}")
+    ]
+
+
 def test_bad_input_is_refused_with_advice_and_changes_nothing(site, tmp_path):
     (wrong := tmp_path / "wrong").write_text(f"GK{'0' * 24}:{'0' * 64}")
     location, *endpoint = site.address
@@ -303,6 +310,17 @@ def test_a_backup_from_before_a_move_exports_and_restores_and_the_copy_changes_n
     site.assert_reads(later, {"later": b"only the first cluster knows this"})
     site.store.delete(f"chunks/{trial.chunks_of(new)[-1]:016x}")
     site.cv("bucket", "adopt", NAME, "--yes")
+
+
+def test_a_bucket_that_was_given_up_keeps_its_key_and_brings_its_files_back(site):
+    mount = site.written(files := {"file": os.urandom(MIB)})
+    site.until_moved()
+    site.cluster.kill("gateway-1")
+    site.cluster.sql("update meta.servers set bucket_trouble = 'as it would report' where bucket is not null")
+    assert "their key stays" in site.cv("bucket", "remove", NAME, "--dead", "--yes")
+    site.cv("bucket", "add", NAME, "--after", "0", "--settle", "0")
+    site.until("select state = 3 from meta.objects where chunk = $1", *site.chunks_of(mount))
+    site.assert_reads(mount, files)
 
 
 def test_a_drain_brings_everything_back_and_a_removed_bucket_is_empty(site):

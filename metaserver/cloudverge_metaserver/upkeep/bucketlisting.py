@@ -93,6 +93,8 @@ class Listing:
             unknown = {chunk: size for chunk, size in sizes.items() if chunk not in known and chunk <= last}
             if unknown and bucket.is_ours:
                 await connection.execute(_UNKNOWN, bucket.name, [*unknown], [*unknown.values()], LOST_AFTER_S)
+        if unknown:
+            self._servers.copies_changed()  # they may be of chunks that have no other copy
         relied_on = [row for row in rows if row["state"] in (3, 5) and row["sealed_length"]]
         await self._ask(
             bucket, gateway, [row for row in relied_on if sizes.get(row["chunk"]) != row["size_bytes"]]
