@@ -7,7 +7,7 @@ package may import this one; it imports no other.
 Reading order: ``ids``, ``errors``; ``inodes``, ``moments``, ``operations``; ``workset``, ``rules``, ``memoryset``;
 ``packedextents``, ``extents``; ``keys``, ``touched``, ``tracking``; ``lockrules``; ``bufferpool``, ``frames``,
 ``messages``, ``codec``; ``checksum``, ``receipts``, ``databasekey``, ``refusals``, ``jsontext``, ``clocks``,
-``typed``, ``retention``, ``attributelimit``.
+``typed``, ``retention``, ``attributelimit``, ``bucketfile``.
 
 ``moved`` keeps the released names of modules that have moved.
 """

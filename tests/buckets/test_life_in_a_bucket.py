@@ -331,7 +331,7 @@ def test_a_drain_brings_everything_back_and_a_removed_bucket_is_empty(site):
     assert "is empty" in site.cv("drain", NAME)
     site.cv("bucket", "remove", NAME)
     assert site.versions() == {}
-    assert [each["name"] for each in json.loads(site.cv("nodes", "--json"))] == [
+    assert sorted(each["name"] for each in json.loads(site.cv("nodes", "--json"))) == [
         "chunkserver-1",
         "chunkserver-2",
     ]
