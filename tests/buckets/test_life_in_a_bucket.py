@@ -47,6 +47,8 @@ def site(shared):
     yield shared
     shared.line.is_away = False
     shared.cluster.end_mounts()
+    for log in sorted((shared.cluster.home / "logs").glob("*.log")):  # pytest shows them after a failure
+        print(f"{log.name}:\n{log.read_text()[-1500:]}")
 
 
 def check(site):
@@ -196,9 +198,9 @@ def test_with_the_bucket_away_reads_fail_and_writes_go_on_and_nothing_counts_as_
     site.until_moved()
     cold = site.cluster.mount(user=mount.user)
     site.line.is_away = True
-    with pytest.raises(OSError) as failure:  # with O_DIRECT, the kernel does not ask a second time
-        with open(os.open(cold / "old", os.O_RDONLY | os.O_DIRECT), "rb", buffering=0) as file:
-            file.read(4096)
+    descriptor = os.open(cold / "old", os.O_RDONLY | os.O_DIRECT)  # so the kernel does not ask a second time
+    with open(descriptor, "rb", buffering=0) as file, pytest.raises(OSError) as failure:
+        file.read(4096)
     assert failure.value.errno in (errno.EIO, errno.ETIMEDOUT)
     files["new"] = os.urandom(MIB)
     (cold / "new").write_bytes(files["new"])
