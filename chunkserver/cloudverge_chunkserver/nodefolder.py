@@ -53,6 +53,7 @@ class NodeFolder:
         self.key = root / "node.key"
         self.join_token = root / "join-token"
         self.dsn = root / "dsn"
+        self.bucket_file = root / "bucket"  # only of a gateway
         self.ready = root / "ready.json"
         self._node = root / "node.json"
 

@@ -10,11 +10,12 @@ from typing import Annotated
 import msgspec
 import typer
 
+from cloudverge_embedded.bucketstate import find_bucket
 from cloudverge_embedded.certificates import fingerprint
 from cloudverge_embedded.clusterfile import load_report
 from cloudverge_embedded.folder import Folder, chosen_folder
 from cloudverge_embedded.metaservers import metaserver_code
-from cloudverge_embedded.operatorclient import ask
+from cloudverge_embedded.operatorclient import RunningCluster, ask
 from cloudverge_embedded.settings import Settings
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 
@@ -28,14 +29,25 @@ def add_node(
         Path | None,
         typer.Option("--dir", metavar="DIR", help="The cluster's folder.", show_default="your data folder"),
     ] = None,
+    gateway: Annotated[
+        str, typer.Option(metavar="NAME", help="Add a further gateway to this bucket instead of a disk.")
+    ] = "",
     metaserver: Annotated[
         bool, typer.Option("--metaserver", help="The other machine shall run a metaserver, not store files.")
     ] = False,
 ) -> None:
     """Print the command that adds another machine's disk to this cluster. It works once, for 30 minutes."""
-    place = chosen_folder(folder)
-    line = join_line(place)
-    typer.echo(f"{line} --metaserver {metaserver_code(place)}" if metaserver else line)
+    if gateway and metaserver:
+        raise Refused(
+            Code.INVALID, "a node is either a metaserver or a gateway: run this command once for each"
+        )
+    if not gateway:
+        line = join_line(chosen_folder(folder))
+        typer.echo(f"{line} --metaserver {metaserver_code(chosen_folder(folder))}" if metaserver else line)
+        return
+    path = chosen_folder(folder).bucket_file(find_bucket(RunningCluster(folder), gateway).name)
+    typer.echo(f"{join_line(chosen_folder(folder))} --bucket-file {path.name}")
+    typer.echo(f"first copy {path} to that machine, such as with scp -p: it has the bucket's keys", err=True)
 
 
 def join_line(folder: Folder) -> str:

@@ -75,6 +75,7 @@ class Settings(msgspec.Struct, frozen=True):
     public_url: str = ""  # the one address; "": there is none
     trusted_proxy: str = ""  # addresses or networks, with commas
     metaservers: int = 1  # on this machine
+    gateways: dict[str, str] = {}  # the bucket of each gateway on this machine
 
     @property
     def host(self) -> str:
@@ -219,6 +220,7 @@ def server_names(settings: Settings) -> list[str]:
         *metaserver_names(settings),
         *([WEB] if settings.web else []),
         *chunkserver_names(settings),
+        *settings.gateways,
     ]
 
 
@@ -235,7 +237,7 @@ def chunkserver_names(settings: Settings) -> list[str]:
 
 def port_names(settings: Settings) -> list[str]:
     """The names of all ports of a cluster."""
-    framed = [*metaserver_names(settings), *chunkserver_names(settings)]
+    framed = [*metaserver_names(settings), *chunkserver_names(settings), *settings.gateways]
     own_database = [] if settings.external_database else ["postgres"]
     links = [LINKS] if settings.has_links_port else []
     web = [WEB] if settings.web else []
