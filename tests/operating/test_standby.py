@@ -87,6 +87,7 @@ def test_mounts_go_on_with_the_next_metaserver_and_lose_nothing(cluster, metaser
         killed_at_s = time.monotonic()
         metaservers.kill_active()
         counts[folder.name], longest_s = write_for(folder, 3)
+        wait_until(lambda: not mount.status()["is_away"], 60, "the mount has found the next one")
         mount.sync()
         took_s = time.monotonic() - killed_at_s
         print(
