@@ -122,7 +122,7 @@ def test_no_save_is_lost_no_space_has_two_homes_and_other_spaces_see_no_error(ma
             assert assert_one_home(cluster, NAMES, tickets_for(owner, spaces.values())) == count
             for name, space in spaces.items():
                 saves, is_hit = savers.between(name, began_s, time.time()), settled[space] == victim
-                assert is_hit or not [save for save in saves if save["error"]], (victim, how)
+                assert is_hit or not (errors := [save["error"] for save in saves if save["error"]]), errors
                 pauses[how, is_hit].append(max(save["ended_s"] - save["began_s"] for save in saves))
         savers.finish()
     except BaseException:

@@ -8,6 +8,7 @@ import shlex
 import signal
 import subprocess
 import threading
+import time
 from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
@@ -23,6 +24,7 @@ from cloudverge_embedded.metaservers import metaserver_code
 from cloudverge_embedded.secretfiles import write_dsn
 from cloudverge_embedded.settings import Settings
 from cloudverge_embedded.supervisor import load_plan
+from cloudverge_metaserver.database.roster import BEAT_S
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.messages import ErrorReply, FrameType, Load, LoadReply, SessionOpen
 from tests.fixtures.accounts import sign_up
@@ -69,6 +71,13 @@ class Three:
         self.cluster.up()
         wait_until(lambda: len(ranked(self.cluster)) == 3, 60, "all three work")
 
+        def are_back():
+            found = homes(self.cluster)
+            return all(found.get(self.spaces[name], (home,))[0] == home for home, name in self.at.items())
+
+        wait_until(are_back, 60, "the spaces have left the others")
+        time.sleep(2 * BEAT_S)  # until each one has read the new list
+
 
 @pytest.fixture(scope="module")
 def lasting():
@@ -114,6 +123,15 @@ def test_another_metaserver_names_the_home_or_forwards_with_the_rights_of_the_ca
         caller.hello(three.ticket(NAMES[2])[0])  # the same connection, now for a space with a third home
         assert isinstance(caller.ask(FrameType.LOAD, Load(other, (1,))), LoadReply)
         assert caller.ask(FrameType.LOAD, Load(space, (1,))).code == Code.NOT_FOUND
+
+
+def test_no_client_is_sent_to_a_home_that_has_died(three):
+    """It would take a detour, and then depend on two metaservers."""
+    cluster, (ticket, space) = three.cluster, three.ticket(NAMES[1])
+    with calling(cluster.address(NAMES[0])) as caller:
+        cluster.kill(NAMES[1])
+        told = ask_following(caller, ticket, space)
+    assert isinstance(told, LoadReply) or told.message != cluster.server(NAMES[1])["frames"]
 
 
 def test_a_client_that_cannot_reach_its_home_works_through_another_metaserver(three, monkeypatch):

@@ -25,7 +25,7 @@ from cloudverge_protocol.messages import FrameType, Hello, Message
 MOVES_MAX: Final = 4  # during one call
 OTHERS_MAX: Final = 3  # that one attempt to connect tries
 HURRIED_S: Final = 2.0  # to connect, if there is another way
-FIRST_DETOUR_S: Final = 5.0  # a home that has died is replaced meanwhile
+FIRST_DETOUR_S: Final = 5.0
 LONGEST_DETOUR_S: Final = 3600.0
 _DETOUR_GROWTH: Final = 8
 
@@ -100,7 +100,7 @@ class HomeLink(Link):
 
     async def _connect(self, address: Address, timeout_s: float) -> Connection:
         """Try ``address`` and the others, the one that has just failed last. Raises the most telling error."""
-        self._detour_until = 0.0
+        self._detour_until, self._detour_s = 0.0, FIRST_DETOUR_S
         named = self._named()
         self._tried = [each for each in self._tried if each in (address, *named)]
         others = sorted(set(named) - {address}, key=self._age)[:OTHERS_MAX]

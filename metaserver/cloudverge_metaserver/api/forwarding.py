@@ -58,7 +58,7 @@ class _Upstream:
         """The answer of the home. Raises its error, or NOT_HOME if the request was not sent."""
         self._calls += 1
         try:
-            client = await self._connected()
+            client = await self.connected()
             if self._told is not self._peer.hello:  # the home reads no further until it has checked this one
                 greeting = client.begin(FrameType.HELLO, self._hello())
                 greeting.add_done_callback(lambda done: done.cancelled() or done.exception())
@@ -74,7 +74,8 @@ class _Upstream:
             if self._is_retired:
                 self.retire()
 
-    async def _connected(self) -> FrameClient:
+    async def connected(self) -> FrameClient:
+        """Raises NOT_HOME if the home does not answer."""
         await asyncio.wait((self._client,))
         if self._client.cancelled() or isinstance(self._client.exception(), Unavailable):
             raise Unavailable(Code.NOT_HOME)
@@ -135,10 +136,13 @@ class Forwarding:
                     self._check(identity)
                     upstream = None if follows else self._usable(peer)
                     home = None if upstream else await homes.find(space)
-                    if home is not None and follows:
-                        break
                     if home is not None:
                         upstream = self._open(peer, home)
+                if upstream is not None and follows:
+                    await (
+                        upstream.connected()
+                    )  # a caller that is sent to a dead home would suspect its own network
+                    break
                 if upstream is not None:
                     return await upstream.call(kind, message)
                 with homes.serving(space):
@@ -153,7 +157,7 @@ class Forwarding:
                 raise is_moving()
             await asyncio.sleep(pause_s)
             pause_s = AGAIN_S
-        raise Unavailable(Code.NOT_HOME, home.frames)
+        raise Unavailable(Code.NOT_HOME, upstream.home.frames)
 
     def _usable(self, peer: Peer) -> _Upstream | None:
         upstream = self._upstreams.get(peer)
