@@ -23,6 +23,10 @@ class Capacity:
     stored_bytes: int = 0
     reserve_bytes: int = -1  # -1: two chunks, or an eighth of a small disk
 
+    def freed(self, size_bytes: int) -> None:
+        """Appends count their bytes, but the file system frees whole blocks. So this can be more than is stored."""
+        self.stored_bytes = max(0, self.stored_bytes - size_bytes)
+
     def total_bytes(self, room: Room) -> int:
         """The reported size."""
         return min(self.cap_bytes or room.total_bytes, room.total_bytes)

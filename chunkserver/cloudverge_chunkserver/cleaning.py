@@ -45,7 +45,7 @@ class Cleaner:
                 await self._workers.run(self._replicas.publish, table)
                 self._store.disk.mark(chunk, Part.TABLE, verified_at_s)  # only some blocks were read now
                 self._store.became_sealed(SealedChunk(table))
-            self._store.capacity.stored_bytes -= await self._workers.run(self._free, chunk, merged)
+            self._store.capacity.freed(await self._workers.run(self._free, chunk, merged))
 
     def _table(self, held: SealedChunk, unused: Sequence[Range], merged: Crcs) -> Table:
         before, crcs = held.view(), held.table.crcs[:]

@@ -235,7 +235,7 @@ class Fetcher:
         growth = await self._workers.run(self._replace, table)
         self._store.became_sealed(SealedChunk(table), new=held is None)
         self._store.damage.forget(wanted.chunk)
-        self._store.capacity.stored_bytes += growth
+        self._store.capacity.stored_bytes = max(0, self._store.capacity.stored_bytes + growth)
 
     def _replace(self, table: Table) -> int:
         disk, chunk = self._store.disk, table.header.chunk

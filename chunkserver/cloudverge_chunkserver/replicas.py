@@ -158,7 +158,7 @@ class Replicas:
         surplus = chunk.length - length
         self.store.became_sealed(SealedChunk(table))
         await self._workers.run(self._tidy, table, surplus)
-        self.store.capacity.stored_bytes -= surplus
+        self.store.capacity.freed(surplus)
 
     async def _crcs_up_to(self, chunk: OpenChunk, length: int) -> Crcs | None:
         """One CRC per block of [0, length); None if the last block is damaged."""
@@ -209,7 +209,7 @@ class Replicas:
                 for part in (Part.TABLE, Part.LOG):
                     self.store.disk.remove(chunk, part)
                 self.store.forget(chunk)
-                self.store.capacity.stored_bytes -= await self._workers.run(self._remove_data, chunk)
+                self.store.capacity.freed(await self._workers.run(self._remove_data, chunk))
             except OSError as error:
                 raise fault_of(error, chunk) from None
 

@@ -97,7 +97,9 @@ def add(
     """
     if not is_bucket_name(name):
         raise Refused(
-            Code.INVALID, f"{name!r} cannot name a bucket: use up to 32 of a-z, 0-9 and -, such as cold"
+            Code.INVALID,
+            f"{name!r} cannot name a bucket: use up to 32 of a-z, 0-9 and -, beginning with a letter, such as cold. "
+            "The names of storage servers are taken",
         )
     limit = parse_size(size, needs_unit=True) if size else None
     rules = {"after_s": _seconds(after, "--after"), "settle_s": _seconds(settle, "--settle")}
@@ -111,6 +113,7 @@ def add(
         access = _access(
             name, settings, old, (location.rstrip("/"), endpoint.rstrip("/"), region), credentials_file
         )
+        _check_place_is_free(home, access, [each.name for each in known.buckets])
         new = _with_gateway(settings, name)
         _claim(access, "same" if listed and old else "new", known.history)
         write_json(home.bucket_file(name), access)
@@ -235,7 +238,9 @@ def _seconds(text: str, flag: str) -> float | None:
         return None
     seconds = 0.0 if text.strip() == "0" else duration_of(text)
     if seconds is None or seconds > _LONGEST_S:
-        raise Refused(Code.INVALID, f"{flag} {text} is no time of up to 100 years: write 0, 30m, 12h or 7d")
+        raise Refused(
+            Code.INVALID, f"{flag} {text} needs a unit, and may be 100 years at most: write 0, 30m, 12h or 7d"
+        )
     return seconds
 
 
@@ -281,6 +286,14 @@ def _access(
         raise Refused(Code.INVALID, f"{location} needs an access key: add --credentials-file FILE")
     key_id, secret = read_credentials(credentials) if credentials else (known.key_id, known.secret)
     return replace(known, location=location, endpoint=endpoint, region=region, key_id=key_id, secret=secret)
+
+
+def _check_place_is_free(home: Folder, access: BucketFile, names: list[str]) -> None:
+    for other in (_load(home, name) for name in names if name != access.name):
+        if other is not None and (other.location, other.endpoint) == (access.location, access.endpoint):
+            raise Refused(
+                Code.EXISTS, f"{access.location} is already the bucket {other.name}: name another folder"
+            )
 
 
 def _is_endpoint(text: str) -> bool:

@@ -215,6 +215,11 @@ def remove_node(
     if dead and not keep and cluster.forget_disk(node):
         typer.echo(f"{node} is removed")
         return
+    if bucket := cluster.settings.gateways.get(node):
+        raise Refused(
+            Code.INVALID,
+            f"{node} goes with its bucket: run cv drain {bucket}, then cv bucket remove {bucket}",
+        )
     found = choose(cluster.servers() if keep else cluster.nodes(), node)
     if keep:
         cluster.keep(found)

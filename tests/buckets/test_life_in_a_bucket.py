@@ -151,12 +151,13 @@ def test_bad_input_is_refused_with_advice_and_changes_nothing(site, tmp_path):
         (("new", *site.address, *site.credentials, "--after", "soon"), "30m, 12h or 7d"),
         (("new", *site.address, "--credentials-file", wrong), "check --credentials-file"),
         (("new", "s3://missing", *endpoint, *site.credentials), "create the bucket"),
-        (("new", *site.address, *site.credentials), "their key is not here"),
+        (("new", *site.address, *site.credentials), f"already the bucket {NAME}"),
         ((NAME, f"{location}/elsewhere"), "does not have the objects"),
     ):
         assert advice in site.refusal("bucket", "add", *words)
     assert "choose one of cold" in site.refusal("bucket", "remove", "new")
     assert f"cv drain {NAME}" in site.refusal("drain", "gateway-1")
+    assert f"cv bucket remove {NAME}" in site.refusal("remove-node", "gateway-1")
     assert (file.read_bytes(), site.versions()["owner"]) == before
     assert [*file.parent.glob("bucket-*")] == [file]
 
@@ -207,7 +208,8 @@ def test_with_the_bucket_away_reads_fail_and_writes_go_on_and_nothing_counts_as_
     cold.sync()
     wait_until(lambda: site.listed()["state"] == "away", WITHIN_S, "the bucket counts as away")
     assert "cannot be used" in site.cv("nodes")
-    assert doctor(site, cold, "old").returncode == 4
+    said = doctor(site, cold, "old")
+    assert (said.returncode, f"the bucket {NAME} does not answer" in said.stdout) == (4, True), said
     assert "--dead" in site.refusal("bucket", "remove", NAME)
     assert site.cluster.sql("select from meta.objects where state <> 3") == []
     site.line.is_away = False

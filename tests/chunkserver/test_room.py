@@ -128,6 +128,16 @@ async def test_reserved_space_is_freed_when_chunks_are_sealed_or_deleted(cluster
 
 
 @pytest.mark.anyio
+async def test_an_emptied_server_reports_no_negative_use(cluster):
+    """A deletion frees whole blocks of the file system. The metaserver would refuse each heartbeat."""
+    server = await cluster.start(1)
+    client = await cluster.client(1)
+    await client.append(5, 0, b"x")
+    await client.call(FrameType.REPLICA_DELETE, ReplicaDelete(cluster.ticket("control", space=0), (5,)))
+    assert server.report().stored_bytes == server.figures()["stored_bytes"] == 0
+
+
+@pytest.mark.anyio
 async def test_there_is_no_receipt_for_bytes_after_a_failed_sync(cluster):
     server = await cluster.start(1)
     disk = server.store.disk

@@ -68,7 +68,8 @@ async def _check_place(bucket: Bucket, step: str, owner: str | None) -> None:
         raise Refused(
             Code.INVALID,
             f"{access.location} does not have the objects of the bucket {access.name}: check the address. To move "
-            f"them, add the new place under another name, and run cv drain {access.name}",
+            f"them, add the new place under another name, and run cv drain {access.name}. If it was emptied and "
+            f"removed since a backup that you have restored, run cv bucket remove {access.name} --dead",
         )
     if not owner and (owner == "" or await bucket.store.list(CHUNKS)):
         raise Refused(

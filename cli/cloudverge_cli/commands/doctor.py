@@ -57,13 +57,23 @@ def in_words(health: Health) -> list[str]:
             "very many files of this space lack copies now, so some may be missing here: see cv nodes and cv repairs"
         ]
     elif not health.files:
-        return ["all copies are good"]
+        moved = (
+            ["what is in a bucket has its only copy there"]
+            if any(each.bucket for each in health.servers)
+            else []
+        )
+        return [*moved, "all copies are good"]
     for file in health.files:
         if file.lost_bytes:
             told.append(f"{clean(file.path)}: no server can give {file.lost_bytes:,} of its bytes")
         else:
             told.append(f"{clean(file.path)}: has too few good copies, and can be read")
-    if any(each.lost_bytes for each in health.files):
+    away = sorted({each.bucket for each in health.servers if each.bucket and each.state == "away"})
+    if away and any(each.lost_bytes for each in health.files):
+        told.append(
+            f"the bucket {', '.join(away)} does not answer, and nothing in it counts as lost: cv nodes says why"
+        )
+    elif any(each.lost_bytes for each in health.files):
         told.append(
             "start the storage servers that are away (cv nodes); if none is, get these files from an off-site "
             "backup with cv export, or from a copy of your own"

@@ -74,7 +74,7 @@ class HeartbeatBody(SeenBody):
     full: bool = False
     disk: Text255 = ""
     disk_free_bytes: Bytes64 = 0
-    stored_bytes: Bytes64 = 0
+    stored_bytes: Annotated[int, pydantic.Field(ge=-ID_MAX, le=ID_MAX)] = 0  # releases can count below zero
     hosts_version: Text255 = ""
     clock_ahead_s: pydantic.FiniteFloat = 0.0
     bucket: GatewayBody | None = None

@@ -87,7 +87,7 @@ async def _take_heartbeat(cluster: Cluster, server: ServerId, body: HeartbeatBod
         body.full,
         body.disk,
         body.disk_free_bytes,
-        body.stored_bytes,
+        max(0, body.stored_bytes),
         *((body.bucket.owner, body.bucket.trouble) if body.bucket else ()),
     )
     await cluster.servers.beat(server, said)

@@ -201,6 +201,8 @@ class Consistency:
         # The copies on silent servers are counted as missing. Those on these servers are not, yet.
         if failed := [row.label for row in servers if row.state.server in away and not row.state.silent]:
             fault = "storage servers that do not answer"
+            if any(row.bucket for row in servers if row.label in failed):
+                fault += ", or gateways whose bucket does not (cv nodes says why)"
             progress.findings.append(Finding(SpaceId(0), fault, len(failed), tuple(failed[:EXAMPLES])))
 
     async def _check_copies(self, progress: Progress) -> None:
