@@ -24,7 +24,7 @@ class Capacity:
     reserve_bytes: int = -1  # -1: two chunks, or an eighth of a small disk
 
     def freed(self, size_bytes: int) -> None:
-        """Appends count their bytes, but the file system frees whole blocks. So this can be more than is stored."""
+        """Unlike ``stored_bytes -= await ...``, this reads the count after the wait, and so loses no other change."""
         self.stored_bytes = max(0, self.stored_bytes - size_bytes)
 
     def total_bytes(self, room: Room) -> int:

@@ -128,13 +128,21 @@ async def test_reserved_space_is_freed_when_chunks_are_sealed_or_deleted(cluster
 
 
 @pytest.mark.anyio
-async def test_an_emptied_server_reports_no_negative_use(cluster):
-    """A deletion frees whole blocks of the file system. The metaserver would refuse each heartbeat."""
+async def test_bytes_that_arrive_during_a_deletion_are_counted(cluster, monkeypatch):
+    """Otherwise the count ends below zero."""
     server = await cluster.start(1)
     client = await cluster.client(1)
     await client.append(5, 0, b"x")
-    await client.call(FrameType.REPLICA_DELETE, ReplicaDelete(cluster.ticket("control", space=0), (5,)))
-    assert server.report().stored_bytes == server.figures()["stored_bytes"] == 0
+    run = server.workers.run
+
+    async def run_beside_an_append(work, *arguments):
+        if work == server.replicas._remove_data:
+            await client.append(6, 0, b"later")
+        return await run(work, *arguments)
+
+    monkeypatch.setattr(server.workers, "run", run_beside_an_append)
+    await server.replicas.delete(5)
+    assert server.report().stored_bytes == len(b"later")
 
 
 @pytest.mark.anyio
