@@ -149,7 +149,7 @@ def test_bad_input_is_refused_with_advice_and_changes_nothing(site, tmp_path):
         (("new", *site.address), "--credentials-file"),
         (("new", location, "--endpoint", "host", *site.credentials), "https://HOST"),
         (("new", *site.address, *site.credentials, "--after", "soon"), "30m, 12h or 7d"),
-        (("new", *site.address, "--credentials-file", wrong), "check --credentials-file"),
+        (("new", f"{location}/other", *endpoint, "--credentials-file", wrong), "check --credentials-file"),
         (("new", "s3://missing", *endpoint, *site.credentials), "create the bucket"),
         (("new", *site.address, *site.credentials), f"already the bucket {NAME}"),
         ((NAME, f"{location}/elsewhere"), "does not have the objects"),
