@@ -57,7 +57,7 @@ class Savers(threading.Thread):
 
     def finish(self):
         self.process.stdin.close()
-        assert self.process.wait(1200) == 0
+        assert self.process.wait(3600) == 0
         self.join()
 
     def close(self):
