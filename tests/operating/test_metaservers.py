@@ -71,7 +71,12 @@ class Three:
         self.cluster.up()
         wait_until(lambda: len(ranked(self.cluster)) == 3, 60, "all three work")
 
+        tickets = tickets_for(self.owner, [self.spaces[name] for name in self.at.values()])
+
         def are_back():
+            for space, ticket in tickets.items():  # a home hands a space over only after its first request
+                with calling(self.cluster.address(NAMES[0]), ticket) as caller:
+                    caller.ask(FrameType.LOAD, Load(space, (1,)))
             found = homes(self.cluster)
             return all(found.get(self.spaces[name], (home,))[0] == home for home, name in self.at.items())
 
