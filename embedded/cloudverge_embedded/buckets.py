@@ -95,12 +95,7 @@ def add(
 
     For a bucket that the cluster has, it changes only what the options ask for, and ends a cv drain.
     """
-    if not is_bucket_name(name):
-        raise Refused(
-            Code.INVALID,
-            f"{name!r} cannot name a bucket: use up to 32 of a-z, 0-9 and -, beginning with a letter, such as cold. "
-            "The names of storage servers are taken",
-        )
+    _check_name(name)
     limit = parse_size(size, needs_unit=True) if size else None
     rules = {"after_s": _seconds(after, "--after"), "settle_s": _seconds(settle, "--settle")}
     cluster, home = RunningCluster(folder), chosen_folder(folder)
@@ -194,6 +189,15 @@ def remove(
     else:
         typer.echo(
             f"{access.location} may still have objects, so their key stays. cv bucket add {name} uses them again"
+        )
+
+
+def _check_name(name: str) -> None:
+    if not is_bucket_name(name):
+        raise Refused(
+            Code.INVALID,
+            f"{name!r} cannot name a bucket: use up to 32 of a-z, 0-9 and -, beginning with a letter, such as cold. "
+            "The names of storage servers are taken",
         )
 
 
