@@ -252,7 +252,7 @@ def _hash_of(code: str) -> str:
 def server_command(place: NodeFolder, node: Node) -> list[str]:
     """The command that starts the chunkserver. It contains no secrets, only the names of their files."""
     if node.is_metaserver:
-        return metaservernode.keeper_command(place)
+        return metaservernode.keeper_command(place, node)
     options = {
         "--data-dir": place.data,
         "--metaserver-url": node.metaserver_url,

@@ -63,7 +63,7 @@ def name_of(node: Node) -> str:
     return f"{bracketed(node.host)}:{node.frame_port}"
 
 
-def keeper_command(place: NodeFolder) -> list[str]:
+def keeper_command(place: NodeFolder, node: Node) -> list[str]:
     """The command that keeps the metaserver running."""
     return [
         sys.executable,
@@ -71,13 +71,11 @@ def keeper_command(place: NodeFolder) -> list[str]:
         "-m",
         "cloudverge_chunkserver.metaservernode",
         str(place.root),
-        *_options(place),
+        *_options(place, node),
     ]
 
 
-def _options(place: NodeFolder) -> list[str]:
-    node = place.load()
-    assert node is not None
+def _options(place: NodeFolder, node: Node) -> list[str]:
     options = {
         "--auth-url": node.auth_url,
         "--host": node.host,

@@ -139,9 +139,8 @@ class Forwarding:
                     if home is not None:
                         upstream = self._open(peer, home)
                 if upstream is not None and follows:
-                    await (
-                        upstream.connected()
-                    )  # a caller that is sent to a dead home would suspect its own network
+                    # A caller that is sent to a dead home would suspect its own network.
+                    await upstream.connected()
                     break
                 if upstream is not None:
                     return await upstream.call(kind, message)
