@@ -150,7 +150,7 @@ class Household:
         make_files(self.changed)
         change_files(self.changed)
         self._work_offline(lambda cloud: change_files(cloud / "files"))
-        assert any(self.laptop.home.glob("cache/cloudverge/*/journal/*"))
+        assert any(self.laptop.home.glob("*/cloudverge/*/journal/*"))
         self.laptop.programs = CURRENT
         self.laptop.cv("down", "--force", *self.at)
         self.operator = Operator(self.cluster)  # other users cannot run the Python of the tests

@@ -22,8 +22,12 @@ CURRENT = Path(sys.executable).parent
 RELEASES = {
     "0ffb782": "0ffb782ef4429093874fd51dfcb1ff7b607dc334",
     "b9b78ce": "b9b78ce82a340ebad6db3d71f3913494107418dd",
+    "df46313": "df463135640b21f4d6a024970cecfb155e45b68f",
 }
-FIRST, LATEST = next(iter(RELEASES)), [*RELEASES][-1]
+FIRST, *WITH_HISTORY = RELEASES
+LATEST = WITH_HISTORY[-1]
+BEFORE_OFFSITE = ("0ffb782", "b9b78ce")  # they also have no buckets, pins, second factors or Python API
+WITH_OFFSITE = [release for release in RELEASES if release not in BEFORE_OFFSITE]
 PASSWORD = "a password for the tests"
 OWN_STATUS = """
 import importlib, sys
@@ -67,8 +71,10 @@ class Device:
 
     def __init__(self, home, programs):
         self.home, self.programs, self.cloud = home, programs, home / "cloud"
-        self._env = {name: value for name, value in os.environ.items() if not name.startswith("CLOUDVERGE_")}
-        self._env |= {
+        self.environment = {
+            name: value for name, value in os.environ.items() if not name.startswith("CLOUDVERGE_")
+        }
+        self.environment |= {
             f"XDG_{kind.upper()}_HOME": str(home / kind) for kind in ("config", "cache", "state", "data")
         }
         home.mkdir()
@@ -78,10 +84,10 @@ class Device:
         # If this version loses a sign-in, it must fail, and not use the real cluster of this machine.
         guard = {"CLOUDVERGE_DATA_DIR": f"{os.devnull}/none"} if self.programs == CURRENT else {}
         if self.programs == CURRENT and program != "python":  # this starts much faster
-            return try_program(program, *words, within_s=180, env=self._env | guard, input=typed)
+            return try_program(program, *words, within_s=180, env=self.environment | guard, input=typed)
         return subprocess.run(
             command,
-            env=self._env | guard,
+            env=self.environment | guard,
             cwd=self.home,
             input=typed,
             capture_output=True,
@@ -109,6 +115,10 @@ class Device:
 
     def mount(self, *options):
         self.run("cvmount", *options, self.cloud)
+
+    def mount_without_a_network(self):
+        command = ["unshare", "--net", self.programs / "cvmount", self.cloud]
+        subprocess.run(command, env=self.environment, timeout=180, check=True)
 
     def umount(self):
         self.run("cvumount", self.cloud)

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import httpx
 
-from tests.releases.household import Household
-from tests.releases.installed import FIRST, RELEASES, install
+from tests.releases.fullhousehold import household_of
+from tests.releases.installed import FIRST, RELEASES, WITH_OFFSITE, install
 
 HERE = Path(__file__).parent
 LIVE = ("json ", "route ")  # kinds of lines that need a running cluster
@@ -44,9 +44,8 @@ def stored(release, *, live):
 
 
 def static_lines(programs):
-    return set(
-        subprocess.check_output([programs / "python", "-P", HERE / "describe.py"], text=True).splitlines()
-    )
+    commands = ([programs / "python", "-P", HERE / script] for script in ("describe.py", "pythonnames.py"))
+    return {line for command in commands for line in subprocess.check_output(command, text=True).splitlines()}
 
 
 def live_lines(household, answers):
@@ -59,6 +58,11 @@ def live_lines(household, answers):
             words: listing(ann, words) for words in (*OF_HISTORY, "doctor cloud", "doctor cloud/shared/text")
         }
         answers |= {verb: ann.json(verb, *household.at) for verb in ("nodes", "repairs")}
+    if household.release in WITH_OFFSITE:
+        answers |= {
+            words: ann.json(*words.split(), *household.at) for words in ("offsite list", "bucket list")
+        }
+        answers |= {"2fa status": ann.json("2fa", "status")}
     lines = {f"json cv {words}: {key}" for words, answer in answers.items() for key in keys(answer)}
     for server in ("auth", "metaserver-1", "chunkserver-1"):
         document = httpx.get(
@@ -112,7 +116,7 @@ def schema_keys(schema, document, path=""):
 
 def record(release, folder):
     programs = install(release, folder)
-    with contextlib.closing(Household(release, programs)) as household:
+    with contextlib.closing(household_of(release, programs)) as household:
         household.fill()
         lines = static_lines(programs) | live_lines(household, household.answers)
     # The second release renamed modules. Where the two differ, it holds.
@@ -122,5 +126,6 @@ def record(release, folder):
 
 if __name__ == "__main__":
     for name in RELEASES:
-        with tempfile.TemporaryDirectory() as scratch:
-            record(name, Path(scratch))
+        if not (HERE / "data" / f"{name}.txt").exists():
+            with tempfile.TemporaryDirectory() as scratch:
+                record(name, Path(scratch))

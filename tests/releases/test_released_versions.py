@@ -1,25 +1,30 @@
 """What the released commits stored opens whole, and what was written against them keeps working.
 
-Each release fills one cluster. The tests share it, and the last one restores its backup.
+Each release fills one cluster. The tests share it, and the last ones restore its backups.
 """
 
 import contextlib
 import os
+import shutil
 import stat
 import subprocess
+import time
 
 import httpx
 import pytest
 
-from tests.fixtures.cluster import assert_consistent, wait_until
+from tests.fixtures.cluster import assert_consistent, program, wait_until
 from tests.fixtures.metaservers import home_of
 from tests.fixtures.serviceusers import assert_unprivileged
 from tests.posix.test_beyond_pyfuse3 import AT_FDCWD, called, libc
-from tests.releases.household import QUOTA_BYTES, WITH_ACLS, Household, differences
-from tests.releases.installed import CURRENT, LATEST, RELEASES, install
+from tests.releases.fullhousehold import ARCHIVED, household_of
+from tests.releases.household import QUOTA_BYTES, WITH_ACLS, differences
+from tests.releases.installed import CURRENT, RELEASES, WITH_HISTORY, WITH_OFFSITE, install
 from tests.releases.interfaces import live_lines, static_lines, stored
 
 pytestmark = pytest.mark.timeout(900)
+with_history = pytest.mark.parametrize("home", WITH_HISTORY, indirect=True)
+with_offsite = pytest.mark.parametrize("home", WITH_OFFSITE, indirect=True)
 RENAME_WHITEOUT = 4
 
 
@@ -33,7 +38,7 @@ def upgraded(tmp_path_factory):
     def of(release):
         if release not in made:
             made[release] = None
-            household = Household(release, install(release, tmp_path_factory.mktemp(release)))
+            household = household_of(release, install(release, tmp_path_factory.mktemp(release)))
             stack.callback(household.close)
             household.fill()
             household.upgrade()
@@ -139,8 +144,8 @@ def write_synced(path, text):
         os.fsync(file.fileno())
 
 
-def test_the_history_of_a_release_is_restored_by_new_and_released_clients_together(upgraded):
-    home = upgraded(LATEST)
+@with_history
+def test_the_history_of_a_release_is_restored_by_new_and_released_clients_together(home):
     with home.laptop.mounted("-o", "relatime") as new, home.desktop.mounted() as old:
         for device in (home.laptop, home.desktop):
             assert (device.cloud / "thesis/.snapshots/draft/text").read_text() == "first thesis"
@@ -152,18 +157,88 @@ def test_the_history_of_a_release_is_restored_by_new_and_released_clients_togeth
         assert (new / "thesis/notes").read_text() == "deleted later"
 
 
-def test_a_conflict_of_a_release_is_still_listed_with_both_versions(upgraded):
-    laptop = upgraded(LATEST).laptop
+@with_history
+def test_a_conflict_of_a_release_is_still_listed_with_both_versions(home):
+    laptop = home.laptop
     with laptop.mounted() as cloud:
         assert "both" in laptop.cv("conflicts", cloud)
         assert sorted(path.read_text() for path in cloud.glob("both*")) == ["desktop", "laptop"]
 
 
-def test_a_backup_of_a_release_is_restored_with_its_history(upgraded):
-    home = upgraded(LATEST)
+@with_offsite
+def test_the_pins_of_a_release_are_read_at_a_first_start_without_a_network(home):
+    tablet = home.tablet
+    tablet.programs = CURRENT
+    tablet.mount_without_a_network()
+    try:
+        assert differences(home.stored, tablet.cloud / "files") == []
+    finally:
+        tablet.crash()
+    with tablet.mounted() as cloud:
+        tablet.cv("sync", cloud)
+        wait_until(
+            lambda: tablet.status()["mounts"][0]["pinned"]["is_complete"], 60, "the pin is complete", 1
+        )
+        wait_until(
+            lambda: not differences(home.changed, cloud / "files", "--no-times"), 60, "the pin follows"
+        )
+
+
+@with_offsite
+def test_the_second_factors_of_a_release_are_needed_and_accepted(home):
+    next_code = home.authenticator.at(time.time() + 30)  # the enrolment may have used the present one
+    codes = next_code, "", home.used_code, home.recovery_codes[0]
+    assert [home.accepts_carol(code, home.device()) for code in codes] == [True, False, False, True]
+
+
+@with_offsite
+def test_the_bucket_of_a_release_is_read_and_stays_the_clusters_own(home):
+    with home.new_device_of_ann().mounted() as cloud:
+        assert not home.disks_have(ARCHIVED)
+        assert (cloud / "archived").read_bytes() == ARCHIVED
+    wait_until(lambda: home.laptop.json("bucket", "list", *home.at)[0]["state"] == "up", 60, "it is up", 1)
+
+
+def export(home, *options):
+    to = home.cluster.new_path("export")
+    alone = os.environ | {"CLOUDVERGE_DATA_DIR": str(home.folder / "no cluster")}
+    program("cv", "export", *home.target, "--space", "ann", "--to", to, *options, within_s=180, env=alone)
+    assert (to / "ann" / "archived").read_bytes() == ARCHIVED
+    return to / "ann" / "files"
+
+
+@with_offsite
+def test_the_offsite_target_of_a_release_is_checked_exported_and_continued(home):
+    home.laptop.cv("offsite", "check", *home.target, "--all", *home.at)
+    assert differences(home.stored, export(home, "--at", home.offsite_backup)) == []
+    home.operator.cv("offsite", "run")
+    listed = home.laptop.json("offsite", "list", *home.at)
+    assert home.offsite_backup in [row["name"] for row in listed[:-1]]
+    assert differences(home.changed, export(home), "--no-times") == []
+    home.laptop.cv("offsite", "check", *home.target, "--all", *home.at)
+
+
+@with_history
+def test_a_backup_of_a_release_is_restored_with_its_history(home):
     (backup,) = (home.folder / "backups").iterdir()
     home.laptop.cv("restore-backup", backup, *home.at, "--yes")
     with home.new_device_of_ann().mounted() as cloud:
         assert differences(home.stored, cloud / "files") == []
         assert (cloud / "thesis/.snapshots/draft/notes").read_text() == "deleted later"
     assert_consistent(lambda: home.laptop.attempt("cv", "fsck", *home.at))
+
+
+@with_offsite
+def test_the_offsite_backup_of_a_release_restores_a_lost_machine_which_continues_the_target(home):
+    home.laptop.cv("down", "--force", *home.at)
+    shutil.rmtree(home.cluster.home)
+    home.laptop.cv("restore-backup", *home.target, "--at", home.offsite_backup, *home.at, "--yes")
+    home.up()
+    with home.new_device_of_ann().mounted() as cloud:
+        assert differences(home.stored, cloud / "files") == []
+        assert (cloud / "thesis/.snapshots/draft/notes").read_text() == "deleted later"
+        (cloud / "files" / "restored").write_text("after the restore")
+    assert_consistent(lambda: home.laptop.attempt("cv", "fsck", *home.at))
+    home.laptop.cv("offsite", "set", *home.target, "--take-over", *home.at)
+    home.laptop.cv("offsite", "run", *home.at)
+    assert (export(home) / "restored").read_text() == "after the restore"
