@@ -75,6 +75,21 @@ def check_restored(before, source, after):
     expect_equal(*newer, "what was created since")
 
 
+def check_between(found, trees, what):
+    """A backup from an unknown moment, at which the files were like one of ``trees`` or on their way to the next."""
+    anywhere = {data for tree in trees for data in contents(tree)}
+    for path in files(found):
+        data = found[path].data
+        here = {tree[path].data for tree in trees if path in tree}
+        is_lock = os.path.basename(path) == b"x.lock"
+        is_begun = any(each.startswith(data) for each in here or anywhere)
+        assert is_lock or is_begun, f"{what} has wrong bytes in {path}: {found[path]}"
+    for path in files(trees[0]):
+        if all(tree.get(path) == trees[0][path] for tree in trees):
+            is_whole = path in found and found[path].data == trees[0][path].data
+            assert is_whole, f"{what} has {found.get(path)} in {path}, which was always {trees[0][path]}"
+
+
 def check_reconciled(base, offline, online, result, *, has_moves):
     """Two devices have made ``offline`` and ``online`` of ``base``, and have met again."""
     base, offline, online, result = map(without_folder_times, (base, offline, online, result))

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import ctypes
+import itertools
 import json
 import os
 import shutil
@@ -13,14 +14,18 @@ from concurrent.futures import ThreadPoolExecutor
 
 from cloudverge_protocol.errors import CloudVergeError
 from tests.fixtures.accounts import PASSWORD
-from tests.fixtures.cluster import Cluster, Mount, program, try_program, wait_until
+from tests.fixtures.cluster import Mount, program, try_program, wait_until
 from tests.fixtures.laptop import Laptop
+from tests.life.backups import Backups
+from tests.life.bucket import Bucket, store_in_the_past
+from tests.life.machine import Machine, copy_folder
 from tests.life.webdav import App
 from tests.web.browsing import Visitor, web_server
 
 ZONES = ("UTC", "Europe/Berlin", "America/St_Johns", "Pacific/Kiritimati", "Australia/Lord_Howe")
 SETTLED_WITHIN_S = 120
 SIGN_IN_S = 29 * 86_400
+LEAP_LASTS_S = 660  # all periodic jobs run under the new date
 JOBS_S = 1.5  # the servers' loops wake once a second, and then find their jobs due
 
 
@@ -32,6 +37,7 @@ class Device:
         self.home = cluster.folder / name
         self.mountpoint = self.home / "cloud"
         self.root = bytes(self.mountpoint / "life")
+        self.mount, self._image = None, cluster.folder / f"{name}.image"
         folders = {f"XDG_{kind}_HOME": str(self.home / kind.lower()) for kind in ("CONFIG", "CACHE", "STATE")}
         self._environment = os.environ | folders | {"TZ": zone}
 
@@ -46,10 +52,29 @@ class Device:
     def start(self):
         self.mountpoint.mkdir(exist_ok=True)
         program("cvmount", "-o", "preserve_owner", self.mountpoint, enter=self._enter, env=self._environment)
-        self.mount = self._cluster.adopt(Mount(self.mountpoint, self.home, "ann"))
+        self.mount = Mount(self.mountpoint, self.home, "ann")
+
+    def stop(self):
+        self.mount.umount()
+        self.mount = None
+
+    def crash(self):
+        if self.mount:
+            self.mount.end()
+        self.mount = None
+
+    def take_an_image(self):
+        """Of the sign-in, the caches and the journal. The mount is stopped afterwards."""
+        self.crash()
+        copy_folder(self.home, self._image)
+
+    def return_to_the_image(self):
+        self.crash()
+        shutil.rmtree(self.home)
+        self._image.rename(self.home)
 
     def crash_and_empty_the_cache(self):
-        self.mount.end()
+        self.crash()
         shutil.rmtree(self.home / "cache", ignore_errors=True)
 
     def try_cv(self, *words, zone=""):
@@ -110,12 +135,16 @@ class Cable:
 
 
 class World:
-    """Everything ends with ``stack``."""
+    """Everything ends with ``stack``. ``bucket`` and ``backups`` are None if ``without`` names their kinds."""
 
-    def __init__(self, stack, clock, chance):
-        self._clock = clock
-        self.cluster = cluster = stack.enter_context(contextlib.closing(Cluster(2, 2)))
+    def __init__(self, stack, clock, chance, without):
+        self._clock, self._visits, self.states = clock, itertools.count(1), [{}]
+        s3 = None if "bucket" in without else stack.enter_context(store_in_the_past())
+        self.cluster = cluster = stack.enter_context(contextlib.closing(Machine()))
+        if "full-disk" not in without:
+            cluster.use_an_own_disk()
         cluster.up()
+        self.bucket = s3 and Bucket(cluster, s3)
         machine = stack.enter_context(contextlib.closing(Laptop(apart=True)))
         self._cable = Cable(machine, cluster.ports().values())
         self.desktop = Device(cluster, "desktop", chance.choice(ZONES))
@@ -124,11 +153,37 @@ class World:
         self.desktop.sign_in("signup", "--invite-file", cluster.home / "secrets" / "admin-invitation")
         self.laptop.sign_in()
         for device in self.devices:
+            stack.callback(device.crash)
             device.start()
         os.mkdir(self.desktop.root)
-        url = stack.enter_context(web_server(cluster))
-        self.app = stack.enter_context(App(url, "ann", "life"))
-        self._sign_in_the_app()
+        self.backups = None if "offsite" in without else Backups(cluster, self.states)
+        self.app = stack.enter_context(App("", "ann", "life"))
+        self._web = stack.enter_context(contextlib.ExitStack())
+        self.start_the_app()
+
+    def start_the_app(self):
+        """Start the web server, unless it runs. The app keeps what it has seen."""
+        if not self.app.auth:
+            (folder := self.cluster.folder / "web").mkdir(mode=0o700, exist_ok=True)
+            self.app.base_url = self._web.enter_context(web_server(self.cluster, kept=folder))
+            self._sign_in_the_app()
+
+    def stop_the_app(self):
+        self._web.close()
+        self.app.auth = None
+
+    @contextlib.contextmanager
+    def visitor(self, machine):
+        """A new device, with empty caches."""
+        device = Device(machine, f"visitor-{next(self._visits)}", "UTC")
+        device.sign_in()
+        try:
+            device.start()
+            yield device
+            device.stop()
+        finally:
+            device.crash()
+        shutil.rmtree(device.home)
 
     def _sign_in_the_app(self):
         with Visitor(str(self.app.base_url).rstrip("/"), "ann") as visitor:
@@ -140,9 +195,30 @@ class World:
         self._clock.advance(seconds)
         time.sleep(JOBS_S)
         if seconds > SIGN_IN_S:  # nobody could renew them during the jump
-            for device in self.devices:
-                device.sign_in()
-            self._sign_in_the_app()
+            self._sign_in_again()
+        self.settle()
+
+    def leap(self, seconds):
+        """Change the date alone. Sign-ins end at their dates."""
+        self._clock.advance(seconds, only_the_date=True)
+        self._clock.advance(LEAP_LASTS_S)
+        time.sleep(JOBS_S)
+        self._sign_in_again()
+        self.settle()
+
+    def pass_time_until(self, condition, what):
+        deadline_s = os.times().elapsed + SETTLED_WITHIN_S  # true time
+        while not condition():
+            assert os.times().elapsed < deadline_s, f"not within {SETTLED_WITHIN_S} s: {what}"
+            self._clock.advance(35)  # deleted chunks stay for 30 s
+            time.sleep(JOBS_S)
+
+    def _sign_in_again(self):
+        for device in self.devices:
+            device.sign_in()
+        self._sign_in_the_app()
+
+    def settle(self):
         for device in self.devices if self._cable.is_plugged else [self.desktop]:
             device.settle()
 
@@ -160,6 +236,8 @@ class World:
         self._cable.is_plugged = True
 
     def logs(self):
-        servers = [f"{name}:\n{self.cluster.log(name)[-3000:]}" for name in ("auth", "metaserver-1")]
+        names = "auth", "metaserver-1", "gateway-1", "postgres", "offsite"
+        paths = filter(os.path.exists, (self.cluster.home / "logs" / f"{name}.log" for name in names))
+        servers = [f"{path.name}:\n{path.read_text(errors='replace')[-3000:]}" for path in paths]
         found = (path for device in self.devices for path in device.home.glob("*e/cloudverge/*/mount.log"))
         return "\n".join([*servers, *(f"{path}:\n{path.read_text()[-5000:]}" for path in found)])
