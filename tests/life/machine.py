@@ -6,7 +6,7 @@ import subprocess
 
 from tests.fixtures.cluster import Cluster, try_program
 
-DISK_BYTES = 4 << 30
+DISK_BYTES = 2 << 30
 COMMAND_WITHIN_S = 300
 
 

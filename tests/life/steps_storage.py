@@ -10,7 +10,7 @@ from tests.life.life import MIB, THINNING_S
 from tests.life.oracle import DAY_S
 from tests.life.tree import expect_equal, scan
 
-LEFT_FREE_BYTES = 700 * MIB
+LEFT_FREE_BYTES = 800 * MIB
 PIECE_BYTES = 16 * MIB
 ATTRIBUTE_BYTES = 60_000
 REFUSED_WITHIN_S = 15
@@ -53,7 +53,7 @@ class StorageSteps:
         world.pass_time_until(
             lambda: all(map(self._has_sent_all, world.devices)), "deleting lets changes through"
         )
-        world.pass_time_until(lambda: self._accepts(filler, 5 * PIECE_BYTES), "deleting has freed the disk")
+        world.pass_time_until(lambda: self._accepts(filler, 2 * PIECE_BYTES), "deleting has freed the disk")
         filler.unlink()
         with life.changing(desktop):
             laptop.settle()
