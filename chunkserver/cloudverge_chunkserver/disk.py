@@ -55,6 +55,9 @@ class Disk(Protocol):
     def stored(self) -> Iterator[Stored]:
         """All files, sorted so that those of one chunk follow each other."""
 
+    def chunks_in(self, part: int) -> set[ChunkId]:
+        """The chunks with any file here whose id leaves this remainder when divided by LIST_PARTS."""
+
     def remove_leftovers(self) -> None:
         """Remove files of interrupted ``publish`` calls. Only at start."""
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from cloudverge_chunkserver.disk import Part, Room, Stored
 from cloudverge_protocol.checksum import Buffer
-from cloudverge_protocol.ids import ChunkId
+from cloudverge_protocol.ids import LIST_PARTS, ChunkId
 
 Name = tuple[ChunkId, Part]
 Torn = Callable[[Name, bytes, bytes], bytes]  # (name, durable bytes, current bytes) -> what the crash leaves
@@ -54,6 +54,9 @@ class MemDisk:
     def stored(self) -> Iterator[Stored]:
         for (chunk, part), data in sorted(self.files.items()):
             yield Stored(chunk, part, len(data), len(data))
+
+    def chunks_in(self, part: int) -> set[ChunkId]:
+        return {each.chunk for each in self.stored() if each.chunk % LIST_PARTS == part}
 
     def remove_leftovers(self) -> None:
         """There are none, because ``publish`` is one step here."""

@@ -18,9 +18,9 @@ from cloudverge_chunkserver.descriptors import Descriptor, Descriptors
 from cloudverge_chunkserver.disk import Part, Room, Stored
 from cloudverge_protocol.bufferpool import buffer_of
 from cloudverge_protocol.checksum import Buffer
-from cloudverge_protocol.ids import ChunkId
+from cloudverge_protocol.ids import LIST_PARTS, ChunkId
 
-FOLDERS: Final = 256
+FOLDERS: Final = LIST_PARTS
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")  # the same in all containers of a machine
 SECTOR_BYTES: Final = 512  # the unit of st_blocks
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
@@ -72,6 +72,10 @@ class PosixDisk:
                     yield Stored(ChunkId(int(name[1], 16)), Part(name[2]), status.st_size, used)
                 except FileNotFoundError:  # deleted meanwhile
                     continue
+
+    def chunks_in(self, part: int) -> set[ChunkId]:
+        names = map(_NAME.fullmatch, os.listdir(self._chunks / f"{part:02x}"))
+        return {ChunkId(int(name[1], 16)) for name in names if name}
 
     def remove_leftovers(self) -> None:
         for path in self._chunks.glob(f"*/*{_TEMPORARY}"):

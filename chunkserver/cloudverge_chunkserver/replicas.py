@@ -15,8 +15,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
+from cloudverge_chunkserver.appendrules import no_chunk
 from cloudverge_chunkserver.blockchecks import Span, bad_in_span
 from cloudverge_chunkserver.chunks import BrokenChunk, OpenChunk, SealedChunk, State, View
+from cloudverge_chunkserver.digesting import Digesting
 from cloudverge_chunkserver.disk import Part, fault_of
 from cloudverge_chunkserver.groupcommit import Commits, Workers
 from cloudverge_chunkserver.sidecar import Crcs, Table, encode_table
@@ -24,6 +26,7 @@ from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, Epoch
+from cloudverge_protocol.messages import Digest, ReplicaDigest
 
 VERIFY_BYTES: Final = 1024 * 1024
 
@@ -92,6 +95,17 @@ class Replicas:
             self.store.damage.forget(chunk)
             self.store.disk.mark(chunk, Part.TABLE, time.time())
         return view.length, bad
+
+    async def digest(self, wanted: ReplicaDigest) -> Digest:
+        """Raises ChunkFault(NO_CHUNK) if there is no copy with checksums."""
+        found = self.store.find(wanted.chunk)
+        if found is None or isinstance(found, BrokenChunk):
+            raise no_chunk()
+        view = found.view()
+        digesting = Digesting(found.header.space, view, wanted.length, wanted.unused)
+        for span in digesting.spans:
+            digesting.add(span, await self._workers.run(self.store.read_raw, wanted.chunk, view, span))
+        return digesting.finish()
 
     def verified_at_s(self, chunk: ChunkId) -> float:
         """When all blocks of a sealed chunk were verified last, in seconds since the epoch; 0: unknown."""

@@ -34,7 +34,7 @@ from cloudverge_chunkserver.rights import Rights
 from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_protocol.checksum import piece_crcs
 from cloudverge_protocol.errors import ChunkFault, Code, ProtocolFault
-from cloudverge_protocol.ids import ChunkId, Epoch, ServerId
+from cloudverge_protocol.ids import LIST_PARTS, ChunkId, Epoch, ServerId
 from cloudverge_protocol.messages import (
     Append,
     AppendReply,
@@ -47,7 +47,10 @@ from cloudverge_protocol.messages import (
     Receipt,
     ReplicaClean,
     ReplicaDelete,
+    ReplicaDigest,
     ReplicaFetch,
+    ReplicaList,
+    ReplicaListed,
     ReplicaSeal,
     ReplicaStat,
     ReplicaState,
@@ -129,6 +132,8 @@ class Service:
             FrameType.REPLICA_VERIFY: self._verify,
             FrameType.REPLICA_FETCH: self._fetch,
             FrameType.REPLICA_CLEAN: self._clean,
+            FrameType.REPLICA_DIGEST: self._digest,
+            FrameType.REPLICA_LIST: self._list,
             FrameType.EPOCHS: self._raise_floors,
         }
 
@@ -252,6 +257,17 @@ class Service:
         self._rights.control(message.ticket, message.chunk)
         length, bad = await self.replicas.verify(message.chunk)
         return ReplicaVerified(length, tuple(bad)), ()
+
+    async def _digest(self, message: ReplicaDigest, _body: memoryview) -> Answer:
+        self._rights.control(message.ticket, message.chunk)
+        return await self.replicas.digest(message), ()
+
+    async def _list(self, message: ReplicaList, _body: memoryview) -> Answer:
+        self._rights.control(message.ticket, ChunkId(0))  # a ticket for one chunk does not suffice
+        if not 0 <= message.part < LIST_PARTS:
+            raise ProtocolFault(Code.BAD_REQUEST, f"the chunks are listed in {LIST_PARTS} parts")
+        chunks = await self._workers.run(self._store.disk.chunks_in, message.part)
+        return ReplicaListed(tuple(chunks)), ()
 
     async def _clean(self, message: ReplicaClean, _body: memoryview) -> Answer:
         self._rights.control(message.ticket, message.chunk)

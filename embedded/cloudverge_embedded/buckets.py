@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from cloudverge_embedded.accesskeys import CredentialsFile, Endpoint, Region, read_credentials
 from cloudverge_embedded.atomicfile import read_optional, write_json
+from cloudverge_embedded.backup import samebucket
 from cloudverge_embedded.backup.folders import place_of
 from cloudverge_embedded.backup.make import KEEP_DAYS, make_backup
 from cloudverge_embedded.bucketstate import (
@@ -120,6 +121,8 @@ def add(
     for reason in reasons_for_root(bring_up(home.root, Wish())):
         typer.echo(reason, err=True)
     _report(await_state(cluster, name, _REACHED), access)
+    if samebucket.note_same_bucket(home):
+        typer.echo(samebucket.WARNING, err=True)
     if backup is not None:
         typer.echo(
             f"nothing in it can be read without {home.bucket_file(name)}. Earlier backups lack this file: copy "
@@ -145,7 +148,9 @@ def adopt(name: Name, yes: Yes = False, folder: ClusterFolder = None) -> None:
     Every other copy of the cluster can then only read the bucket, and loses the contents that this one does not need.
     """
     cluster, home = RunningCluster(folder), chosen_folder(folder)
-    if find_bucket(cluster, name).state in _OURS:
+    if (found := find_bucket(cluster, name)).rollback:
+        raise Refused(Code.BUSY, f"{found.rollback}. Then adopt the bucket")
+    if found.state in _OURS:
         typer.echo(f"the bucket {name} belongs to this cluster already")
         return
     if (access := _load(home, name)) is None:
@@ -181,6 +186,7 @@ def remove(
     _end_gateways(home, name)  # first, because they would register the bucket again
     cluster.metaserver("POST", f"servers/buckets/{name}/remove", object, {"dead": dead})
     typer.echo(f"the bucket {name} is removed")
+    samebucket.note_same_bucket(home)
     if (access := _load(home, name)) is None:
         return
     history = cluster.metaserver("GET", "servers/buckets", Buckets).history

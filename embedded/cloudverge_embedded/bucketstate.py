@@ -28,10 +28,13 @@ class Bucket(msgspec.Struct, frozen=True):
     is_draining: bool
     objects: int
     stored_bytes: int
+    rollback: str = ""
 
     @property
     def problem(self) -> str:
         """What the operator should know or do; "": nothing."""
+        if self.state == "read-only" and self.rollback:
+            return self.rollback
         if self.state == "read-only":
             return (
                 f"the bucket {self.name} is only read, because this cluster was restored, or a restored copy has "

@@ -1,4 +1,4 @@
-"""``cv fsck``: checks the metadata of a running cluster."""
+"""``cv fsck``: checks the metadata of a running cluster, and on request all its contents."""
 
 import sys
 import time
@@ -8,8 +8,10 @@ import msgspec
 import typer
 
 from cloudverge_embedded.operatorclient import ClusterFolder, RunningCluster
+from cloudverge_protocol.errors import Code, Unavailable
 
 AGAIN_S: Final = 0.5
+TELL_EVERY_S: Final = 10.0  # without a terminal
 CLEAR_LINE: Final = "\r\033[K"
 
 
@@ -28,6 +30,14 @@ class Finding(msgspec.Struct, frozen=True):
         return f"{place}{self.number} {self.fault}{examples if self.examples else ''}{': corrected' * self.corrected}"
 
 
+class Reading(msgspec.Struct):
+    """The sizes of all copies, of those that were read, and of the part of these in buckets."""
+
+    wanted_bytes: int
+    read_bytes: int
+    bucket_bytes: int
+
+
 class Check(msgspec.Struct):
     """The state of a check. ``spaces``: those that are still to be checked."""
 
@@ -37,6 +47,8 @@ class Check(msgspec.Struct):
     trouble: str
     findings: list[Finding]
     unreadable_files: int = 0
+    reading: Reading | None = None
+    rollback: str = ""
 
 
 class LogCheck(msgspec.Struct):
@@ -45,13 +57,44 @@ class LogCheck(msgspec.Struct):
     broken: int
 
 
-def run_check(cluster: RunningCluster, *, repair: bool) -> Check:
-    """Have the metaserver check everything, and show its progress on a terminal."""
-    check = cluster.metaserver("POST", "check", Check, {"repair": repair})
+def _size(size_bytes: int) -> str:
+    return f"{size_bytes / 1e9:.1f} GB" if size_bytes >= 1e9 else f"{size_bytes / 1e6:.1f} MB"
+
+
+def _progress(check: Check) -> str:
+    if (reading := check.reading) and reading.wanted_bytes:
+        return f"{_size(reading.read_bytes)} of {_size(reading.wanted_bytes)} read"
+    return f"{check.checked_files} files checked, {check.spaces} spaces left"
+
+
+def _what_was_read(check: Check) -> str:
+    if (reading := check.reading) is None:
+        return "their contents were not read: cv fsck --read-data verifies every byte"
+    on_disks = _size(reading.read_bytes - reading.bucket_bytes)
+    return f"{on_disks} on disks and {_size(reading.bucket_bytes)} in buckets were read, counting each copy"
+
+
+def run_check(cluster: RunningCluster, *, repair: bool, read_data: bool = False) -> Check:
+    """Have the metaserver check everything, and show its progress."""
+    for _ in range(2):  # the first answer may be about a check that somebody else has begun
+        check = _follow(
+            cluster, cluster.metaserver("POST", "check", Check, {"repair": repair, "read_data": read_data})
+        )
+        if check.reading is not None or not read_data:
+            return check
+    raise Unavailable(
+        Code.UNAVAILABLE, "the running servers are older than this command: run cv down --force, then cv up"
+    )
+
+
+def _follow(cluster: RunningCluster, check: Check) -> Check:
+    told_at_s = time.monotonic()
     while check.is_running:
         if sys.stderr.isatty():
-            text = f"{check.checked_files} files checked, {check.spaces} spaces left"
-            typer.echo(f"{CLEAR_LINE}{text}", nl=False, err=True)
+            typer.echo(f"{CLEAR_LINE}{_progress(check)}", nl=False, err=True)
+        elif check.reading is not None and time.monotonic() > told_at_s + TELL_EVERY_S:
+            told_at_s = time.monotonic()
+            typer.echo(_progress(check), err=True)
         time.sleep(AGAIN_S)
         check = cluster.metaserver("GET", "check", Check)
     if sys.stderr.isatty():
@@ -62,13 +105,21 @@ def run_check(cluster: RunningCluster, *, repair: bool) -> Check:
 def fsck(
     repair: Annotated[bool, typer.Option("--repair", help="Correct wrong numbers.")] = False,
     folder: ClusterFolder = None,
+    read_data: Annotated[
+        bool,
+        typer.Option(
+            "--read-data", help="Also verify every byte on disks and in buckets. This downloads all objects."
+        ),
+    ] = False,
 ) -> None:
     """Check names, contents, copies, quotas and logs against each other, while the cluster is in use.
 
     The exit status is 0 only if everything is right.
     """
     cluster = RunningCluster(folder)
-    check = run_check(cluster, repair=repair)
+    check = run_check(cluster, repair=repair, read_data=read_data)
+    if check.rollback:
+        typer.echo(check.rollback)
     for finding in check.findings:
         typer.echo(str(finding))
     if check.unreadable_files:
@@ -79,6 +130,9 @@ def fsck(
     if check.trouble:
         typer.echo(f"the check ended early: {check.trouble}", err=True)
     left = [finding for finding in check.findings if not finding.corrected]
-    if left or log.broken or check.trouble:
+    if left or log.broken or check.trouble or check.rollback:
+        if check.reading is not None:
+            typer.echo(_what_was_read(check))
         raise typer.Exit(1)
     typer.echo(f"everything is right: {check.checked_files} files and folders were checked")
+    typer.echo(_what_was_read(check))

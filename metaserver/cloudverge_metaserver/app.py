@@ -37,11 +37,13 @@ from cloudverge_metaserver.audit.reader import AuditLog
 from cloudverge_metaserver.audit.recorder import Auditor
 from cloudverge_metaserver.chunks.allocate import Chunks
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_metaserver.chunks.digests import Digests
 from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.continuity import MARK_EVERY_S, Continuity
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.devicemarks import DeviceMarks
 from cloudverge_metaserver.database.roster import Member, Roster
 from cloudverge_metaserver.joining import (
     LEFT_BEHIND,
@@ -66,7 +68,7 @@ from cloudverge_metaserver.namespace.versions import PastFiles
 from cloudverge_metaserver.publiclinks.filereader import Contents
 from cloudverge_metaserver.publiclinks.gateway import LinkGateway
 from cloudverge_metaserver.settings import MetaSettings
-from cloudverge_metaserver.upkeep import bucketjob, copycount, inventory
+from cloudverge_metaserver.upkeep import bucketjob, comparing, copycount, inventory
 from cloudverge_metaserver.upkeep.bucketcalls import Calls
 from cloudverge_metaserver.upkeep.cleaning import Cleaning
 from cloudverge_metaserver.upkeep.consistency import Consistency
@@ -74,9 +76,10 @@ from cloudverge_metaserver.upkeep.damagereports import Suspicions
 from cloudverge_metaserver.upkeep.deadchunks import Deletion
 from cloudverge_metaserver.upkeep.deletedspaces import Purger
 from cloudverge_metaserver.upkeep.filehealth import FileHealth
+from cloudverge_metaserver.upkeep.fullread import FullRead
 from cloudverge_metaserver.upkeep.inventory import Inventory
 from cloudverge_metaserver.upkeep.jobs import Abandoned, Job
-from cloudverge_metaserver.upkeep.movedcopies import LostChunks
+from cloudverge_metaserver.upkeep.lostchunks import LostChunks
 from cloudverge_metaserver.upkeep.oplogpruning import Pruner
 from cloudverge_metaserver.upkeep.orphans import Reaper
 from cloudverge_metaserver.upkeep.purging import Purging
@@ -183,12 +186,13 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         health = FileHealth(database, links, desk, Paths(database), servers)
         cluster = Cluster(
             ids, database, keys, signing.ring, desk, servers, join_token, settings.replicas, suspicions.suspect,
-            Consistency(database, Inventory(database, links, desk, servers), audit.check, servers, health),
+            _consistency(database, servers, Calls(links, desk), audit, health),
             revocations.lately, meter=RequestMeter(settings.tls_certificate), certify=authority.certify,
             continuity=continuity, bar=barring.bar_servers,
         )  # fmt: skip
         chunks = Chunks(database, servers, desk)
-        leasing, routes = _frame_routes(settings, cluster, chunks, barring)
+        marks = DeviceMarks(database, continuity, join_token)
+        leasing, routes = _frame_routes(settings, cluster, chunks, barring, marks)
         revocations.on_raised.append(leasing.revoked)
         routes.committed = continuity.committed
         _add_handlers(routes, database, settings, sealer, suspicions)
@@ -204,7 +208,9 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         _keep_running(stack, *_when_leading(roster, purge, *jobs.all))
         peers = _together(stack, joined, cluster, leasing, as_client)
         forwarding = Forwarding(peers.homes, roster, routes.answer, barring.check, as_client)
-        endpoints = await _listen(stack, settings, cluster, make_app(cluster, people, peers), forwarding)
+        endpoints = await _listen(
+            stack, settings, cluster, make_app(cluster, people, peers), forwarding, marks
+        )
         stack.callback(leasing.close)  # first of all: the frame port waits for its requests
         await _announce(settings, roster, endpoints)
         yield endpoints
@@ -292,13 +298,23 @@ def _rotating(stack: AsyncExitStack, cluster: Cluster, signing: KeySet, revocati
     return own
 
 
+def _consistency(
+    database: Database, servers: Servers, calls: Calls, audit: AuditLog, health: FileHealth
+) -> Consistency:
+    digests = Digests(database, calls.links, calls.desk)
+    return Consistency(
+        database, Inventory(database, calls.links, calls.desk, servers), audit.check, servers, health,
+        comparing.Comparing(database, digests, lambda: servers.copies_changed()), FullRead(database, calls, digests),
+    )  # fmt: skip
+
+
 def _frame_routes(
-    settings: MetaSettings, cluster: Cluster, chunks: Chunks, barring: Barring
+    settings: MetaSettings, cluster: Cluster, chunks: Chunks, barring: Barring, marks: DeviceMarks
 ) -> tuple[Leasing, FrameRoutes]:
     database = cluster.database
     leasing = Leasing(database, settings.lease_s, barring.check)
     cluster.lease_metrics = leasing.meter.text
-    sessions = Sessions(database, settings.lease_s, settings.replicas)
+    sessions = Sessions(database, settings.lease_s, settings.replicas, marks)
     routes = FrameRoutes(database, sessions, chunks, Reading(database), leasing, barring.check, cluster.meter)
     routes.add(FrameType.PURGE, Purging(database, leasing.logged).purge)
     return leasing, routes
@@ -377,6 +393,7 @@ def _jobs(settings: MetaSettings, cluster: Cluster, links: Links, sealer: Sealer
         look_at_all_chunks()
 
     servers.copies_changed = copies_changed
+    compare = comparing.Comparing(database, Digests(database, links, desk), copies_changed)
     buckets = bucketjob.BucketJob(
         database, servers, Calls(links, desk), lambda: jobs.kick("repair", "delete")
     )
@@ -389,6 +406,7 @@ def _jobs(settings: MetaSettings, cluster: Cluster, links: Links, sealer: Sealer
             Job("thin", Thinning(database, servers, settings.retention).run, 10.0, database),
             repair,
             copies,
+            Job("digests", compare.run, comparing.EVERY_S, database),
             Job("inventory", Inventory(database, links, desk, servers).run, inventory.EVERY_S, database),
             Job("audit", audit.auditor.run, 1.0),
             Job("names", NameIndex(database).run, nameindex.EVERY_S),
@@ -431,9 +449,15 @@ async def _first_revocations(revocations: Revocations) -> None:
 
 
 async def _listen(
-    stack: AsyncExitStack, settings: MetaSettings, cluster: Cluster, app: ASGIApp, forwarding: Forwarding
+    stack: AsyncExitStack,
+    settings: MetaSettings,
+    cluster: Cluster,
+    app: ASGIApp,
+    forwarding: Forwarding,
+    marks: DeviceMarks,
 ) -> Endpoints:
     async def authenticate(hello: Hello) -> object:
+        await marks.check(hello.mark)
         return await cluster.keys.identify(hello.token)
 
     def handle(peer: Peer, kind: FrameType, message: Message, body: memoryview) -> Awaitable[Answer]:

@@ -2,10 +2,12 @@
 
 Reading order:
 
-1. Pure: ``ranges``, ``formats`` (what a target contains), ``keeping`` (which backups stay)
+1. Pure: ``ranges``, ``formats`` (what a target contains), ``keeping`` (which backups stay), ``comparing``
 2. The target: ``targets`` (a folder or S3), ``vault`` (encryption), ``config``, ``catalog``, ``progress``
-3. A dump without PostgreSQL running: ``tables``, ``needs`` (the bytes that it refers to), ``namespace``
-4. Making backups: ``record``, ``clusterreader``, ``backingup``, ``pruning``, ``checking``, ``choosing``, ``daily``
+3. A dump without PostgreSQL running: ``tables``, ``identities``, ``needs`` (the bytes that it refers to),
+   ``namespace``
+4. Making backups: ``record``, ``clusterreader``, ``confirming``, ``wrongbackups``, ``backingup``, ``pruning``,
+   ``checking``, ``choosing``, ``daily``
 5. Getting files back: ``contents``, ``chunkfiles``, ``bucketcontents``, ``filling``, ``restoring``, ``trees``,
    ``exporting``
 6. Rights after a restore: ``rights``, ``revocations`` and ``waysin`` (pure), ``witnesses``, ``reapplying``

@@ -1,14 +1,15 @@
 """Makes one backup: a metadata backup, the bytes that it needs and the target lacks, an index, and last the head.
 
-Stored bytes never change (I4), so what the target has of a chunk stays right for ever. The row of the metadata backup
-in ``meta.backups`` keeps cleaning away from these bytes, and is renewed while they are sent.
+Stored bytes never change (I4), so an object that is known to have bytes of a chunk (``confirming``) stays right for
+ever. The row of the metadata backup in ``meta.backups`` keeps cleaning away from these bytes, and is renewed while they
+are sent.
 """
 
 import asyncio
 import shutil
 import tarfile
 import time
-from collections.abc import AsyncIterator, Collection, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -17,15 +18,17 @@ from typing import Final
 from cloudverge_client.words.pendingwork import count_in_words
 from cloudverge_embedded.backup.folders import DUMP, Info, OffsiteFiles, load_info
 from cloudverge_embedded.backup.make import client_binaries, make_backup
+from cloudverge_embedded.backup.samebucket import backups_share_a_bucket
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.settings import Settings
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
-from cloudverge_offsite import formats
+from cloudverge_offsite import formats, keeping, wrongbackups
 from cloudverge_offsite.catalog import Catalog
 from cloudverge_offsite.checking import read_back
 from cloudverge_offsite.clusterreader import ClusterReader
 from cloudverge_offsite.config import Config, shares_a_disk, stored_key
+from cloudverge_offsite.confirming import confirm, doubtful_pieces, usable_pieces
 from cloudverge_offsite.formats import Head, Piece, Stored, cover
 from cloudverge_offsite.namespace import files_with
 from cloudverge_offsite.needs import Need, Needs
@@ -74,12 +77,18 @@ class Writing:
             raise ChunkFault(
                 Code.DAMAGED, f"{fault.message}: cv offsite set --take-over writes it again"
             ) from None
-        if known != own:
+        await self.record.check_mark(known.mark)
+        if not known.is_same(own):
             raise Refused(
                 Code.BUSY,
                 f"backups are paused, because {location} belongs to another copy of this cluster, or to its state "
                 "before a restore. If no other copy is in use, run cv offsite set --take-over",
             )
+
+    async def leave_mark(self) -> None:
+        """``check``, and make the target a witness of the cluster's present state."""
+        await self.check()
+        await asyncio.to_thread(self.vault.renew_writer, await self.record.marked_writer())
 
     async def prune(self, rules: dict[str, int] | None, *, spare_contents: bool) -> list[Head]:
         """See ``Pruning``."""
@@ -164,15 +173,19 @@ class Backup:
         if was_cut:  # a target must not fill up with the metadata of failed runs
             with suppress(ChunkFault):  # pruning after the backup reports it
                 await self._writing.prune(None, spare_contents=True)
+        await self._writing.leave_mark()
         faults = await asyncio.to_thread(self._look_at_target)
         self._progress.begin("reading the database")
         made, dump = await asyncio.to_thread(self._back_up_metadata)
         with closing(await asyncio.to_thread(Needs, dump)) as needs:
-            await self._send_contents(needs)
+            async with self._reader() as reader:
+                faults += await self._confirm_contents(needs, reader)
+                await self._send_contents(needs, reader)
             self._progress.begin("sending the metadata")
             index = await asyncio.to_thread(self._send_all, formats.encode_index(self._index(needs)))
         metadata = await asyncio.to_thread(self._send_all, _archive_of(made, self._object_bytes))
-        outcome = Outcome(await self._finish(load_info(made), metadata, index), faults)
+        older, wrong = await asyncio.to_thread(self._older_backups)
+        outcome = Outcome(await self._finish(load_info(made), metadata, index, older), faults + wrong)
         if self._lacking:
             count, outcome.lacking_files = await asyncio.to_thread(files_with, dump, self._lacking)
             outcome.trouble = (
@@ -183,11 +196,17 @@ class Backup:
         await self._record.completed(
             outcome.head.taken_at_s, shares_a_disk(self._folder, self._config.address)
         )
+        await self._record.note_same_bucket(backups_share_a_bucket(self._folder))
         try:
             self._progress.begin("deleting old backups")
             outcome.pruned = await self._writing.prune(self._config.keep, spare_contents=False)
         except CloudVergeError as error:
             outcome.trouble = error.message
+        if wrong and not outcome.trouble:
+            outcome.trouble = (
+                f"older backups in {self._vault.location} have the bytes of other files ({len(wrong)}): "
+                "cv offsite list marks them. The new backup is complete and right"
+            )
         if faults and not outcome.trouble:
             outcome.trouble = (
                 f"files in {self._vault.location} were missing or damaged ({len(faults)}). The new backup is complete "
@@ -199,9 +218,8 @@ class Backup:
         """Bring the catalog up to date, and read some objects back. Returns new faults."""
         vault, catalog, faults = self._vault, self._catalog, list[str]()
         catalog.compare(vault.objects())
-        for name in reversed(vault.names()):
+        for head in reversed(vault.heads()[0]):
             try:
-                head = vault.head(name)
                 for part in (
                     head.metadata,
                     *(formats.decode_index(vault.get(each.name)) for each in head.index),
@@ -216,6 +234,17 @@ class Backup:
         _, damaged = read_back(vault, catalog, self._progress, everything=False)
         return faults + [vault.damage(name).message for name in damaged]
 
+    def _older_backups(self) -> tuple[list[Head], list[str]]:
+        """Their heads with all that is known to be wrong, and a message about each that was not known before."""
+        known, refuted = self._vault.heads()[0], self._catalog.newly_refuted()
+        if wrongbackups.are_examined(known) and not refuted:
+            return known, []
+        self._progress.begin("examining the older backups")
+        found = wrongbackups.find_wrong(self._vault, known, refuted)
+        return found, [
+            wrongbackups.in_words(new) for old, new in zip(known, found, strict=True) if new != old
+        ]
+
     def _back_up_metadata(self) -> tuple[Path, Dump]:
         folder, settings, work = self._folder, self._settings, self._files.work
         shutil.rmtree(work, ignore_errors=True)
@@ -227,16 +256,13 @@ class Backup:
 
     def _to_send(self, needs: Needs) -> Iterator[tuple[Need, list[Range]]]:
         for need in needs:
-            _, lacking = cover(need.ranges, self._catalog.pieces(need.chunk), only_dense=True)
+            _, lacking = cover(need.ranges, usable_pieces(self._catalog, need), only_dense=True)
             # Pieces begin with a page, so that the loss of one leaves whole pages.
             for ranges in portions(common(whole_pages(lacking), need.ranges), self._object_bytes):
                 yield need, ranges
 
-    async def _send_contents(self, needs: Needs) -> None:
-        self._wanted_bytes = await asyncio.to_thread(
-            lambda: sum(size_of(ranges) for _, ranges in self._to_send(needs))
-        )
-        self._progress.begin("sending contents", self._wanted_bytes)
+    @asynccontextmanager
+    async def _reader(self) -> AsyncIterator[ClusterReader]:
         cluster = self._settings.cluster
         desk = TicketDesk(await self._record.signing_key(), cluster)
         tls = client_tls(self._folder.ca_certificate) if self._settings.tls else None
@@ -246,7 +272,35 @@ class Backup:
             desk.use(await self._record.signing_key())  # a backup can take longer than a rotation
             return await self._record.places(space, chunk)
 
-        reader, todo = ClusterReader(links, desk, locate), self._to_send(needs)
+        with closing(links):
+            yield ClusterReader(links, desk, locate)
+
+    async def _confirm_contents(self, needs: Needs, reader: ClusterReader) -> list[str]:
+        """Returns the damage that this has found in the target."""
+        catalog, faults = self._catalog, list[str]()
+        size = await asyncio.to_thread(
+            lambda: sum(piece.size for _, piece in doubtful_pieces(catalog, needs))
+        )
+        if not size:
+            return []
+        self._progress.begin("comparing the target with the cluster", size)
+        todo = doubtful_pieces(catalog, needs)
+
+        async def compare() -> None:
+            for need, piece in todo:
+                if fault := await confirm(self._vault, catalog, reader, need, piece):
+                    faults.append(fault)
+                self._progress.add(piece.size)
+
+        await _several_times_at_once(compare)
+        return faults
+
+    async def _send_contents(self, needs: Needs, reader: ClusterReader) -> None:
+        self._wanted_bytes = await asyncio.to_thread(
+            lambda: sum(size_of(ranges) for _, ranges in self._to_send(needs))
+        )
+        self._progress.begin("sending contents", self._wanted_bytes)
+        todo = self._to_send(needs)
 
         async def send() -> None:
             for need, ranges in todo:
@@ -255,23 +309,17 @@ class Backup:
                     await asyncio.to_thread(self._send_piece, need, found, data)
                 self._progress.add(size_of(ranges))
 
-        senders = [asyncio.create_task(send()) for _ in range(AT_ONCE)]
-        try:
-            await asyncio.gather(*senders)
-        finally:
-            for sender in senders:
-                sender.cancel()
-            await asyncio.gather(*senders, return_exceptions=True)
-            links.close()
+        await _several_times_at_once(send)
 
     def _send_piece(self, need: Need, ranges: list[Range], data: bytes) -> None:
         stored = self._vault.put(data)
-        self._catalog.add([Piece(stored.name, stored.size, need.chunk, tuple(ranges))])
+        origin = need.identity.born_us, need.identity.fingerprint
+        self._catalog.add([Piece(stored.name, stored.size, need.chunk, tuple(ranges), *origin)])
         self._sent_bytes += stored.size
 
     def _index(self, needs: Needs) -> Iterator[Piece]:
         for need in needs:
-            pieces, lacking = cover(need.ranges, self._catalog.pieces(need.chunk))
+            pieces, lacking = cover(need.ranges, usable_pieces(self._catalog, need))
             self._content_bytes += size_of(need.ranges)
             if lacking:
                 self._lacking[need.chunk] = lacking
@@ -282,18 +330,35 @@ class Backup:
         self._sent_bytes += sum(each.size for each in stored)
         return stored
 
-    async def _finish(self, info: Info, metadata: tuple[Stored, ...], index: tuple[Stored, ...]) -> Head:
+    async def _finish(
+        self, info: Info, metadata: tuple[Stored, ...], index: tuple[Stored, ...], older: list[Head]
+    ) -> Head:
         taken, at_s = await asyncio.to_thread(self._vault.names), info.taken_at_s
         while formats.head_name(at_s) in taken:
             at_s += 1
+        last, clock_s = older[-1] if older else None, await self._record.clock_s()
         head = Head(
             formats.FORMAT, formats.head_name(at_s), info.cluster, info.taken_at_s, info.software, metadata, index,
             self._content_bytes, self._sent_bytes, sum(map(size_of, self._lacking.values())),
+            number=last.number + 1 if last else 1,
+            clock_s=clock_s, counted_s=keeping.counted_time(last, info.taken_at_s, clock_s),
+            wrong_backups={each.name: each.wrong_objects for each in older if each.wrong_objects},
         )  # fmt: skip
-        await self._writing.check()
+        await self._writing.leave_mark()  # a snapshot that was taken during this run has the first mark
         await asyncio.to_thread(self._vault.put_head, head)
+        self._catalog.note_reported()
         self._files.last_backup.touch()
         return head
+
+
+async def _several_times_at_once(work: Callable[[], Coroutine[None, None, None]]) -> None:
+    tasks = [asyncio.create_task(work()) for _ in range(AT_ONCE)]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def _archive_of(folder: Path, part_bytes: int) -> Iterator[bytes]:

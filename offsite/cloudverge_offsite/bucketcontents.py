@@ -11,10 +11,14 @@ from cloudverge_chunkserver.gateway.bucket import Bucket
 from cloudverge_chunkserver.gateway.objectformat import StoredChunk
 from cloudverge_chunkserver.gateway.s3 import open_store
 from cloudverge_chunkserver.sidecar import SidecarDamaged
+from cloudverge_offsite.comparing import Image, proves
 from cloudverge_offsite.contents import Parts, Source
+from cloudverge_offsite.identities import Identify
 from cloudverge_offsite.ranges import Range, Ranges, merged, windows, without
+from cloudverge_protocol.digests import differ
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId
+from cloudverge_protocol.messages import Digest
 
 READ_BYTES = 4 * 1024 * 1024
 
@@ -26,6 +30,16 @@ class Held(NamedTuple):
     size_bytes: int
 
 
+class _Found(NamedTuple):
+    stored: StoredChunk
+    parts: list[tuple[int, memoryview]]
+    is_proven: bool  # by the chunk's digest
+
+
+class _OtherContents(Exception):
+    pass
+
+
 def bucket_files(*folders: Path) -> list[Path]:
     """The files of buckets in these folders of backups or clusters."""
     return [path for folder in folders for path in sorted(folder.glob("secrets/bucket-*.json"))]
@@ -34,8 +48,9 @@ def bucket_files(*folders: Path) -> list[Path]:
 class BucketContents:
     """A ``Source``. Of several files for one bucket the last counts. A bucket that fails is not asked again."""
 
-    def __init__(self, files: Iterable[Path], cluster: str) -> None:
+    def __init__(self, files: Iterable[Path], cluster: str, identify: Identify) -> None:
         self.faults: list[str] = []
+        self._identify = identify
         known = {}
         for path in files:
             access = read_bucket_file(path, is_private=False)
@@ -49,39 +64,52 @@ class BucketContents:
 
     def read(self, chunk: int, ranges: Ranges) -> Parts:
         for bucket in self._buckets:
-            parts = self._read(bucket, chunk, ranges)[1]
+            found = self._read(bucket, chunk, ranges)
+            parts = found.parts if found else []
             yield from parts
             ranges = without(ranges, _ranges_of(parts))
 
-    def find(self, chunk: int, length: int, ranges: Ranges) -> Held | None:
-        """The object of a chunk of this length, if these ranges can be read from it now."""
+    def find(self, chunk: int, length: int, ranges: Ranges, backup: Source) -> Held | None:
+        """The object of a chunk of this length, if these ranges can be read from it now, as the backup has them."""
         for bucket in self._buckets:
-            stored, parts = self._read(bucket, chunk, ranges)
-            if stored and stored.table.length >= length and not without(ranges, _ranges_of(parts)):
-                return Held(bucket.access.name, stored.stored_bytes)
+            found = self._read(bucket, chunk, ranges)
+            if (
+                found is None
+                or found.stored.table.length < length
+                or without(ranges, _ranges_of(found.parts))
+            ):
+                continue
+            if found.is_proven or not Image(found.parts).contradicts(backup.read(chunk, ranges)):
+                return Held(bucket.access.name, found.stored.stored_bytes)
         return None
 
-    def _read(
-        self, bucket: Bucket, chunk: int, ranges: Ranges
-    ) -> tuple[StoredChunk | None, list[tuple[int, memoryview]]]:
-        if bucket in self._away or not ranges:
-            return None, []
+    def _read(self, bucket: Bucket, chunk: int, ranges: Ranges) -> _Found | None:
+        identity = self._identify(chunk)
+        if bucket in self._away or not ranges or identity is None:
+            return None
         try:
-            return asyncio.run(_good_parts(bucket, ChunkId(chunk), ranges))
+            return asyncio.run(_good_parts(bucket, ChunkId(chunk), ranges, identity.digest))
+        except _OtherContents:
+            self.faults.append(
+                f"the bucket {bucket.access.name} has other contents under the id of chunk {chunk:016x}, which "
+                "are not used"
+            )
         except SidecarDamaged:
             self.faults.append(f"the object of chunk {chunk} in the bucket {bucket.access.name} is damaged")
         except Unavailable as error:
             self._away.add(bucket)
             self.faults.append(error.message)
-        return None, []
+        return None
 
 
-async def _good_parts(
-    bucket: Bucket, chunk: ChunkId, ranges: Ranges
-) -> tuple[StoredChunk | None, list[tuple[int, memoryview]]]:
+async def _good_parts(bucket: Bucket, chunk: ChunkId, ranges: Ranges, expected: Digest) -> _Found | None:
     stored, parts = await bucket.head(chunk), list[tuple[int, memoryview]]()
-    for window in windows(ranges, READ_BYTES) if stored else ():
-        assert stored is not None
+    if stored is None:
+        return None
+    digest = await bucket.digest(stored, expected.length, expected.unused)
+    if differ(expected, digest):
+        raise _OtherContents
+    for window in windows(ranges, READ_BYTES):
         first, last = (
             window[0][0] // BLOCK_BYTES * BLOCK_BYTES,
             -(-window[-1][1] // BLOCK_BYTES) * BLOCK_BYTES,
@@ -92,7 +120,7 @@ async def _good_parts(
                 [(span.start, sum(span))], merged([*bad, *unused_in(stored.view, span)])
             ):
                 parts.append((start, blocks.data[start - span.start : end - span.start]))
-    return stored, parts
+    return _Found(stored, parts, proves(expected, digest, ranges))
 
 
 def _ranges_of(parts: Iterable[tuple[int, memoryview]]) -> list[Range]:

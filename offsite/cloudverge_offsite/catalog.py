@@ -8,6 +8,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,9 +27,21 @@ _SCHEMA: Final = """
         good_at real not null                          -- when it was last written or read
     ) without rowid;
     create index if not exists by_chunk on objects (chunk);
+    create table if not exists origins (
+        name text primary key, born integer not null, fingerprint text not null  -- as in a Piece
+    ) without rowid;
+    create table if not exists refuted (
+        name text not null, born integer not null,     -- the object has other bytes than the chunk that was born then
+        is_reported integer not null default 0, primary key (name, born)
+    ) without rowid;
     create table if not exists damaged (name text primary key) without rowid;
     create temp table listed (name text primary key, size integer not null) without rowid;
     create temp table named (name text primary key) without rowid;
+"""
+_PIECES: Final = """
+    select name, size, ranges, coalesce(o.born, 0), coalesce(o.fingerprint, '')
+    from objects left join origins o using (name)
+    where chunk = ? and name not in damaged and (name, ?) not in (select name, born from refuted)
 """
 _RANGES: Final = msgspec.msgpack.Decoder(tuple[Range, ...])
 
@@ -75,21 +88,43 @@ class Catalog:
 
     def add(self, objects: Iterable[Stored]) -> None:
         """Note objects. Those that are known keep their state."""
-        now_s = time.time()
-        rows = (
-            (each.name, each.size, each.chunk, msgspec.msgpack.encode(each.ranges), now_s)
-            if isinstance(each, Piece)
-            else (each.name, each.size, 0, b"", now_s)
-            for each in objects
-        )
-        self._many("insert or ignore into objects values (?, ?, ?, ?, ?)", rows)
+        now_s, left = time.time(), iter(objects)
+        while some := list(islice(left, _AT_ONCE)):
+            pieces = [each for each in some if isinstance(each, Piece)]
+            origins = ((each.name, each.born_us, each.fingerprint) for each in pieces if each.born_us)
+            self._many("insert or ignore into origins values (?, ?, ?)", origins)
+            rows = (
+                (each.name, each.size, each.chunk, msgspec.msgpack.encode(each.ranges), now_s)
+                if isinstance(each, Piece)
+                else (each.name, each.size, 0, b"", now_s)
+                for each in some
+            )
+            self._many("insert or ignore into objects values (?, ?, ?, ?, ?)", rows)
 
-    def pieces(self, chunk: int) -> list[Piece]:
-        """The objects with bytes of a chunk, without damaged ones."""
-        rows = self._run(
-            "select name, size, ranges from objects where chunk = ? and name not in damaged", chunk
-        )
-        return [Piece(name, size, chunk, _RANGES.decode(ranges)) for name, size, ranges in rows]
+    def pieces(self, chunk: int, born_us: int = 0) -> list[Piece]:
+        """The objects with bytes under this id, without damaged ones, and those refuted for the chunk born then."""
+        rows = self._run(_PIECES, chunk, born_us)
+        return [
+            Piece(name, size, chunk, _RANGES.decode(ranges), *origin) for name, size, ranges, *origin in rows
+        ]
+
+    # --- whose bytes an object has ---
+
+    def confirm(self, name: str, born_us: int, fingerprint: str) -> None:
+        """An object was compared with this chunk, and has its bytes."""
+        self._run("insert or replace into origins values (?, ?, ?)", name, born_us, fingerprint)
+
+    def refute(self, name: str, born_us: int) -> None:
+        """An object was compared with the chunk that was born then, and has other bytes."""
+        self._run("insert or ignore into refuted (name, born) values (?, ?)", name, born_us)
+
+    def newly_refuted(self) -> dict[str, int]:
+        """Those that no head has reported on yet."""
+        return dict(self._run("select name, born from refuted where not is_reported"))
+
+    def note_reported(self) -> None:
+        """A head names the backups that these objects make wrong."""
+        self._run("update refuted set is_reported = 1 where not is_reported")
 
     # --- the state of objects ---
 
@@ -98,7 +133,8 @@ class Catalog:
         self._run("delete from listed")
         self._many("insert or replace into listed values (?, ?)", listing)
         self._run("delete from objects where (name, size) not in listed")
-        self._run("delete from damaged where name not in (select name from listed)")
+        for table in ("damaged", "origins", "refuted"):
+            self._run(f"delete from {table} where name not in (select name from listed)")  # noqa: S608
 
     def listed_size(self, name: str) -> int | None:
         """The size of an object at the last ``compare``; None: it was missing."""
@@ -109,6 +145,7 @@ class Catalog:
         """The number and size of the objects to verify, and their names: those that were not read for longest."""
         ((count,),) = self._run("select count(*) from objects")
         wanted = "from objects" if everything else "from objects where name not in damaged"
+        self._run("update objects set good_at = 0 where good_at > ?", time.time())  # the date was wrong
         self._run("drop table if exists sample")
         self._run(
             f"create temp table sample as select name, size {wanted} order by good_at, random() limit ?",

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from cloudverge_offsite import wrongbackups
 from cloudverge_offsite.catalog import Catalog
 from cloudverge_offsite.formats import Head, Piece, Stored, cover
 from cloudverge_offsite.progress import Progress
@@ -17,6 +18,7 @@ class Findings:
     read: int = 0  # objects
     faults: dict[str, list[str]] = field(default_factory=dict)
     damaged: set[str] = field(default_factory=set)  # objects that are there, but wrong
+    heads: list[Head] = field(default_factory=list)  # with what is known to be wrong in them
 
 
 def read_back(
@@ -43,6 +45,7 @@ def check(vault: Vault, catalog: Catalog, progress: Progress, *, everything: boo
     """Read all heads and indexes, the newest metadata, and other objects: all, or a sample. The catalog is empty."""
     heads, unreadable = vault.heads()
     found = Findings(len(heads) + len(unreadable))
+    found.heads = heads if wrongbackups.are_examined(heads) else wrongbackups.find_wrong(vault, heads, {})
     found.faults = {fault.message: [name] for name, fault in unreadable.items()}
     for head in heads:
         catalog.add(_objects_of(vault, head))
@@ -56,12 +59,17 @@ def check(vault: Vault, catalog: Catalog, progress: Progress, *, everything: boo
             size = catalog.listed_size(each.name)
             if size != each.size or catalog.is_damaged(each.name):
                 harmed = found.faults.setdefault(vault.damage(each.name, is_missing=size is None).message, [])
-                is_replaced = (
-                    isinstance(each, Piece) and not cover(each.ranges, catalog.pieces(each.chunk))[1]
-                )
+                is_replaced = isinstance(each, Piece) and _is_replaced(catalog, each)
                 if not is_replaced and head.name not in harmed:
                     harmed.append(head.name)
     return found
+
+
+def _is_replaced(catalog: Catalog, lost: Piece) -> bool:
+    others = (
+        each for each in catalog.pieces(lost.chunk) if lost.born_us in (0, each.born_us) or not each.born_us
+    )
+    return not cover(lost.ranges, others)[1]
 
 
 def _objects_of(vault: Vault, head: Head, found: Findings | None = None) -> Iterator[Stored]:

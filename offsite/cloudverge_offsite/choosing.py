@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from cloudverge_embedded.atomicfile import sync_path
 from cloudverge_embedded.backup.folders import OffsiteFiles
+from cloudverge_embedded.backup.samebucket import backups_share_a_bucket
 from cloudverge_embedded.folder import Folder
 from cloudverge_mount.process.runningmounts import all_mounts, with_shares
 from cloudverge_offsite import formats
@@ -29,7 +30,7 @@ async def set_target(
     folder: Folder, record: Record, old: Config | None, new: Config, asking: Asking, *, take_over: bool
 ) -> bool:
     """Store the configuration; returns whether the target is on a disk of the cluster."""
-    target, own, heads = open_target(new.address), await record.writer(), list[Head]()
+    target, heads = open_target(new.address), list[Head]()
     location, is_folder = target.location, not new.address.location.startswith(S3)
     if is_folder:
         check_outside(folder, Path(location), "a backup")
@@ -38,7 +39,7 @@ async def set_target(
         vault = Vault(target, key)
         vault.check_key()
         heads, _ = vault.heads()
-        _check_writer(vault, heads, own, take_over=take_over)
+        await _check_writer(vault, heads, record, take_over=take_over)
         asking.confirm(heads)
     else:
         _check_new(old, new, is_empty=target.is_empty())
@@ -46,14 +47,14 @@ async def set_target(
         vault = Vault(target, key)
         if is_folder:
             _create(Path(location))
-    vault.put_writer(own)
+    vault.put_writer(await record.marked_writer())
     save_config(folder, new, key)
     if old is None or old.address.location != location:
         OffsiteFiles(folder).last_backup.unlink(missing_ok=True)
     is_same_disk = shares_a_disk(folder, new.address)
-    await record.set_target(
-        location, is_same_disk, max((head.taken_at_s for head in heads if head.is_complete), default=None)
-    )
+    newest_s = next((head.taken_at_s for head in reversed(heads) if head.is_complete), None)
+    await record.set_target(location, is_same_disk, newest_s)
+    await record.note_same_bucket(backups_share_a_bucket(folder))
     return is_same_disk
 
 
@@ -80,7 +81,8 @@ def _check_new(old: Config | None, new: Config, *, is_empty: bool) -> None:
         )
 
 
-def _check_writer(vault: Vault, heads: list[Head], own: Writer, *, take_over: bool) -> None:
+async def _check_writer(vault: Vault, heads: list[Head], record: Record, *, take_over: bool) -> None:
+    own = await record.writer()
     try:
         known = vault.writer()
     except Damaged:
@@ -91,7 +93,8 @@ def _check_writer(vault: Vault, heads: list[Head], own: Writer, *, take_over: bo
             f"{vault.location} has the backups of another cluster: choose another target. To get that cluster back, "
             f"run cv restore-backup {vault.location} --dir NEW_FOLDER",
         )
-    if known != own and not take_over:
+    await record.check_mark(known.mark)
+    if not known.is_same(own) and not take_over:
         raise Refused(
             Code.BUSY,
             f"{vault.location} belongs to another copy of this cluster, or to its state before a restore. If no "

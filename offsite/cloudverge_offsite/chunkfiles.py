@@ -3,6 +3,7 @@
 import os
 from array import array
 from collections.abc import Iterable, Sequence
+from itertools import combinations
 from pathlib import Path
 from typing import Final
 
@@ -23,18 +24,23 @@ from cloudverge_chunkserver.sidecar import (
     parse_log,
     parse_table,
 )
-from cloudverge_embedded.atomicfile import read_optional
+from cloudverge_embedded.atomicfile import read_optional, sync_path, write_atomically
+from cloudverge_offsite.comparing import digest_like
 from cloudverge_offsite.contents import Parts
+from cloudverge_offsite.identities import Identify
 from cloudverge_offsite.ranges import Range, Ranges, merged, windows, without
 from cloudverge_protocol.checksum import piece_crcs
+from cloudverge_protocol.digests import differ
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId
+from cloudverge_protocol.messages import Digest
 
 READ_BYTES: Final = 1024 * 1024
+REPLACED: Final = "replaced"  # in a data folder: replicas with other contents, in data folders of their own
 
 
 class Replica:
-    """The files of a chunk in one data folder. This changes nothing there.
+    """The files of a chunk in one data folder. Only ``move_to`` changes anything there.
 
     ``held``: what its checksums describe; None if they are missing or damaged.
     """
@@ -82,6 +88,32 @@ class Replica:
             for start, end in without([(span.start, sum(span))], merged([*bad, *unused_in(view, span)])):
                 yield start, data[start - span.start : end - span.start]
 
+    def digest(self, expected: Digest) -> Digest | None:
+        """Its digest, for a comparison with ``expected``; None if it has no checksums."""
+        if self.held is None:
+            return None
+        view = self.held.view()
+        return digest_like(
+            expected,
+            self.held.header.space,
+            view,
+            lambda span: without_unused(view, span, self._bytes(*span)),
+        )
+
+    def move_to(self, folder: Path) -> None:
+        """Move its files to another data folder on the same disk. At any moment, one of the two has all of them."""
+        place = folder / "chunks" / self._stem.parent.name
+        for needed in (place.with_name("00"), place):  # a data folder is recognized by the first
+            needed.mkdir(mode=0o700, parents=True, exist_ok=True)
+        sidecars = [path for part in (Part.TABLE, Part.LOG) if (path := self._path(part)).exists()]
+        for path in sidecars:
+            write_atomically(place / path.name, path.read_bytes())
+        self._path(Part.DATA).rename(place / self._path(Part.DATA).name)
+        for each in (place, *place.parents[:4]):
+            sync_path(each)
+        for path in sidecars:
+            path.unlink()
+
     def lacks(self, ranges: Ranges) -> list[Range]:
         """The part of these ranges that cannot be read."""
         return without(ranges, merged((start, start + len(data)) for start, data in self.read(ranges)))
@@ -96,23 +128,49 @@ class Replica:
 class DiskContents:
     """A ``Source``: storage disks. Raises Refused if a path has none of this cluster."""
 
-    def __init__(self, paths: Iterable[Path], cluster: str) -> None:
+    def __init__(self, paths: Iterable[Path], cluster: str, identify: Identify) -> None:
         self.faults: list[str] = []
+        self._identify = identify
         self._folders = [folder for path in paths for folder in _data_folders(path, cluster)]
 
     def read(self, chunk: int, ranges: Ranges) -> Parts:
-        for folder in self._folders:
+        for replica in self._replicas_of(chunk):
             found = []
-            for start, data in Replica(folder, chunk).read(ranges) if ranges else ():
+            for start, data in replica.read(ranges) if ranges else ():
                 found.append((start, start + len(data)))
                 yield start, data
             ranges = without(ranges, merged(found))
+
+    def _replicas_of(self, chunk: int) -> list[Replica]:
+        """Those that may have its contents. None if they disagree, and no digest decides."""
+        identity, agreeing = self._identify(chunk), dict[Replica, Digest]()
+        for folder in self._folders if identity else ():
+            assert identity is not None
+            if (found := (replica := Replica(folder, chunk)).digest(identity.digest)) is None:
+                continue
+            if differ(identity.digest, found):
+                self.faults.append(
+                    f"{folder} has other contents under the id of chunk {chunk:016x}, which are not used"
+                )
+            else:
+                agreeing[replica] = found
+        if any(differ(*pair) for pair in combinations(agreeing.values(), 2)):
+            self.faults.append(
+                f"the disks have different contents for chunk {chunk:016x}: to get each version, export with one "
+                "storage server's folder at a time"
+            )
+            return []
+        return list(agreeing)
 
 
 def _data_folders(path: Path, cluster: str) -> list[Path]:
     """A data folder, or those in the folder of a cluster, a storage node or a disk."""
     places = (path, *(each for depth in ("*", "*/*") for each in sorted(path.glob(depth))))
-    found = [place for place in places if os.path.isdir(place / "chunks" / "00")]
+    found = [
+        place
+        for place in places
+        if os.path.isdir(place / "chunks" / "00") and REPLACED not in place.relative_to(path).parts
+    ]
     if not found:
         raise Refused(
             Code.NOT_FOUND, f"there is no data of a storage server in {path}, or you may not read it"

@@ -1,4 +1,4 @@
-"""Reads bytes of chunks from the running chunkservers, from any replica, and verifies them (I5)."""
+"""Reads bytes of chunks from the running chunkservers, from any replica, and verifies them (I5, I20)."""
 
 import asyncio
 import time
@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.publiclinks.filereader import verified
+from cloudverge_offsite.comparing import reply_differs
 from cloudverge_offsite.needs import Need
 from cloudverge_offsite.ranges import Range, Ranges, merged, windows
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, Unavailable
@@ -82,6 +83,8 @@ class ClusterReader:
         ticket = self._desk.read_one(need.space, need.chunk, (place.server,), time.time())
         reply, body = await self._links.read(place, Read(ticket, need.chunk, first, length), READ_WITHIN_S)
         data = verified(replace(reply, unused=()), body, first, length)  # the gaps may have been cleaned
+        if reply_differs(need.identity.digest, reply, len(body)):
+            raise ChunkFault(Code.CONFLICT, "this copy has other contents")
         if not all(reply.has_all(start, end) for start, end in window):
             raise ChunkFault(Code.MOVED, "these bytes were cleaned")
         return [data[start - first : end - first] for start, end in window]

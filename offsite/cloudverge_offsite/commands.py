@@ -17,11 +17,12 @@ from cloudverge_client.words.pendingwork import count_in_words, size_in_words
 from cloudverge_client.words.units import parse_size
 from cloudverge_embedded.accesskeys import CredentialsFile, Endpoint, Region
 from cloudverge_embedded.atomicfile import write_atomically
+from cloudverge_embedded.backup import samebucket
 from cloudverge_embedded.backup.commands import existing_cluster
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.folder import Folder, chosen_folder
 from cloudverge_embedded.operatorclient import ClusterFolder
-from cloudverge_offsite import checking, keeping
+from cloudverge_offsite import checking, keeping, wrongbackups
 from cloudverge_offsite.backingup import back_up, writing
 from cloudverge_offsite.catalog import Catalog
 from cloudverge_offsite.choosing import Asking, check_outside, set_target
@@ -34,7 +35,7 @@ from cloudverge_offsite.flags import (
     vault_at,
     when,
 )
-from cloudverge_offsite.formats import Head
+from cloudverge_offsite.formats import HEADS, Head
 from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.record import State, opened
 from cloudverge_offsite.targets import open_target
@@ -106,6 +107,8 @@ def set_(
         f"every day, a complete backup goes to {address.location} (kept: {keeping.in_words(new.keep)})"
     )
     typer.echo("cv offsite run makes one now")
+    if samebucket.backups_share_a_bucket(cluster):
+        say(samebucket.WARNING)
     if is_same_disk:
         say(
             f"warning: {address.location} is on the same disk as the cluster's files, and is lost with them. If it "
@@ -206,6 +209,7 @@ def list_(
             "is_complete": head.is_complete,
             "content_bytes": head.content_bytes,
             "sent_bytes": head.sent_bytes,
+            "has_wrong_contents": bool(head.wrong_objects),
         }
         for head in heads
     ]
@@ -217,7 +221,7 @@ def list_(
             "LOCAL TIME": when,
             "CONTENTS": lambda head: size_in_words(head.content_bytes),
             "SENT": lambda head: size_in_words(head.sent_bytes),
-            "": lambda head: "complete" if head.is_complete else f"lacks {size_in_words(head.lacking_bytes)}",
+            "": _condition,
         }
         show(
             heads,
@@ -230,6 +234,12 @@ def list_(
         raise ChunkFault(
             Code.DAMAGED, f"{count_in_words(len(faults), 'backup')} cannot be read: run cv offsite check"
         )
+
+
+def _condition(head: Head) -> str:
+    if head.wrong_objects:
+        return "has wrong contents: see cv offsite check"
+    return "complete" if head.is_complete else f"lacks {size_in_words(head.lacking_bytes)}"
 
 
 def _say_state(cluster: Folder) -> None:
@@ -279,11 +289,30 @@ def check(
         trouble = f"a check has found damage in {len(harmed)} of {count_in_words(found.backups, 'backup')}"
         _tell_cluster(cluster, vault.location, trouble)
         raise ChunkFault(Code.DAMAGED, f"{trouble}: cv offsite run sends again what the cluster still has")
-    if not found.backups:
-        raise Refused(Code.NOT_FOUND, f"{vault.location} has no backup yet: cv offsite run makes one")
+    _check_whole(vault.location, found.heads)
     read = "all objects" if everything else f"{count_in_words(found.read, 'object')}; --all reads every one"
     result = "nothing is lost" if found.faults else "no damage found"
     typer.echo(f"{result} in {count_in_words(found.backups, 'backup')}: the check has read {read}")
+
+
+def _check_whole(location: str, heads: list[Head]) -> None:
+    """Raise unless there are backups, none has wrong contents, and the newest one is complete."""
+    if not heads:
+        raise Refused(Code.NOT_FOUND, f"{location} has no backup yet: cv offsite run makes one")
+    if wrong := [head for head in heads if head.wrong_objects]:
+        say_some([wrongbackups.in_words(head) for head in wrong])
+        newest = "cv offsite run makes a right one" if heads[-1].wrong_objects else "the newest one is right"
+        raise ChunkFault(
+            Code.DAMAGED,
+            f"wrong contents are in {len(wrong)} of {count_in_words(len(heads), 'backup')}; {newest}. To give a "
+            f"backup up, delete the file with its name in {location}/{HEADS}",
+        )
+    if not heads[-1].is_complete:
+        raise ChunkFault(
+            Code.DAMAGED,
+            f"no object is damaged, but the newest backup, {heads[-1].name}, {_condition(heads[-1])}: start the "
+            "storage servers that are away (cv nodes), and run cv offsite run",
+        )
 
 
 def _tell_cluster(cluster: Folder, location: str, trouble: str) -> None:
@@ -306,7 +335,7 @@ def prune(folder: ClusterFolder = None) -> None:
 
     async def delete() -> list[Head]:
         async with writing(cluster, config) as writer:
-            await writer.check()
+            await writer.leave_mark()
             return await writer.prune(config.keep, spare_contents=True)
 
     typer.echo(f"{count_in_words(len(asyncio.run(delete())), 'old backup')} deleted")

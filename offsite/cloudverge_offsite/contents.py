@@ -7,8 +7,11 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from typing import Final, Protocol, TypeVar
 
+from cloudverge_offsite import wrongbackups
 from cloudverge_offsite.catalog import Catalog
-from cloudverge_offsite.formats import Head, cover
+from cloudverge_offsite.comparing import parts_of
+from cloudverge_offsite.formats import Head, Piece, cover
+from cloudverge_offsite.identities import Identify
 from cloudverge_offsite.ranges import Ranges, without
 from cloudverge_offsite.vault import Damaged, Vault
 
@@ -36,10 +39,17 @@ class Source(Protocol):
 class BackupContents:
     """A ``Source``. If an object is lost, another backup may have the same bytes in another one."""
 
-    def __init__(self, vault: Vault, head: Head) -> None:
-        self._vault, self._head, self._catalog = vault, head, Catalog()
+    def __init__(self, vault: Vault, head: Head, identify: Identify) -> None:
+        self._vault, self._head, self._identify, self._catalog = vault, head, identify, Catalog()
         self._has_others, self._lock = False, threading.Lock()
         self.faults: list[str] = []
+        self._heads = vault.heads()[0]
+        if not wrongbackups.are_examined(self._heads):
+            until = [each for each in self._heads if each.name <= head.name]
+            self._heads[: len(until)] = wrongbackups.find_wrong(vault, until, {}) if until[1:] else until
+        head = next((each for each in self._heads if each.name == head.name), head)
+        self._wrong = frozenset(head.wrong_objects)
+        self.faults += [wrongbackups.in_words(head)] if self._wrong else []
         try:
             self._catalog.add(vault.index(head))
         except Damaged as fault:
@@ -51,32 +61,41 @@ class BackupContents:
 
     def read(self, chunk: int, ranges: Ranges) -> Parts:
         while ranges:
-            pieces, lacking = cover(ranges, self._catalog.pieces(chunk))
+            pieces, lacking = cover(ranges, self._pieces(chunk))
             if lacking and self._load_others():
                 continue
             if not pieces:
                 return
             for piece in pieces:
                 try:
-                    data = memoryview(self._vault.get(piece.name))
+                    data = self._vault.get(piece.name)
                 except Damaged as fault:
                     self._catalog.note_read(piece.name, is_good=False)
                     self.faults.append(fault.message)
                     continue
-                for start, end in piece.ranges:
-                    yield start, data[: end - start]
-                    data = data[end - start :]
+                yield from parts_of(piece.ranges, data)
                 ranges = without(ranges, piece.ranges)
+
+    def _pieces(self, chunk: int) -> list[Piece]:
+        identity, pieces = self._identify(chunk), self._catalog.pieces(chunk)
+        return [
+            each
+            for each in pieces
+            if each.name not in self._wrong and (identity is None or identity.admits(each))
+        ]
 
     def _load_others(self) -> bool:
         """Returns False if they were known before this call."""
         if self._has_others:
             return False
         with self._lock:
-            for head in [] if self._has_others else self._vault.heads()[0]:
-                if head.cluster == self._head.cluster:
+            heads = [] if self._has_others else self._heads
+            for head in (
+                heads if wrongbackups.are_examined(heads) else wrongbackups.find_wrong(self._vault, heads, {})
+            ):
+                if head.cluster == self._head.cluster and head.name != self._head.name:
                     with suppress(Damaged):
-                        self._catalog.add(self._vault.index(head))
+                        self._catalog.add(wrongbackups.right_pieces(self._vault, head))
             self._has_others = True
         return True
 

@@ -1,14 +1,19 @@
 """Writes the contents of a backup to the disks of a stopped cluster, and then tells its restored database of them.
 
 Replicas that are there already are verified and kept, so an interrupted restore continues. One that lacks bytes gets
-them, and loses none that it has: a newer state of the database may need those.
+them, and loses none that it has: a newer state of the database may need those. One with other contents under the
+same id moves to a folder of its own.
 
 If the contents do not fit on the disks, those that a bucket of the cluster still has are verified, and left there.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+import secrets
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from itertools import chain
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import asyncpg
@@ -22,12 +27,14 @@ from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_embedded.backup.make import connected
 from cloudverge_embedded.folder import Folder, lacks_disk
 from cloudverge_embedded.settings import Settings, chunkserver_names
-from cloudverge_offsite.bucketcontents import BucketContents, Held
-from cloudverge_offsite.chunkfiles import Replica, write_replicas
+from cloudverge_offsite.bucketcontents import BucketContents, Held, Sources
+from cloudverge_offsite.chunkfiles import REPLACED, Replica, write_replicas
+from cloudverge_offsite.comparing import Image, proves
 from cloudverge_offsite.contents import Parts, Source, in_threads
 from cloudverge_offsite.needs import Need, Needs
 from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.ranges import Range, common, size_of, without
+from cloudverge_protocol.digests import differ
 from cloudverge_protocol.errors import Code, NoRoom
 from cloudverge_protocol.ids import CHUNK_BYTES
 from cloudverge_wire.clusterid import raised
@@ -130,10 +137,26 @@ def choose(
 
 
 class Filling:
-    """``lacking``: the bytes that neither the source nor the disks had, by chunk."""
+    """``lacking``: the bytes that neither the backup, the buckets nor the disks had, by chunk.
 
-    def __init__(self, folder: Folder, settings: Settings, needs: Needs, source: Source) -> None:
-        self._settings, self._needs, self._source = settings, needs, source
+    ``replaced``: the folders with the replicas that had other contents. ``before_replacing`` is called before the first
+    one moves, because the old database must not be used afterwards.
+    """
+
+    def __init__(
+        self,
+        folder: Folder,
+        settings: Settings,
+        needs: Needs,
+        backup: Source,
+        buckets: BucketContents | None,
+        before_replacing: Callable[[], None],
+    ) -> None:
+        self._settings, self._needs, self._backup, self._buckets = settings, needs, backup, buckets
+        self._source = Sources([backup, buckets]) if buckets else backup
+        self._before_replacing, self._replacing = before_replacing, threading.Lock()
+        self._began = f"{time.strftime('%Y-%m-%d_%H%M%S')}-{secrets.token_hex(2)}"
+        self.replaced: set[Path] = set()
         self._stack, self._stores = ExitStack(), list[Store]()
         self._placed: list[tuple[int, int]] = []
         self._held: dict[int, Held] = {}  # the chunks that stay in a bucket
@@ -150,12 +173,12 @@ class Filling:
         """Unlock the data folders."""
         self._stack.close()
 
-    def write(self, progress: Progress, buckets: BucketContents | None = None) -> None:
+    def write(self, progress: Progress) -> None:
         """Write all copies if they fit, else one of each chunk. Raises NoRoom before it writes anything."""
         free = {
             room.disk: Capacity(0).free_bytes(room, 0) for room in (each.disk.room() for each in self._stores)
         }
-        if buckets and not self._fits(len(self._stores), free):
+        if (buckets := self._buckets) and not self._fits(len(self._stores), free):
             self._leave_in(buckets, progress)
         size = sum(size_of(need.ranges) for need in self._needs if need.chunk not in self._held)
         most = next((most for most in (len(self._stores), 1) if self._fits(most, free)), 0)
@@ -178,7 +201,7 @@ class Filling:
 
     def _leave_in(self, buckets: BucketContents, progress: Progress) -> None:
         def find(need: Need) -> tuple[Need, Held | None]:
-            return need, buckets.find(need.chunk, need.length, need.ranges)
+            return need, buckets.find(need.chunk, need.length, need.ranges, self._backup)
 
         progress.begin("verifying the contents in buckets", sum(size_of(need.ranges) for need in self._needs))
         for need, held in in_threads(find, self._needs):
@@ -198,8 +221,25 @@ class Filling:
     def _replicas(self, need: Need, stores: Sequence[int]) -> dict[int, Replica]:
         return {at: Replica(self._stores[at].home.folder, need.chunk) for at in stores}
 
+    def _move_others_away(self, need: Need, stores: list[int]) -> None:
+        expected, in_backup = need.identity.digest, None
+        for at, replica in self._replicas(need, stores).items():
+            found = replica.digest(expected)
+            if found is None or proves(expected, found, need.ranges):
+                continue
+            if not differ(expected, found):
+                in_backup = in_backup or Image(self._backup.read(need.chunk, need.ranges))
+                if not in_backup.contradicts(replica.read(need.ranges)):
+                    continue
+            with self._replacing:
+                if not self.replaced:
+                    self._before_replacing()
+                self.replaced.add(place := self._stores[at].home.folder / REPLACED / self._began)
+            replica.move_to(place)
+
     def _restore(self, planned: tuple[Need, list[int]]) -> tuple[Need, list[int], list[Range]]:
         need, stores = planned
+        self._move_others_away(need, stores)
         replicas = self._replicas(need, stores)
         lacks = {at: replica.lacks(need.ranges) for at, replica in replicas.items()}
         todo = [

@@ -20,6 +20,7 @@ from cloudverge_offsite.vault import Damaged, RecoveryKey, Vault
 from cloudverge_protocol.errors import ChunkFault, Code, Denied, Refused
 
 SHOWN: Final = 50
+FUTURE_S: Final = 24 * 3600.0
 _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
 
 KeyFile = Annotated[
@@ -70,24 +71,34 @@ def vault_at(folder: Folder, address: Address, key_file: Path | None) -> Vault:
 
 def chosen_head(vault: Vault, at: str) -> Head:
     """The backup that the user means. Unless it is named, it must be complete."""
-    names = vault.names()
+    heads, faults = vault.heads()
+    names = [head.name for head in heads]
+    names += [
+        name for name in faults if name == at or name > max(names[-1:], default="")
+    ]  # it may be the newest
     if at and at not in names:
         until_s = parse_past(at, time.time())
         last = head_name(until_s + 86_399 if _DATE.fullmatch(at.strip()) else until_s)
         names = [name for name in names if name <= last]
+        names += sorted(name for name in faults if max(names[-1:], default="") < name <= last)
     if not names:
         until = f" until {at}" if at else ""
         raise Refused(Code.NOT_FOUND, f"{vault.location} has no backup{until}: see cv offsite list")
     name = at if at in names else names[-1]
-    try:
-        head = vault.head(name)
-    except Damaged as fault:
-        raise unusable(name, fault) from None
+    if name in faults:
+        raise unusable(name, faults[name])
+    head = next(head for head in heads if head.name == name)
     if not head.is_complete and name != at:
         raise Refused(
             Code.INVALID,
             f"the backup of {when(head)} is incomplete. Use it with --at {name}, or choose another one from "
             "cv offsite list",
+        )
+    if not at and not head.number and head.taken_at_s > time.time() + FUTURE_S and len(names) > 1:
+        raise Refused(
+            Code.INVALID,
+            f"the last backup is dated {when(head)}, in the future, so it may not be the newest one: choose one from "
+            "cv offsite list with --at, or correct this machine's date",
         )
     return head
 

@@ -8,6 +8,7 @@ from hashlib import sha256
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from cloudverge_offsite.ranges import Range, Ranges, common, merged, size_of, without
 
@@ -41,15 +42,25 @@ class Stored(msgspec.Struct, frozen=True):
     size: int
 
 
-class Piece(Stored, frozen=True):
-    """An object with these ranges of a chunk, one after the other."""
+class Piece(Stored, frozen=True, omit_defaults=True):
+    """An object with these ranges of a chunk, one after the other.
+
+    ``born_us`` and ``fingerprint``: those of the chunk (``identities``) whose bytes it was last known to have.
+    """
 
     chunk: int
     ranges: tuple[Range, ...]
+    born_us: int = 0
+    fingerprint: str = ""
 
 
-class Head(msgspec.Struct, frozen=True):
-    """One backup. ``lacking_bytes``: contents that could not be read when it was made."""
+class Head(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One backup. ``lacking_bytes``: contents that could not be read when it was made.
+
+    ``number`` rises with each backup in a target; it is 0 in those of earlier releases. ``clock_s``, ``counted_s``: see
+    ``keeping``. ``wrong_backups``: by the name of an older backup, the objects that have other bytes than its files.
+    ``wrong_objects`` is never stored: it is what later heads say so about this one.
+    """
 
     format: int
     name: str
@@ -62,23 +73,43 @@ class Head(msgspec.Struct, frozen=True):
     sent_bytes: int
     lacking_bytes: int
     proof: str = ""
+    number: int = 0
+    clock_s: float = 0.0
+    counted_s: float = 0.0
+    wrong_backups: dict[str, tuple[str, ...]] = {}
+    wrong_objects: tuple[str, ...] = ()
 
     @property
     def is_complete(self) -> bool:
         """Whether it has all contents."""
-        return not self.lacking_bytes
+        return not self.lacking_bytes and not self.wrong_objects
 
 
 class Writer(msgspec.Struct, frozen=True):
-    """The cluster that may change a target. A restored copy of it has another history."""
+    """The cluster that may change a target. A restored copy of it has another history.
+
+    ``mark``: a plain copy of the cluster, or its older state, has the same history, but does not know this.
+    """
 
     cluster: str
     history: str
     proof: str = ""
+    mark: str = ""
+
+    def is_same(self, other: "Writer") -> bool:
+        """Whether both name one history of one cluster."""
+        return (self.cluster, self.history) == (other.cluster, other.history)
+
+
+def in_order(heads: Iterable[Head]) -> list[Head]:
+    """The oldest first, whatever their dates are, each with what the others have found wrong in it."""
+    ordered = sorted(heads, key=lambda head: (head.number, head.name))
+    wrong = {name: objects for head in ordered for name, objects in head.wrong_backups.items()}
+    return [replace(head, wrong_objects=wrong.get(head.name, head.wrong_objects)) for head in ordered]
 
 
 def head_name(at_s: float) -> str:
-    """The name of a backup of this time. Names sort by time."""
+    """The name of a backup of this time."""
     return time.strftime("%Y-%m-%dT%H%M%SZ", time.gmtime(at_s))
 
 

@@ -2,11 +2,15 @@
 
 ``last=3`` keeps the three newest. ``daily=7`` keeps the newest of each of the last seven days that have one, and so
 on. Time without backups does not count, so a cluster that was off for a year loses none.
+
+A wrong date would begin a new day, week and month, and push out the oldest backups. So each backup also has a *counted*
+time, which follows the cluster's own clock across a leap of the date. A backup stays if either time keeps it.
 """
 
 import re
 import time
 from collections.abc import Mapping, Sequence
+from itertools import product
 from typing import Final
 
 from cloudverge_offsite.formats import Head
@@ -14,6 +18,8 @@ from cloudverge_protocol.errors import Code, Refused
 
 DEFAULT: Final = {"last": 3, "daily": 7, "weekly": 4, "monthly": 12, "yearly": 0}
 _PERIODS: Final = {"daily": "%F", "weekly": "%G-%V", "monthly": "%Y-%m", "yearly": "%Y"}
+DAY_S: Final = 24 * 3600.0
+OFF_AT_MOST_S: Final = 3 * DAY_S  # a longer time without the cluster's clock may be a leap
 _RULE: Final = re.compile(rf"({'|'.join(DEFAULT)})\s*=\s*([0-9]{{1,5}})")
 
 
@@ -33,20 +39,30 @@ def in_words(rules: Mapping[str, int]) -> str:
     return ",".join(f"{name}={count}" for name, count in rules.items() if count) or "last=1"
 
 
+def counted_time(last: Head | None, taken_at_s: float, clock_s: float) -> float:
+    """The counted time of the backup after ``last``. ``clock_s``: the cluster's clock, which never leaps."""
+    if last is None or not last.clock_s:
+        return taken_at_s
+    by_date_s, elapsed_s = taken_at_s - last.taken_at_s, max(0.0, clock_s - last.clock_s)
+    counted_s = last.counted_s + (by_date_s if 0 <= by_date_s <= elapsed_s + OFF_AT_MOST_S else elapsed_s)
+    return taken_at_s if abs(counted_s - taken_at_s) < DAY_S else counted_s
+
+
 def expired(heads: Sequence[Head], rules: Mapping[str, int]) -> list[Head]:
     """The backups to delete. An incomplete one never takes the place of a complete one."""
-    newest_first = sorted(heads, key=lambda head: -head.taken_at_s)
+    newest_first = sorted(heads, key=lambda head: (-head.number, -head.taken_at_s))
     kept = set[str]()
     for candidates in (newest_first, [head for head in newest_first if head.is_complete]):
         kept.update(head.name for head in candidates[:1])
-        for rule, count in rules.items():
+        for (rule, count), is_counted in product(rules.items(), (False, True)):
             periods: dict[str, str] = {}
             for head in candidates:
-                periods.setdefault(_period_of(head, rule), head.name)
+                periods.setdefault(_period_of(head, rule, is_counted=is_counted), head.name)
             kept.update(list(periods.values())[:count])
     return [head for head in heads if head.name not in kept]
 
 
-def _period_of(head: Head, rule: str) -> str:
+def _period_of(head: Head, rule: str, *, is_counted: bool) -> str:
     """For ``last``, each backup counts, also two of one second."""
-    return head.name if rule == "last" else time.strftime(_PERIODS[rule], time.localtime(head.taken_at_s))
+    at_s = head.counted_s if is_counted and head.clock_s else head.taken_at_s
+    return head.name if rule == "last" else time.strftime(_PERIODS[rule], time.localtime(at_s))

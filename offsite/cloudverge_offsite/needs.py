@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from cloudverge_metaserver.chunks.durability import ChunkState
 from cloudverge_metaserver.database.rows import unpack_extents
+from cloudverge_offsite.identities import Identities, Identity
 from cloudverge_offsite.ranges import Range, merged, whole_pages
 from cloudverge_offsite.tables import NULL, Dump, bytes_in, scratch_database
 from cloudverge_protocol.ids import ChunkId, Epoch, SpaceId
@@ -34,6 +35,7 @@ class Need(NamedTuple):
     length: int
     copies: int
     ranges: list[Range]
+    identity: Identity
 
 
 class Needs:
@@ -41,6 +43,7 @@ class Needs:
 
     def __init__(self, dump: Dump) -> None:
         self._database = database = scratch_database(_SCHEMA)
+        self.identities = Identities(dump)
         for table, fields in dump.rows(_COLUMNS):
             if table != "meta.chunks":
                 extents = unpack_extents(bytes_in(fields[0]))
@@ -59,8 +62,10 @@ class Needs:
 
     def __iter__(self) -> Iterator[Need]:
         for chunk, rows in groupby(self._database.execute(_ALL), lambda row: row[:5]):
-            yield Need._make((*chunk, whole_pages(merged(row[5:] for row in rows))))
+            ranges = whole_pages(merged(row[5:] for row in rows))
+            yield Need._make((*chunk, ranges, self.identities.get(chunk[0])))
 
     def close(self) -> None:
         """Free its disk space."""
         self._database.close()
+        self.identities.close()

@@ -6,13 +6,17 @@ from contextlib import asynccontextmanager
 from typing import Any, Final, NamedTuple
 
 import asyncpg
+from msgspec.structs import replace
 
 from cloudverge_auth.keys import SigningKey
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_embedded.backup.make import connected
+from cloudverge_embedded.backup.samebucket import NOTE_SAME_BUCKET
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.secretfiles import read_dsn
 from cloudverge_metaserver.chunks.rows import chunk_places
+from cloudverge_metaserver.database import witnesses
+from cloudverge_metaserver.database.witnesses import Witness
 from cloudverge_offsite.formats import Writer
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import ChunkId, SpaceId
@@ -27,7 +31,8 @@ LOCK_WITHIN_S: Final = 3  # PostgreSQL may still have to end the connection of a
 _SET: Final = """
     insert into meta.offsite as o (target, history, is_same_disk, complete_at) values ($1, $2, $3, to_timestamp($4))
     on conflict (one) do update set target = $1, history = $2, is_same_disk = $3, complete_at = to_timestamp($4),
-        trouble = '', running_at = null, set_at = case when o.target = $1 then o.set_at else now() end
+        trouble = case when (o.target, o.history) = ($1, $2) then o.trouble else '' end,
+        running_at = null, set_at = case when o.target = $1 then o.set_at else now() end
 """
 _STATE: Final = """
     select o.history <> c.history, o.trouble, coalesce(o.running_at > now() - interval '1 min', false),
@@ -74,7 +79,7 @@ class Record:
         try:
             async with self._turn, asyncio.timeout(ANSWER_WITHIN_S):
                 yield self._connection
-        except asyncpg.UndefinedTableError:
+        except (asyncpg.UndefinedTableError, asyncpg.UndefinedColumnError):
             raise Unavailable(
                 Code.UNAVAILABLE,
                 "the running servers are older than this command: run cv down --force, then cv up",
@@ -102,6 +107,28 @@ class Record:
     async def writer(self) -> Writer:
         """This cluster, as a target knows it."""
         return Writer(*(await self._rows("select cluster, history from public.cluster"))[0])
+
+    async def marked_writer(self) -> Writer:
+        """The same with a new mark, for the target."""
+        async with self._asking() as connection:
+            mark = await witnesses.new_mark(connection, Witness.TARGET)
+        return replace(await self.writer(), mark=mark)
+
+    async def check_mark(self, mark: str) -> None:
+        """Raise Refused if this mark of the target, or another witness, shows a later state of the cluster."""
+        async with self._asking() as connection:
+            await witnesses.examine_mark(connection, Witness.TARGET, mark)
+            problem = await witnesses.rollback_problem(connection)
+        if problem:
+            raise Refused(Code.BUSY, f"{problem}. Then run cv offsite set --take-over")
+
+    async def clock_s(self) -> float:
+        """The cluster's clock, which does not follow leaps of the date."""
+        return float((await self._rows("select extract(epoch from now())"))[0][0])
+
+    async def note_same_bucket(self, is_same: bool) -> None:
+        """Whether the target is in a bucket that has contents, too."""
+        await self._rows(NOTE_SAME_BUCKET, is_same)
 
     async def state(self) -> State | None:
         """None: no target is set."""

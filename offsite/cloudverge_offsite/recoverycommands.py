@@ -33,6 +33,7 @@ from cloudverge_offsite.flags import (
     vault_at,
 )
 from cloudverge_offsite.formats import Head
+from cloudverge_offsite.identities import Identify, Identities
 from cloudverge_offsite.namespace import files_with
 from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.reapplying import Reapplying
@@ -126,12 +127,16 @@ def restore_backup(
     vault = vault_at(cluster, address, key_file)
     head = chosen_head(vault, at)
     again = shlex.join([address.location, "--at", head.name, *(["--no-contents"] if no_contents else [])])
-    with _metadata(vault, head) as backup, closing(BackupContents(vault, head)) as contents:
+    with (
+        _metadata(vault, head) as backup,
+        _identified(backup) as identify,
+        closing(BackupContents(vault, head, identify)) as contents,
+    ):
         _say_former_disks(cluster, load_info(backup).disks, disks or ())
         complete_at_s = head.taken_at_s if head.is_complete else None
         restore = Restore(None if no_contents else contents, disks or (), again, complete_at_s)
         old = replace(backup, vault, restore.run)
-        say_some(contents.faults)
+        say_some([*contents.faults, *map(_replaced_in_words, restore.replaced)])
         say(
             "off-site backups are paused: if this cluster replaces the old one, run cv offsite set --take-over"
         )
@@ -144,6 +149,13 @@ def restore_backup(
                 "backup lacks the contents. An older backup may have them: see cv offsite list and cv export",
             )
         commands.report_restore(cluster, backup, old)
+
+
+def _replaced_in_words(folder: Path) -> str:
+    return (
+        f"the disks had other contents under ids of this backup, which are now in {folder}. They belong to the "
+        "replaced database: cv export --chunks reads them with a backup of it. Delete them when you do not need them"
+    )
 
 
 def _replace(
@@ -200,7 +212,6 @@ def export(
                 cluster, address_for(cluster, saved, endpoint, region, credentials_file), key_file
             )
             backup = stack.enter_context(_metadata(vault, head := chosen_head(vault, at)))
-            source = stack.enter_context(closing(BackupContents(vault, head)))
         else:
             _refuse_options(saved, at=at, key_file=key_file, endpoint=endpoint)
             load_info(backup := Path(saved).expanduser().absolute())
@@ -208,20 +219,24 @@ def export(
                 raise Refused(
                     Code.INVALID, f"{saved} has no file contents: name the storage disks with --chunks DISK"
                 )
-        info = load_info(backup)
+        info, identify = load_info(backup), stack.enter_context(_identified(backup))
         if from_disks := bool(chunks or buckets) or not _is_offsite(saved):
-            source = _own_storage(backup, info.cluster, chunks or (), buckets or ())
+            source = _own_storage(backup, info.cluster, chunks or (), buckets or (), identify)
+        else:
+            source = stack.enter_context(closing(BackupContents(vault, head, identify)))
         selection = exporting.Selection(space, os.fsencode(path), os.fsencode(snapshot))
         with Progress() as progress:
             done = exporting.export(Dump(backup / DUMP), source, selection, to, progress)
     _report(done, source, to, info.taken_at_s, from_disks=from_disks)
 
 
-def _own_storage(backup: Path, cluster: str, chunks: Sequence[Path], buckets: Sequence[Path]) -> Source:
+def _own_storage(
+    backup: Path, cluster: str, chunks: Sequence[Path], buckets: Sequence[Path], identify: Identify
+) -> Source:
     """The disks, then the buckets that the backup, a cluster's folder among the disks, or the user names."""
     disks = [each.expanduser() for each in chunks]
     files = [*bucket_files(backup, *disks), *(each.expanduser() for each in buckets)]
-    return Sources([DiskContents(disks, cluster), BucketContents(files, cluster)])
+    return Sources([DiskContents(disks, cluster, identify), BucketContents(files, cluster, identify)])
 
 
 def _report(
@@ -252,6 +267,12 @@ def _refuse_options(saved: str, **options: object) -> None:
         if value:
             flag = name.replace("_", "-")
             raise Refused(Code.INVALID, f"--{flag} is for off-site backups, and cv backup has made {saved}")
+
+
+@contextmanager
+def _identified(backup: Path) -> Iterator[Identify]:
+    with closing(Identities(Dump(backup / DUMP))) as identities:
+        yield identities.get
 
 
 @contextmanager

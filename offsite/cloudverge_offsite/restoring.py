@@ -1,7 +1,8 @@
 """Returns a stopped cluster, or an empty folder, to an off-site backup.
 
 The contents come first, and the database last. So until the last step, an existing cluster can start as it was, and a
-new one refuses to start: no client ever sees a name without its contents.
+new one refuses to start: no client ever sees a name without its contents. An existing one refuses, too, once a replica
+with other contents has made way.
 """
 
 import asyncio
@@ -18,7 +19,7 @@ from cloudverge_embedded.backup.restore import restore_database, settled
 from cloudverge_embedded.disks import attach_disk
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.settings import Wish
-from cloudverge_offsite.bucketcontents import BucketContents, Sources, bucket_files
+from cloudverge_offsite.bucketcontents import BucketContents, bucket_files
 from cloudverge_offsite.contents import Source
 from cloudverge_offsite.filling import Filling
 from cloudverge_offsite.needs import Needs
@@ -32,7 +33,7 @@ class Restore:
     """``again``: the arguments with which the user continues it. ``source``: None restores no contents.
 
     ``complete_at_s``: the time of the backup, if it is complete.
-    ``lacking``: the bytes that could not be restored, by chunk.
+    ``lacking``: the bytes that could not be restored, by chunk. ``replaced``: see ``Filling``.
     """
 
     def __init__(
@@ -41,13 +42,15 @@ class Restore:
         self._source, self._disks, self._again = source, disks, again
         self._complete_at_s = complete_at_s
         self.lacking: dict[int, list[Range]] = {}
+        self.replaced: list[Path] = []
 
     def run(
         self, folder: Folder, backup: Path, wish: Wish, adjust: Callable[[str], None] = lambda dsn: None
     ) -> Path | None:
         """Like ``restore_database``, for the metadata backup that was unpacked from the target."""
+        note_unfinished = partial(write_atomically, folder.unfinished_restore, os.fsencode(self._again))
         if not folder.settings_file.exists() or folder.unfinished_restore.exists():
-            write_atomically(folder.unfinished_restore, os.fsencode(self._again))
+            note_unfinished()
         restore_files(folder, backup)
         for disk in self._disks:
             attach_disk(folder, disk.expanduser().absolute())
@@ -55,17 +58,13 @@ class Restore:
         if self._source is None:
             return restore_database(folder, backup, wish, partial(self._adjust_all, None, adjust))
         files = bucket_files(folder.root)
-        buckets = BucketContents(files, settings.cluster) if files else None
-        source = Sources([self._source, buckets]) if buckets else self._source
-        with (
-            Progress() as progress,
-            closing(Needs(Dump(backup / DUMP))) as needs,
-            closing(Filling(folder, settings, needs, source)) as filling,
-        ):
-            filling.write(progress, buckets)
-            self.lacking = filling.lacking
-            progress.begin("restoring the database")
-            return restore_database(folder, backup, wish, partial(self._adjust_all, filling, adjust))
+        with Progress() as progress, closing(Needs(Dump(backup / DUMP))) as needs:
+            buckets = BucketContents(files, settings.cluster, needs.identities.get) if files else None
+            with closing(Filling(folder, settings, needs, self._source, buckets, note_unfinished)) as filling:
+                filling.write(progress)
+                self.lacking, self.replaced = filling.lacking, sorted(filling.replaced)
+                progress.begin("restoring the database")
+                return restore_database(folder, backup, wish, partial(self._adjust_all, filling, adjust))
 
     def _adjust_all(self, filling: Filling | None, then: Callable[[str], None], dsn: str) -> None:
         asyncio.run(self._adjust(dsn, filling))

@@ -121,7 +121,7 @@ class Vault:
     # --- backups ---
 
     def names(self) -> list[str]:
-        """The names of all backups, the oldest first."""
+        """The names of all backups, by date. Only ``heads`` knows their true order."""
         return sorted(
             name for name, _ in self.target.list(formats.HEADS) if formats.HEAD_NAME.fullmatch(name)
         )
@@ -141,7 +141,7 @@ class Vault:
                 heads.append(self.head(name))
             except Damaged as fault:
                 faults[name] = fault
-        return heads, faults
+        return formats.in_order(heads), faults
 
     def put_head(self, head: Head) -> None:
         """Make a backup exist, after all its objects are durable."""
@@ -180,6 +180,10 @@ class Vault:
         self._put_record(formats.WRITER, writer)
         self.target.put(formats.NOTE, formats.NOTE_TEXT)
         self.target.flush()
+
+    def renew_writer(self, writer: Writer) -> None:
+        """Store a new mark of the same cluster."""
+        self._put_record(formats.WRITER, writer)
 
     def _record(self, path: str, kind: type[T]) -> T:
         encrypted = self.target.get(path)

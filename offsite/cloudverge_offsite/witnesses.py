@@ -116,7 +116,13 @@ class Search:
         except _FAULTS as error:
             self.faults.append(f"the newer off-site backups cannot be listed: {error}")
             return
-        yield from (head.name for head in reversed(heads) if head.taken_at_s > self._info.taken_at_s)
+        own = [at for at, head in enumerate(heads) if head.taken_at_s == self._info.taken_at_s]
+        newer = (
+            heads[own[0] + 1 :]
+            if own
+            else [head for head in heads if head.taken_at_s > self._info.taken_at_s]
+        )
+        yield from (head.name for head in reversed(newer))
 
     def _sent(self, name: str, source: str) -> Rights:
         assert self._vault is not None

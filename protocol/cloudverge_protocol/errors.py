@@ -68,6 +68,7 @@ class Code(enum.IntEnum):
     UNAVAILABLE = 82  # the server runs, but something that it needs does not: try again
     INTERNAL = 83
     NOT_HOME = 84  # nothing was done; the message is HOST:PORT of the metaserver that serves this space
+    OLDER_STATE = 85  # the database lacks a mark that it has given to the caller; the operator must decide
 
 
 # How auth begins the refusals after which a sign-in can go on. They have no codes of their own, because released

@@ -6,6 +6,7 @@ lacks changes. The metaserver writes *marks* into the database, and servers keep
 """
 
 import os
+import re
 import threading
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,6 +18,7 @@ import structlog
 _log = structlog.get_logger("cloudverge.wire")
 
 HISTORIES_MAX: Final = 100
+_TEXT: Final = re.compile(r"(\w{1,64})\.(\w{1,64})\.([0-9]{1,18})", re.ASCII)
 
 
 @dataclass(frozen=True)
@@ -26,6 +28,15 @@ class Mark:
     history: str
     run: str
     number: int
+
+    def __str__(self) -> str:
+        return f"{self.history}.{self.run}.{self.number}"
+
+    @classmethod
+    def parse(cls, text: str) -> "Mark | None":
+        """The reverse of ``str``; None for any other text."""
+        found = _TEXT.fullmatch(text)
+        return cls(found[1], found[2], int(found[3])) if found else None
 
 
 @dataclass(frozen=True)

@@ -1,10 +1,12 @@
-"""The objects of one cluster in a bucket: ``chunks/HEX`` for each chunk, and ``owner``.
+"""The objects of one cluster in a bucket: ``chunks/HEX`` for each chunk, ``owner`` and ``mark``.
 
 ``owner`` contains the history of the database that may change the objects. A restored copy of the cluster has another
 history, so it only reads, until ``cv bucket adopt``. From then on, the first cluster only reads.
 
 ``owner`` also shows that this is the right place. Without it, a missing object proves nothing: the store may have
 started without its disks.
+
+An older copy of all files of the cluster has the same history. The metaserver recognizes that case by ``mark``.
 """
 
 import hmac
@@ -13,14 +15,18 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from cloudverge_chunkserver.blockchecks import Span
+from cloudverge_chunkserver.digesting import Digesting
 from cloudverge_chunkserver.gateway import cipher
 from cloudverge_chunkserver.gateway.objectformat import Blocks, StoredChunk, TooShort, associated_data
 from cloudverge_chunkserver.gateway.s3 import PAGE, Store
+from cloudverge_chunkserver.sidecar import Range
 from cloudverge_protocol.bucketfile import BucketFile
 from cloudverge_protocol.errors import Code, Denied, Unavailable
 from cloudverge_protocol.ids import ChunkId
+from cloudverge_protocol.messages import Digest
 
 OWNER: Final = "owner"
+MARK: Final = "mark"
 CHUNKS: Final = "chunks"
 PIECE_BYTES: Final = 4 * 1024 * 1024  # of one request, when a whole object is read
 _NAME: Final = re.compile("[0-7][0-9a-f]{15}")
@@ -44,13 +50,28 @@ class Bucket:
 
     async def find_owner(self) -> str | None:
         """The history in ``owner``; None: there is no such object; "": our key does not open it."""
-        got = await self.store.get(OWNER, 0, cipher.SEGMENT_BYTES)
+        return await self._text(OWNER)
+
+    async def _text(self, name: str) -> str | None:
+        got = await self.store.get(name, 0, cipher.SEGMENT_BYTES)
         if got is None:
             return None
         size = cipher.plain_size(len(got.data))
-        stream = cipher.stream_of(self.access.key, associated_data(self.access, OWNER), got.data, size)
-        history, forged = stream.decrypt(got.data, 0, 0, size) if stream else (b"", [])
-        return "" if forged else history.decode()
+        stream = cipher.stream_of(self.access.key, associated_data(self.access, name), got.data, size)
+        text, forged = stream.decrypt(got.data, 0, 0, size) if stream else (b"", [])
+        return "" if forged else text.decode()
+
+    async def _put_text(self, name: str, text: str) -> None:
+        stored = cipher.encrypt(self.access.key, associated_data(self.access, name), text.encode())
+        await self.store.put(name, memoryview(stored))
+
+    async def mark(self) -> str:
+        """What the owner has noted before its last changes; "": nothing that our key opens."""
+        return await self._text(MARK) or ""
+
+    async def set_mark(self, mark: str) -> None:
+        """Only the owner may call this."""
+        await self._put_text(MARK, mark)
 
     async def owner(self) -> str:
         """The history of the database that may change the objects."""
@@ -65,8 +86,7 @@ class Bucket:
 
     async def set_owner(self, history: str) -> None:
         """From now on, only the database with this history may change the objects."""
-        stored = cipher.encrypt(self.access.key, associated_data(self.access, OWNER), history.encode())
-        await self.store.put(OWNER, memoryview(stored))
+        await self._put_text(OWNER, history)
 
     async def check_owner(self, history: str) -> None:
         """Raise Denied unless the database with this history may change the objects."""
@@ -102,6 +122,13 @@ class Bucket:
         for at in range(start, end, PIECE_BYTES):
             span = Span(at, min(PIECE_BYTES, end - at))
             yield span, (await self.read(stored, [span]))[0]
+
+    async def digest(self, stored: StoredChunk, length: int, unused: tuple[Range, ...]) -> Digest:
+        """See ``Digesting``."""
+        digesting = Digesting(stored.table.header.space, stored.view, length, unused)
+        for span in digesting.spans:
+            digesting.add(span, (await self.read(stored, [span]))[0].data)
+        return digesting.finish()
 
     async def listing(self, after: ChunkId) -> list[tuple[ChunkId, int]]:
         """The next chunks and the sizes of their objects; none at the end. Other objects are not ours."""

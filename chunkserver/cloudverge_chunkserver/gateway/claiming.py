@@ -6,7 +6,7 @@ The bucket's file comes on stdin. A refusal is the last line on stderr.
     same   try the store, which must have this cluster's objects already
     own    become the owner, if there is none
     adopt  become the owner
-    leave  delete ``owner``; refused unless it is ours and no chunk is left
+    leave  delete ``owner`` and ``mark``; refused unless it is ours and no chunk is left
 """
 
 import asyncio
@@ -16,7 +16,7 @@ import sys
 from contextlib import suppress
 from typing import Final
 
-from cloudverge_chunkserver.gateway.bucket import CHUNKS, OWNER, Bucket
+from cloudverge_chunkserver.gateway.bucket import CHUNKS, MARK, OWNER, Bucket
 from cloudverge_chunkserver.gateway.s3 import Got, Store, open_store
 from cloudverge_protocol.bucketfile import parse_bucket_file
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
@@ -54,6 +54,7 @@ async def claim(bucket: Bucket, step: str, history: str) -> None:
     if step == "leave":
         if owner != history or await bucket.store.list(CHUNKS):
             raise Refused(Code.BUSY, f"{access.location} is still in use")
+        await bucket.store.delete(MARK)
         await bucket.store.delete(OWNER)
     elif step == "adopt" or (step == "own" and owner is None):
         await bucket.set_owner(history)

@@ -25,12 +25,15 @@ from cloudverge_protocol.ids import OBJECTS_AT_ONCE, ChunkId, Epoch
 from cloudverge_protocol.messages import (
     BucketList,
     BucketListed,
+    BucketMark,
+    BucketMarked,
     Empty,
     FrameType,
     Message,
     Read,
     ReadReply,
     ReplicaDelete,
+    ReplicaDigest,
     ReplicaFetch,
     ReplicaStat,
     ReplicaState,
@@ -64,7 +67,9 @@ class GatewayService:
             FrameType.REPLICA_VERIFY: self._verify,
             FrameType.REPLICA_FETCH: self._upload,
             FrameType.REPLICA_DELETE: self._delete,
+            FrameType.REPLICA_DIGEST: self._digest,
             FrameType.BUCKET_LIST: self._list,
+            FrameType.BUCKET_MARK: self._mark,
             FrameType.EPOCHS: lambda message: raise_floors(rights, message),
         }
 
@@ -167,6 +172,26 @@ class GatewayService:
         if not bad:
             self._forget(message.chunk)
         return ReplicaVerified(stored.table.length, tuple(bad)), ()
+
+    async def _digest(self, message: ReplicaDigest) -> Answer:
+        self._rights.control(message.ticket, message.chunk)
+        bucket = self._bucket()
+        try:
+            stored = await bucket.head(message.chunk)
+        except SidecarDamaged:
+            stored = None
+        if stored is None:
+            raise no_chunk()
+        return await bucket.digest(stored, message.length, message.unused), ()
+
+    async def _mark(self, message: BucketMark) -> Answer:
+        self._rights.control(message.ticket, ChunkId(0))
+        bucket = self._bucket()
+        found = await bucket.mark()
+        if message.new and found == message.expected:
+            await bucket.check_owner(self._history())
+            await bucket.set_mark(message.new)
+        return BucketMarked(found), ()
 
     async def _upload(self, message: ReplicaFetch) -> Answer:
         self._rights.control(message.ticket, message.chunk)

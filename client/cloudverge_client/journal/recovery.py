@@ -183,7 +183,7 @@ class CatchUp:
         Changes by this mount and changes of attributes look the same. They can lead to needless conflict copies. After
         a restore of the servers, or a loss of own entries, all files may have changed.
         """
-        if self._rights.seq_now >= since + RESTORE_JUMP or self._has_lost_entries:
+        if not since <= self._rights.seq_now < since + RESTORE_JUMP or self._has_lost_entries:
             since = -1
         others.since = since
         self.note_committed(others)

@@ -32,7 +32,7 @@ from cloudverge_client.servers.lease import RETRY_S, Lease, boottime, holder_liv
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.servers.tlserrors import Untrusted
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
-from cloudverge_protocol.ids import EntryNumber, Epoch, Incarnation, Seq, SessionId, SpaceId
+from cloudverge_protocol.ids import ID_MAX, EntryNumber, Epoch, Incarnation, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages import Ids, SessionOpen, SessionRef, SessionRenewed, SessionReply
 
 START_WAIT_S: Final = 30.0  # for servers that are starting
@@ -69,6 +69,8 @@ class Session:
         self._callbacks: list[Callable[[], None]] = []
         self._on_seq: list[Callable[[int], None]] = []
         self._seq_now = 0
+        self._on_mark: Callable[[str], None] | None = None
+        self._marked_seq = -1  # the seq that the last mark covers
         self._ids = IdSupply(self._ask_ids)
         self._doubted = trio.Event()
         self._claims: Callable[[bool], tuple[int, int]] = _nothing
@@ -153,6 +155,10 @@ class Session:
         """Call this before each renewal for the claimed part of a shared quota, in bytes and inodes; True: more."""
         self._claims = claims
 
+    def on_mark(self, callback: Callable[[str], None]) -> None:
+        """Call this with a mark of the servers' database, whenever the space has changed since the last one."""
+        self._on_mark = callback
+
     def on_seq(self, callback: Callable[[int], None]) -> None:
         """Call this with each new seq of the space."""
         self._on_seq.append(callback)
@@ -228,7 +234,7 @@ class Session:
             except BaseException:
                 self._resumed = resumed
                 raise
-            self._reply = reply
+            self._reply, self._marked_seq = reply, -1
             self._told(asked_at, reply)
             self._restart_use(reply.used_bytes, reply.used_inodes, reply.seq)
             self._ids.begin(reply.first_id, reply.ids)
@@ -244,6 +250,9 @@ class Session:
 
     async def close(self) -> None:
         """Give the lease back. All changes must have been sent."""
+        if self._on_mark is not None and max(self._seq_now, self._used_seq) > self._marked_seq:
+            async with self._asking:
+                await self._ask_servers(wants=False)  # for a mark that covers the last changes
         await self._meta.close_session(self.ref())
 
     # --- keeping it alive --------------------------------------------------------------------------------
@@ -305,19 +314,27 @@ class Session:
                 await self._ask(wants=True)
 
     async def _ask(self, *, wants: bool) -> None:
+        seq = await self._ask_servers(wants=wants)
+        for callback in self._on_seq:
+            callback(seq)
+
+    async def _ask_servers(self, *, wants: bool) -> int:
         self._asked += 1
         asked_at = self._clock()
         claims = self._claims(wants)
         self._limit_promise(*claims)
         ref = self.ref()
         known = self.used_bytes, self.used_inodes
-        request = SessionRef(ref.session, ref.incarnation, ref.lease_epoch, *claims, *known)
+        marked_seq = ID_MAX if self._on_mark is None else self._marked_seq
+        request = SessionRef(ref.session, ref.incarnation, ref.lease_epoch, *claims, *known, marked_seq)
         renewed = await self._meta.renew(request)
         self._told(asked_at, renewed)
         self.note_use(renewed.used_bytes, renewed.used_inodes, renewed.seq)
         self._note_free(renewed.free_bytes, renewed.used_bytes)
-        for callback in self._on_seq:
-            callback(renewed.seq)
+        if renewed.mark and self._on_mark is not None:
+            self._marked_seq = renewed.seq
+            self._on_mark(renewed.mark)
+        return renewed.seq
 
     async def _lost(self, error: CloudVergeError) -> None:
         if not self.trouble:

@@ -4,7 +4,7 @@ Reading order:
 
 - opening: entering, openspace, startup, vfs;
 - opening without the servers: lastsession, offlinenotes, offlinestart;
-- its folder on the local disk: cachefolder, copiedfolder, unsent;
+- its folder on the local disk: cachefolder, copiedfolder, seenmark, unsent;
 - while it runs: stalls, memory, pastrequests (requests about earlier states), ondevice (pins and limits);
 - after the user has lost access: revoked, salvage, lastcopies.
 """

@@ -32,7 +32,7 @@ class Loss(NamedTuple):
 
 async def enter(target: Target, auth: AuthClient, last: LastSession | None) -> Entry:
     """With ``last``, an auth server that cannot be reached is no error. Raises CloudVergeError."""
-    earlier = None if last is None else _continued(target, auth, last)
+    earlier = None if last is None else continued(target, auth, last)
     if earlier is None:
         cluster = locate(target).cluster or (await patiently(auth.keys)).cluster
         identity = make_identity(target, cluster, auth)
@@ -50,7 +50,7 @@ async def enter(target: Target, auth: AuthClient, last: LastSession | None) -> E
 
 async def loss_of(target: Target, auth: AuthClient, last: LastSession) -> Loss | None:
     """After ``enter`` was refused: whether that is about the space of ``last``, and not just about its name."""
-    earlier = _continued(target, auth, last)
+    earlier = continued(target, auth, last)
     try:
         if earlier is not None:
             await briefly(earlier.identity.ticket)
@@ -69,7 +69,7 @@ async def _entry(target: Target, identity: TicketKeeper, ticket: Ticket) -> Entr
     return Entry(identity, ticket, home, name, tuple(map(name_of, names)))
 
 
-def _continued(target: Target, auth: AuthClient, last: LastSession) -> Entry | None:
+def continued(target: Target, auth: AuthClient, last: LastSession) -> Entry | None:
     """None after a sign-out, and if the folder of a cluster holds another one now."""
     if locate(target).cluster not in ("", last.cluster):
         return None

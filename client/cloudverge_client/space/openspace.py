@@ -37,6 +37,7 @@ from cloudverge_client.space.offlinenotes import OfflineNotes
 from cloudverge_client.space.ondevice import OnDevice
 from cloudverge_client.space.revoked import Eviction
 from cloudverge_client.space.salvage import save_files, try_salvage
+from cloudverge_client.space.seenmark import SeenMark
 from cloudverge_client.space.stalls import Stalls
 from cloudverge_client.space.startup import OwnerPolicy, Sharing, Vfs, open_vfs
 from cloudverge_client.space.unsent import has_unsent, note_all_sent
@@ -143,7 +144,7 @@ class OpenSpace:
         self._ticket = ticket  # the last one: it also tells where the metaserver is
         self._locate = locate
         self._use = use
-        self._lineage = Lineage(folder.path)
+        self._lineage, self._mark = Lineage(folder.path), SeenMark(folder.path)
         self._offline = OfflineNotes(folder.path, use.names)
         self._is_taken = False  # a copy of the folder has continued its session
         self._is_serving = False
@@ -228,14 +229,16 @@ class OpenSpace:
         """With an expired sign-in, the servers count as away until ``cv login``."""
         try:
             return await self.identity.ticket()
-        except SignedOut as error:
+        except Denied as error:
+            await self._mark.check_servers(self.endpoints)
             if self._use.outlasts_sign_in and isinstance(error, Expired):
                 raise Unavailable(Code.UNREACHABLE, error.message) from None
             raise
 
     async def _hello(self) -> Hello:
         self._ticket = ticket = await self._ask_ticket()
-        return Hello(PROTOCOL_VERSION, ticket.ticket, self.identity.cluster, "", software(self._use.program))
+        cluster, program = self.identity.cluster, software(self._use.program)
+        return Hello(PROTOCOL_VERSION, ticket.ticket, cluster, "", program, mark=self._mark.text)
 
     def _distrusted(self) -> None:
         self.identity.renew()
@@ -291,6 +294,7 @@ class OpenSpace:
             self.meta, request, entitled=self._is_entitled, contact=contact, vet=self._vet
         )
         session.on_revoked(self.eviction.lost)
+        session.on_mark(self._mark.note)
         spare_ids = await self._open_session(session)
         if spare_ids is None:
             nursery.start_soon(self.keep, "session", session.run)

@@ -69,6 +69,11 @@ def disk_warning(status: Status) -> list[str]:
     """What the loss of one disk would take, and what to do about it: two lines, or none."""
     backup = status.get("backup") or {}
     is_same_disk = backup.get("is_same_disk")
+    if backup.get("is_same_bucket"):
+        return [
+            "the backup is in the same bucket as the only copy of older files",
+            "run cv offsite set for another store",
+        ]
     if not status.get("is_on_one_disk"):
         moved = ["the backup is on a disk of the cluster", "run cv offsite set DIR for another place"]
         return moved if is_same_disk else []

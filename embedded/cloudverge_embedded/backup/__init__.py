@@ -1,6 +1,6 @@
 """Backups of a cluster's metadata, and their restore.
 
 Reading order: ``folders`` (backups on disk); ``make``; ``daily`` (when the supervisor makes one); ``dumps``;
-``restore``; ``upgrade`` (to a newer PostgreSQL);
+``restore``; ``upgrade`` (to a newer PostgreSQL); ``samebucket`` (a warning about the off-site target);
 ``commands`` (``cv backup``, ``cv backups``, ``cv restore-backup``, ``cv new-history``, ``cv upgrade-database``).
 """

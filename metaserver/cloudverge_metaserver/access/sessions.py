@@ -14,6 +14,7 @@ from cloudverge_metaserver.access.opensession import IDS_AT_OPEN, NO_LEASE, READ
 from cloudverge_metaserver.access.quotas import Told, alone_of, attribute_use, promise, tell
 from cloudverge_metaserver.access.subtree import check_root
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.devicemarks import DeviceMarks
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
 from cloudverge_protocol.ids import UserId
@@ -47,8 +48,10 @@ _QUOTA: Final = """
 class Sessions:
     """The handlers of all requests about sessions."""
 
-    def __init__(self, database: Database, lease_s: float, replicas: int) -> None:
-        self._database, self._lease_s = database, lease_s
+    def __init__(
+        self, database: Database, lease_s: float, replicas: int, marks: DeviceMarks | None = None
+    ) -> None:
+        self._database, self._lease_s, self._marks = database, lease_s, marks
         self._minute, self._given = 0, Counter[tuple[int, ...]]()
         self.open = SessionOpener(database, lease_s, replicas, self._spare_ids).open
 
@@ -93,7 +96,13 @@ class Sessions:
             told.promised_bytes,
             told.promised_inodes,
             attribute_bytes,
+            await self._mark(identity, row["seq"], message),
         )
+
+    async def _mark(self, identity: Identity, seq: int, message: SessionRef) -> str:
+        if self._marks is None or seq <= message.marked_seq:
+            return ""
+        return await self._marks.covering(identity.space, seq)
 
     async def _promise(self, sharer: UserId, identity: Identity, message: SessionRef) -> Told:
         async with self._database.sharing(sharer), self._database.transaction() as connection:

@@ -143,6 +143,9 @@ class BackupOut(pydantic.BaseModel):
     is_failing: bool = pydantic.Field(description="the last run has failed or died")
     is_running: bool
     is_same_disk: bool = pydantic.Field(description="the target is on a disk of the cluster")
+    is_same_bucket: bool = pydantic.Field(
+        False, description="the target is in a bucket that has contents, too"
+    )
     sent_bytes: int = pydantic.Field(description="by the last run")
     wanted_bytes: int = pydantic.Field(description="what the last run has to send in all")
 
@@ -152,6 +155,7 @@ class ProtectionOut(pydantic.BaseModel):
 
     backup: BackupOut
     is_on_one_disk: bool | None = pydantic.Field(description="all chunkservers share one; null: not known")
+    problems: list[str] = pydantic.Field([], description="others that the operator must attend to, in words")
 
 
 class ServersOut(ProtectionOut):
@@ -223,6 +227,7 @@ class CheckBody(pydantic.BaseModel):
     """How to check the metadata. ``repair``: correct wrong numbers."""
 
     repair: bool = False
+    read_data: bool = pydantic.Field(False, description="also read every copy on disks and in buckets")
 
 
 class FindingOut(pydantic.BaseModel):
@@ -235,6 +240,14 @@ class FindingOut(pydantic.BaseModel):
     corrected: bool
 
 
+class ReadingOut(pydantic.BaseModel):
+    """How much of all copies a check has read."""
+
+    wanted_bytes: int
+    read_bytes: int
+    bucket_bytes: int = pydantic.Field(description="the part of read_bytes that was in buckets")
+
+
 class CheckOut(pydantic.BaseModel):
     """The state of a check."""
 
@@ -244,6 +257,8 @@ class CheckOut(pydantic.BaseModel):
     trouble: str = pydantic.Field(description="why the check ended early")
     findings: list[FindingOut]
     unreadable_files: int = 0
+    reading: ReadingOut | None = pydantic.Field(None, description="null: it reads no contents")
+    rollback: str = pydantic.Field("", description="the problem, if the cluster was rolled back or copied")
 
 
 class PlacesOut(pydantic.BaseModel):

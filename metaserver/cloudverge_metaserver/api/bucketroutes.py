@@ -8,6 +8,7 @@ from fastapi import APIRouter, Path
 from cloudverge_metaserver.api.bodies import Bytes64, RemoveBody
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.chunks.buckets import Bucket, State, all_buckets
+from cloudverge_metaserver.database.witnesses import rollback_problem
 from cloudverge_metaserver.upkeep.bucketchanges import BucketChanges
 from cloudverge_protocol.bucketfile import NAME_PATTERN
 from cloudverge_wire.openapi import problems
@@ -41,6 +42,9 @@ class BucketOut(pydantic.BaseModel):
     is_draining: bool
     objects: int
     stored_bytes: int
+    rollback: str = pydantic.Field(
+        "", description="why it is only read, if the cluster was rolled back or copied"
+    )
 
 
 class BucketsOut(pydantic.BaseModel):
@@ -57,7 +61,7 @@ class NeededOut(BucketOut):
     damaged: int = pydantic.Field(description="those of them whose object is missing or damaged")
 
 
-def _shown(bucket: Bucket) -> BucketOut:
+def _shown(bucket: Bucket, rollback: str = "") -> BucketOut:
     refusal = bucket.refusal if bucket.state == "up" else ""
     return BucketOut(
         name=bucket.name,
@@ -71,6 +75,7 @@ def _shown(bucket: Bucket) -> BucketOut:
         is_draining=bucket.draining,
         objects=bucket.objects,
         stored_bytes=bucket.stored_bytes,
+        rollback=rollback,
     )
 
 
@@ -82,7 +87,9 @@ def add_bucket_routes(router: APIRouter, cluster: Cluster) -> None:
     async def buckets() -> BucketsOut:
         """The buckets, and their state."""
         found = await all_buckets(cluster.database, cluster.servers)
-        return BucketsOut(history=cluster.ids.history, buckets=[_shown(each) for each in found])
+        async with cluster.database.connection() as connection:
+            rollback = await rollback_problem(connection)
+        return BucketsOut(history=cluster.ids.history, buckets=[_shown(each, rollback) for each in found])
 
     @router.get(BUCKETS + "/{name}", responses=problems(404))
     async def bucket(name: Name) -> NeededOut:

@@ -13,6 +13,7 @@ from cloudverge_metaserver.api.bodies import (
     FindingOut,
     LeftOut,
     MountOut,
+    ReadingOut,
     RemoveBody,
     RepairsOut,
 )
@@ -50,6 +51,7 @@ async def active_mounts(database: Database) -> list[MountOut]:
 
 
 def _shown(progress: Progress) -> CheckOut:
+    reading = progress.reading
     return CheckOut(
         is_running=progress.is_running,
         spaces=progress.spaces,
@@ -57,6 +59,14 @@ def _shown(progress: Progress) -> CheckOut:
         trouble=progress.trouble,
         findings=[FindingOut(**finding._asdict()) for finding in progress.findings],
         unreadable_files=progress.unreadable_files,
+        reading=None
+        if reading is None
+        else ReadingOut(
+            wanted_bytes=reading.wanted_bytes,
+            read_bytes=reading.read_bytes,
+            bucket_bytes=reading.bucket_bytes,
+        ),
+        rollback=progress.rollback,
     )
 
 
@@ -150,7 +160,7 @@ def _add_check(router: APIRouter, cluster: Cluster) -> None:
     @router.post(CHECK)
     async def check(body: CheckBody) -> CheckOut:
         """Start to check the metadata of all spaces, unless a check is running."""
-        return _shown(cluster.consistency.start(repairs=body.repair))
+        return _shown(cluster.consistency.start(repairs=body.repair, reads_data=body.read_data))
 
     @router.get(CHECK, responses=problems(404))
     async def checked() -> CheckOut:

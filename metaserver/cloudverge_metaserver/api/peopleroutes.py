@@ -13,9 +13,11 @@ from cloudverge_metaserver.api.bodies import Bytes64, PlacesOut, ServersOut, Sta
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.audit.reader import LIMIT_MAX, Asked, AuditLog, LogOut
 from cloudverge_metaserver.chunks.servers import ServerRow
+from cloudverge_metaserver.database.witnesses import rollback_problem
 from cloudverge_metaserver.namespace.finding import TIME_MAX_S, Finding, ListedOut, SizesOut
 from cloudverge_metaserver.namespace.paths import PathOut, Paths
 from cloudverge_metaserver.upkeep.backups import complete_backups, is_on_one_disk
+from cloudverge_metaserver.upkeep.comparing import differing_problem
 from cloudverge_metaserver.upkeep.filehealth import FileHealth, HealthOut
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
@@ -81,8 +83,12 @@ def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
 
 async def _protection(cluster: Cluster, rows: list[ServerRow]) -> dict[str, object]:
     backup = await complete_backups(cluster.database)
+    async with cluster.database.connection() as connection:
+        problems = [await rollback_problem(connection)]
+    problems.append(await differing_problem(cluster.database))
     return {
         "backup": asdict(backup),
+        "problems": [problem for problem in problems if problem],
         "is_on_one_disk": is_on_one_disk([row for row in rows if not row.bucket]),
     }
 

@@ -23,6 +23,7 @@ from cloudverge_metaserver.access.admission import (
 )
 from cloudverge_metaserver.access.tickets import TicketDesk, life_left_s
 from cloudverge_metaserver.chunks.buckets import explain_full_disks
+from cloudverge_metaserver.chunks.chunkids import ChunkIds, below_step
 from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES, Placement, ServerState, place_chunk
 from cloudverge_metaserver.chunks.rangetickets import RangeTickets
 from cloudverge_metaserver.chunks.rows import chunk_places
@@ -68,8 +69,8 @@ _HELD: Final = """
 """
 _ALLOCATE: Final = """
     with made as (
-        insert into meta.chunks (space, session, incarnation, pinned_by, limit_bytes, wanted_replicas, epoch)
-        values ($1, $2, $3, $3, $4, $5, $6) returning chunk
+        insert into meta.chunks (chunk, space, session, incarnation, pinned_by, limit_bytes, wanted_replicas, epoch)
+        values (nextval('meta.chunk_ids') - $8, $1, $2, $3, $3, $4, $5, $6) returning chunk
     ), placed as (
         insert into meta.replicas (chunk, server, position)
         select made.chunk, k.server, k.position from made, unnest($7::bigint[]) with ordinality k(server, position)
@@ -147,7 +148,7 @@ class Chunks:
 
     def __init__(self, database: Database, servers: Servers, desk: TicketDesk) -> None:
         self._database, self._servers, self._desk = database, servers, desk
-        self._ranges = RangeTickets(database, desk)
+        self._ranges, self._ids = RangeTickets(database, desk), ChunkIds(database)
         self.free_space: Callable[[], bool] = lambda: False  # begins with it; returns whether it is under way
 
     async def allocate(self, identity: Identity, message: ChunkAllocate) -> ChunkGrants:
@@ -156,6 +157,7 @@ class Chunks:
         if not 0 < message.count <= ALLOCATE_MAX:
             raise ProtocolFault(Code.BAD_REQUEST, f"a request may ask for 1 to {ALLOCATE_MAX} chunks")
         grants: list[ChunkGrant] = []
+        await self._ids.prepare()
         async with self._database.on_space(identity.space, sharer_of(identity)) as connection:
             admitted = await admit(
                 connection, identity, message.session, message.incarnation, message.lease_epoch
@@ -233,6 +235,7 @@ class Chunks:
                 admitted.replicas,
                 FIRST_EPOCH,
                 servers,
+                below_step(),
             )
         )
         places = tuple(s.place for s in placement.servers)

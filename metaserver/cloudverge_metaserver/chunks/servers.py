@@ -23,6 +23,7 @@ from cloudverge_metaserver.access.freespace import BUCKET_HAS_ROOM, Room, shares
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
+from cloudverge_metaserver.database.witnesses import HAS_WITNESS
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused
 from cloudverge_protocol.ids import ServerId
 from cloudverge_protocol.receipts import KEY_BYTES, heartbeat_is_genuine
@@ -85,11 +86,12 @@ _BEAT: Final = """
     where server = $1 and removed_at is null and set_config('synchronous_commit', 'off', true) = 'off'
     returning server
 """
-_SNAPSHOT: Final = """
+_SNAPSHOT: Final = f"""
     select s.server, s.uuid, s.host, s.frame_port, s.http_url, s.rack, s.free_bytes, s.capacity_bytes, s.chunks,
         s."full", s.draining, s.open_bytes, s.disk, s.disk_free_bytes, s.stored_bytes, s.folder,
         s.bucket, s.bucket_owner, s.bucket_trouble,
-        s.bucket is not null and s.bucket_owner = (select history from public.cluster) as owns_bucket,
+        s.bucket is not null and s.bucket_owner = (select history from public.cluster)
+            and not {HAS_WITNESS} as owns_bucket,
         extract(epoch from clock_timestamp() - s.last_seen)::float8 as unheard_s,
         o.chunks as open_chunks, o.promised
     from meta.servers s cross join lateral (
@@ -97,8 +99,8 @@ _SNAPSHOT: Final = """
             coalesce(sum(c.limit_bytes) filter (where c.created_at > s.last_seen), 0)::bigint as promised
         from meta.replicas r join meta.chunks c on c.chunk = r.chunk
         where r.server + 0 = s.server and r.state = 1
-    ) o where s.removed_at is null {} order by s.server
-"""
+    ) o where s.removed_at is null {{}} order by s.server
+"""  # noqa: S608  # our own text
 _OF_ALL: Final = _SNAPSHOT.format("and s.bucket is null")
 _OF_SOME: Final = _SNAPSHOT.format("and s.server = any($1::bigint[])")
 _OF_GATEWAYS: Final = _SNAPSHOT.format("and s.bucket is not null")

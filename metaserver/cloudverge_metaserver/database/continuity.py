@@ -25,6 +25,7 @@ from cloudverge_wire.marks import Mark, MarkFile, Seen
 _log = structlog.get_logger("cloudverge.metaserver")
 
 MARK_EVERY_S: Final = 1.0
+NEW_RUN_EVERY_S: Final = 600.0  # a snapshot with this process's memory would catch up with the numbers
 CONFIRMED_AFTER_S: Final = 60.0  # by some chunkservers, if the others are away
 OLDER: Final = (
     "the database is an older copy: it lacks changes that this cluster has stored. Put the newest database back. "
@@ -72,6 +73,8 @@ class Continuity:
         self._database, self._file, self._stop, self._accept = database, file, stop, accept
         self._of_others = 0  # grows with each mark of another metaserver
         self.mark = Mark(history, secrets.token_hex(16), 0)
+        self._run_began_s, self._writing = time.monotonic(), asyncio.Lock()
+        self._begun = self._written = 0  # the count of attempts to write a mark, and the last good one
         self._unmarked: dict[SpaceId, int] = {}  # the seq of commits that were confirmed after the mark
         self._last_chunk = 0  # at the start
         self._began_at: datetime | None = None
@@ -104,7 +107,24 @@ class Continuity:
         """Write a mark if files have changed since the last one."""
         if self._unmarked:
             await self._write_mark()
+        elif self._file is not None and self.confirmed_mark not in (None, self._file.seen.mark):
+            await self._save()
         return False
+
+    async def mark_now(self) -> Mark:
+        """A mark that covers all that is committed. Callers at the same time share one."""
+        begun = self._begun
+        async with self._writing:
+            if self._written <= begun:
+                await self._store_mark()
+        return self.mark
+
+    async def lacks(self, mark: Mark) -> bool:
+        """Whether this history has had a mark that the database does not have."""
+        if mark.run == self.mark.run and mark.number <= self.mark.number:
+            return False
+        async with self._database.connection() as connection:
+            return await self._lacks(connection, Seen(mark))
 
     async def cover_others(self) -> None:
         """For the leader, whose mark the chunkservers keep: write one if another metaserver has written one."""
@@ -149,12 +169,20 @@ class Continuity:
         return not await connection.fetchval(_HAS, seen.mark.run, seen.mark.number)
 
     async def _write_mark(self) -> None:
+        await self.mark_now()
+        await self._save()
+
+    async def _store_mark(self) -> None:
+        self._begun += 1
         covered, mark = dict(self._unmarked), replace(self.mark, number=self.mark.number + 1)
+        if time.monotonic() > self._run_began_s + NEW_RUN_EVERY_S:
+            mark = replace(mark, run=secrets.token_hex(16), number=1)
         async with self._database.connection() as connection:
             await connection.execute(_WRITE, mark.run, mark.number)
-        self.mark = mark
+        if mark.run != self.mark.run:
+            self._run_began_s = time.monotonic()
+        self.mark, self._written = mark, self._begun
         self._unmarked = {space: seq for space, seq in self._unmarked.items() if covered.get(space) != seq}
-        await self._save()
 
     async def _save(self) -> None:
         if self._file is not None and self.confirmed_mark:

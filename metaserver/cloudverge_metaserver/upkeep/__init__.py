@@ -1,10 +1,11 @@
 """Background jobs: repair, deletion, and clean-up after sessions, spaces and revoked rights.
 
 Reading order: ``jobs`` (runs the others; seals abandoned chunks); ``repairplan`` (decides, pure), ``repair`` (acts),
-``spreading``, ``damagereports``, ``inventory``, ``movedcopies``; ``deadchunks``, ``cleaning``, ``allextents``,
-``backups``; ``thinning``, ``purging``; ``orphans``, ``deletedspaces``, ``oplogpruning``, ``revokedtickets``;
-``serverremoval``, ``copycount``; ``filehealth`` (``cv doctor``), ``consistency`` (``cv fsck``).
+``spreading``, ``damagereports``, ``inventory``, ``movedcopies``, ``comparing``; ``deadchunks``, ``lostchunks``,
+``cleaning``, ``allextents``, ``backups``;
+``thinning``, ``purging``; ``orphans``, ``deletedspaces``, ``oplogpruning``, ``revokedtickets``;
+``serverremoval``, ``copycount``; ``filehealth`` (``cv doctor``), ``consistency`` and ``fullread`` (``cv fsck``).
 
 Buckets: ``bucketplan`` (decides, pure), ``bucketcalls``, ``moving``, ``returning``, ``bucketjob`` (runs these two),
-``bucketlisting``, ``bucketchanges`` (``cv bucket``).
+``bucketmarks``, ``bucketlisting``, ``bucketchanges`` (``cv bucket``).
 """

@@ -35,7 +35,7 @@ _COMPLETE: Final = """
         o.history <> c.history as is_paused,
         o.trouble <> '' or coalesce(o.running_at < now() - interval '1 min', false) as is_failing,
         coalesce(o.running_at >= now() - interval '1 min', false) as is_running,
-        o.is_same_disk, o.sent_bytes, o.wanted_bytes
+        o.is_same_disk, o.is_same_bucket, o.sent_bytes, o.wanted_bytes
     from meta.offsite o cross join public.cluster c
 """
 
@@ -52,6 +52,7 @@ class CompleteBackups:
     is_failing: bool = False
     is_running: bool = False
     is_same_disk: bool = False
+    is_same_bucket: bool = False
     sent_bytes: int = 0
     wanted_bytes: int = 0
 

@@ -10,6 +10,8 @@ from cloudverge_protocol.ids import OBJECTS_AT_ONCE, ChunkId
 from cloudverge_protocol.messages import (
     BucketList,
     BucketListed,
+    BucketMark,
+    BucketMarked,
     Empty,
     FrameType,
     Place,
@@ -54,6 +56,13 @@ class Calls:
         """Delete at most ``OBJECTS_AT_ONCE`` objects."""
         request = ReplicaDelete(self._ticket(gateway), tuple(chunks))
         await self.links.call(gateway, FrameType.REPLICA_DELETE, request, Empty, ASK_WITHIN_S)
+
+    async def mark(self, gateway: Place, expected: str, new: str) -> str:
+        """The mark in the bucket. ``new``, if given, replaces it if it is ``expected``."""
+        request = BucketMark(self._ticket(gateway), expected, new)
+        return (
+            await self.links.call(gateway, FrameType.BUCKET_MARK, request, BucketMarked, ASK_WITHIN_S)
+        ).mark
 
     async def listing(self, gateway: Place, after: ChunkId) -> dict[ChunkId, int]:
         """The sizes of the next objects."""

@@ -14,6 +14,7 @@ from cloudverge_metaserver.chunks.buckets import Bucket, all_buckets
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.bucketcalls import Calls
+from cloudverge_metaserver.upkeep.bucketmarks import BucketMarks
 from cloudverge_metaserver.upkeep.bucketplan import Pressure, pressure_on, scrub_every_s
 from cloudverge_metaserver.upkeep.moving import Moving
 from cloudverge_metaserver.upkeep.returning import Returning
@@ -54,7 +55,11 @@ class BucketJob:
 
     def __init__(self, database: Database, servers: Servers, calls: Calls, kick: Callable[[], None]) -> None:
         self._database, self._servers, self._calls, self._kick = database, servers, calls, kick
-        self._moving, self._returning = Moving(database, servers, calls), Returning(database, calls)
+        self._marks = marks = BucketMarks(database, calls)
+        self._moving, self._returning = (
+            Moving(database, servers, calls, marks),
+            Returning(database, calls, marks),
+        )
         self._rewritten_at_s = -math.inf
 
     async def run(self) -> bool:
@@ -81,18 +86,20 @@ class BucketJob:
     async def _tend(
         self, bucket: Bucket, gateways: Sequence[Place], pressure: Pressure, *, may_return: bool
     ) -> bool:
+        if bucket.is_ours:
+            await self._marks.watch(bucket.name, gateways)
         async with self._database.connection() as connection:
             await connection.execute(_SCRUB, bucket.name, scrub_every_s(bucket.objects))
         if more := await self._moving.settle(bucket, gateways):
             self._kick()
         if bucket.state == "up":
             more |= await self._moving.upload(bucket, gateways, pressure)
-        more |= await self._returning.finish(bucket, gateways[0])
+        more |= await self._returning.finish(bucket, gateways)
         if may_return and await self._returning.begin(bucket):
             self._kick()
-        return await self._delete_dead(bucket, gateways[0]) or more
+        return await self._delete_dead(bucket, gateways) or more
 
-    async def _delete_dead(self, bucket: Bucket, gateway: Place) -> bool:
+    async def _delete_dead(self, bucket: Bucket, gateways: Sequence[Place]) -> bool:
         """Objects that must stay are only forgotten. A later listing finds them again."""
         async with self._database.connection() as connection:
             chunks = [
@@ -102,7 +109,8 @@ class BucketJob:
                 return False
             kept = {row[0] for row in await connection.fetch(_KEPT, chunks)}
         if bucket.is_ours:
-            await self._calls.delete(gateway, [chunk for chunk in chunks if chunk not in kept])
+            await self._marks.before_change(bucket.name, gateways)
+            await self._calls.delete(gateways[0], [chunk for chunk in chunks if chunk not in kept])
         async with self._database.connection() as connection:
             await connection.execute(_FORGET, chunks, bucket.name)
         return True

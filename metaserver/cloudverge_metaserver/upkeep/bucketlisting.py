@@ -15,7 +15,7 @@ from cloudverge_metaserver.chunks.seal import confirms
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.bucketcalls import Calls
-from cloudverge_metaserver.upkeep.movedcopies import LOST_AFTER_S
+from cloudverge_metaserver.upkeep.lostchunks import LOST_AFTER_S
 from cloudverge_metaserver.upkeep.moving import MISSING_AGAIN_S
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ID_MAX, ChunkId

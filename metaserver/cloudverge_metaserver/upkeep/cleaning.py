@@ -31,6 +31,7 @@ import structlog
 
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_metaserver.chunks.digests import HAS_DIFFERING_COPY
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import unpack_extents
@@ -79,9 +80,11 @@ _DUE: Final = f"""
     where u.found_at < clock_timestamp() - $1::float8 * interval '1 s' and not {needed_since("u.found_at")}
         and (u.waits_for is null or u.waits_for && $3::bigint[])
         and not exists (select from meta.objects o where o.chunk = u.chunk and o.state <> 1)
+        and not {HAS_DIFFERING_COPY}
     order by u.waits_for is not null, u.found_at limit $2
 """  # noqa: S608
 _FREED: Final = "delete from meta.unused_pages where chunk = $1 and found_at <= $2"
+_RENEW_DIGEST: Final = "update meta.chunks set needs_digest = true where chunk = $1"
 _FAILED: Final = """
     update meta.unused_pages set found_at = clock_timestamp() where chunk = $1 and found_at = $2
 """
@@ -183,6 +186,8 @@ class Cleaning:
             unused = Pages(length, pages).unused()
             is_done, away = await self._clean(ChunkId(chunk), unused, waits_for)
             async with self._database.connection() as connection:
+                if is_done:
+                    await connection.execute(_RENEW_DIGEST, chunk)
                 if away:
                     await connection.execute(_WAITS, chunk, found_at, away)
                 else:

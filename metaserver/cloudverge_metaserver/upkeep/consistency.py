@@ -16,11 +16,14 @@ import asyncpg
 import structlog
 
 from cloudverge_metaserver.chunks.counts import count_chunks
-from cloudverge_metaserver.chunks.servers import Servers
+from cloudverge_metaserver.chunks.servers import ServerRow, Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection, unpack_extents
+from cloudverge_metaserver.database.witnesses import rollback_problem
 from cloudverge_metaserver.upkeep.allextents import all_extents
+from cloudverge_metaserver.upkeep.comparing import Comparing
 from cloudverge_metaserver.upkeep.filehealth import FileHealth
+from cloudverge_metaserver.upkeep.fullread import FullRead, ReadProgress, copy_in_words
 from cloudverge_metaserver.upkeep.inventory import Inventory
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import ChunkId, SpaceId
@@ -31,6 +34,7 @@ FINDINGS_MAX: Final = 1000
 EXAMPLES: Final = 5  # of each kind of fault
 SETTLED_WITHIN_S: Final = 15
 QUERY_WITHIN_S: Final = 3600.0
+DIFFERING: Final = "copies with different contents, which are kept"
 
 # The planner must be free here: these statements read whole tables.
 _PLANNER: Final = """
@@ -81,6 +85,12 @@ _CHUNKS: Final = """
     from meta.chunks where space + 0 = $1 and state <> 4
 """
 _DAMAGED: Final = "select chunk from meta.chunks where state = 3 and live_bytes > 0 order by chunk"
+_DIFFERING: Final = """
+    select d.chunk, d.server, count(*) over () as number,
+        coalesce((select bucket from meta.objects o where o.chunk = d.chunk and d.server = 0), '') as bucket
+    from meta.differing_copies d join meta.chunks c on c.chunk = d.chunk and c.state <> 4
+    order by d.chunk, d.server limit $1
+"""
 _MEND_LINKS: Final = """
     update meta.inodes i set nlink = i.nlink + k.nlink, entries = i.entries + k.entries
     from unnest($2::bigint[], $3::bigint[], $4::bigint[]) k(ino, nlink, entries)
@@ -111,7 +121,7 @@ class Finding(NamedTuple):
 
 @dataclass
 class Progress:
-    """The state of a check. ``spaces`` are still to be checked."""
+    """The state of a check. ``spaces`` are still to be checked. ``reading``: None if it reads no contents."""
 
     repairs: bool
     spaces: int = 0
@@ -120,6 +130,8 @@ class Progress:
     trouble: str = ""
     findings: list[Finding] = field(default_factory=list)
     unreadable_files: int = 0
+    reading: ReadProgress | None = None
+    rollback: str = ""
 
 
 class Consistency:
@@ -132,16 +144,19 @@ class Consistency:
         is_log_whole: CheckLog,
         servers: Servers | None = None,
         health: FileHealth | None = None,
+        comparing: Comparing | None = None,
+        full_read: FullRead | None = None,
     ) -> None:
+        self._comparing, self._full_read = comparing, full_read
         self._servers, self._health = servers, health
         self._database, self._inventory, self._is_log_whole = database, inventory, is_log_whole
         self._task: asyncio.Task[None] | None = None
         self.progress: Progress | None = None
 
-    def start(self, *, repairs: bool) -> Progress:
+    def start(self, *, repairs: bool, reads_data: bool = False) -> Progress:
         """Start a check, or return the progress of the one that is running."""
         if self.progress is None or not self.progress.is_running:
-            self.progress = Progress(repairs)
+            self.progress = Progress(repairs, reading=ReadProgress() if reads_data else None)
             self._task = asyncio.create_task(self._run(self.progress))
         return self.progress
 
@@ -153,6 +168,7 @@ class Consistency:
             for row in rows:
                 await self.check(SpaceId(row["space"]), progress)
                 progress.spaces -= 1
+            await self._check_contents(progress)
             await self._check_files([SpaceId(row["space"]) for row in rows], progress)
             await self._check_copies(progress)
         except CloudVergeError as error:
@@ -180,17 +196,36 @@ class Consistency:
             if len(progress.findings) < FINDINGS_MAX:
                 progress.findings.append(Finding(space, fault, len(examples), shown, corrected))
 
-    async def _check_files(self, spaces: list[SpaceId], progress: Progress) -> None:
-        """Count the files that cannot be read now. After a start, wait until each server has reported or is silent."""
-        if self._servers is None or self._health is None:
-            return
+    async def _known_servers(self) -> list[ServerRow]:
+        """After a start, wait until each server has reported or is silent."""
         for _ in range(SETTLED_WITHIN_S):
-            servers = await self._servers.with_gateways()
+            servers = await self._servers.with_gateways() if self._servers else []
             if all(row.is_known for row in servers):
-                break
+                return servers
             await asyncio.sleep(1)
-        else:
-            raise Unavailable(Code.UNAVAILABLE, "it is not known yet which storage servers run: try again")
+        raise Unavailable(Code.UNAVAILABLE, "it is not known yet which storage servers run: try again")
+
+    async def _check_contents(self, progress: Progress) -> None:
+        """Compare the copies that wait for it, read all of them if that is wanted, and name those that differ."""
+        await self._known_servers()
+        if self._comparing is not None:
+            await self._comparing.catch_up()
+        if self._full_read is not None and progress.reading is not None:
+            await self._full_read.run(progress.reading)
+            for fault, found in progress.reading.faults.items():
+                progress.findings.append(Finding(SpaceId(0), fault, found.number, tuple(found.examples)))
+        async with self._database.connection() as connection:
+            progress.rollback = await rollback_problem(connection)
+            rows = await connection.fetch(_DIFFERING, EXAMPLES)
+        if rows:
+            shown = tuple(copy_in_words(row["chunk"], row["server"], row["bucket"]) for row in rows)
+            progress.findings.append(Finding(SpaceId(0), DIFFERING, rows[0]["number"], shown))
+
+    async def _check_files(self, spaces: list[SpaceId], progress: Progress) -> None:
+        """Count the files that cannot be read now."""
+        if self._health is None:
+            return
+        servers = await self._known_servers()
         away = {row.state.server for row in servers if row.state.silent}
         for space in spaces:
             files = sorted(await self._health.unreadable_files(space, away))

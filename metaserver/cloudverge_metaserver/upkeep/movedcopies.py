@@ -1,12 +1,9 @@
-"""Differences between a restored database and the chunkservers.
+"""Finds copies that a restored database does not list.
 
-*Moved copies*: repair or an operator may have moved copies since the backup. If no running server has a good listed
+Repair or an operator may have moved copies since the backup. If no running server has a good listed
 copy of a chunk, all chunkservers are asked for others. A chunk that was still written at the backup is sealed there.
 The buckets are asked, too, because chunks may have moved there. An object that is found counts at once, but the
 replicas that are listed stay until it is verified.
-
-*Lost chunks*: chunks that were made after the backup are in no list, but use disk space. They are deleted a week after
-the restore. Until then, a newer backup can still be restored.
 """
 
 import time
@@ -14,10 +11,10 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 import asyncpg
-import structlog
 
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_metaserver.chunks.digests import Digests
 from cloudverge_metaserver.chunks.objects import VERIFY_AGAIN
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.seal import confirms
@@ -26,22 +23,16 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import OBJECTS_AT_ONCE, ChunkId, ServerId
 from cloudverge_protocol.messages import (
-    Empty,
     FrameType,
-    ReplicaDelete,
     ReplicaStat,
     ReplicaState,
     ReplicaStates,
 )
 
-_log = structlog.get_logger("cloudverge.metaserver")
-
 AGAIN_AFTER_S: Final = 3600.0
 FAILED_AGAIN_AFTER_S: Final = 30.0
 KNOWN_MAX: Final = 500_000
-LOST_AFTER_S: Final = 7 * 24 * 3600.0
 AT_ONCE: Final = 1000
-GAP_MAX: Final = 20  # requests without an answer: then there are no more lost chunks
 
 _SOUGHT: Final = """
     select chunk, space, coalesce(sealed_length, greatest(durable_length, committed_end)) as length,
@@ -74,9 +65,6 @@ _FOUND: Final = """
     on conflict (chunk, server) do update set state = excluded.state, changed_at = clock_timestamp()
         where r.state in (4, 5)
 """
-_LOST: Final = """
-    select first from meta.lost_chunks where since < clock_timestamp() - $1::float8 * interval '1 s' order by first
-"""
 
 
 async def _held(
@@ -98,6 +86,7 @@ class MovedCopies:
 
     def __init__(self, database: Database, servers: Servers, links: Links, desk: TicketDesk) -> None:
         self._database, self._servers, self._links, self._desk = database, servers, links, desk
+        self._digests = Digests(database, links, desk)
         self._due_s: dict[tuple[ServerId, ChunkId], float] = {}
 
     async def find(self, chunks: Collection[ChunkId]) -> set[ChunkId]:
@@ -124,6 +113,11 @@ class MovedCopies:
 
     async def _note(self, server: ServerState, bucket: str, row: asyncpg.Record, state: ReplicaState) -> bool:
         """List a complete copy; returns whether that is news."""
+        try:
+            if not await self._digests.is_same(server.place, row["chunk"], is_object=bool(bucket)):
+                return False
+        except CloudVergeError:
+            return False
         async with self._database.on_space(row["space"]) as connection:
             if bucket:
                 facts = state.length, state.epoch, state.object_bytes, state.is_cleaned
@@ -144,50 +138,3 @@ class MovedCopies:
         due_s = time.monotonic() + (AGAIN_AFTER_S if held else FAILED_AGAIN_AFTER_S)
         self._due_s.update(((server.server, row["chunk"]), due_s) for row in rows)
         return held is not None
-
-
-class LostChunks:
-    """Runs one pass at a time."""
-
-    def __init__(self, database: Database, servers: Servers, links: Links, desk: TicketDesk) -> None:
-        self._database, self._servers, self._links, self._desk = database, servers, links, desk
-
-    async def run(self) -> bool:
-        """Delete all chunks that were made between a backup and its restore."""
-        async with self._database.connection() as connection:
-            rows = await connection.fetch(_LOST, LOST_AFTER_S)
-        for row in rows:
-            if await self._delete_from(row["first"]):
-                async with self._database.connection() as connection:
-                    await connection.execute("delete from meta.lost_chunks where first = $1", row["first"])
-        return False
-
-    async def _delete_from(self, first: int) -> bool:
-        """Whether all servers have answered."""
-        gap, count, servers = 0, 0, [row.state for row in await self._servers.all()]
-        if any(server.silent for server in servers):
-            return False
-        while gap < GAP_MAX:
-            chunks = [ChunkId(number) for number in range(first, first + AT_ONCE)]
-            here = 0
-            for server in servers:
-                held = await _held(self._links, self._desk, server, chunks)
-                if held is None:
-                    return False
-                present = tuple(state.chunk for state in held.states if state.state != "ABSENT")
-                if present and not await self._delete(server, present):
-                    return False
-                here += len(present)
-            gap, count, first = 0 if here else gap + 1, count + here, first + AT_ONCE
-        _log.warning("copies of chunks that a restore has lost were deleted", copies=count)
-        return True
-
-    async def _delete(self, server: ServerState, chunks: tuple[ChunkId, ...]) -> bool:
-        ticket = self._desk.control(server.server, time.time())
-        try:
-            await self._links.call(
-                server.place, FrameType.REPLICA_DELETE, ReplicaDelete(ticket, chunks), Empty, timeout_s=60
-            )
-        except CloudVergeError:
-            return False
-        return True

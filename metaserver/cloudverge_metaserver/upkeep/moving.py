@@ -6,7 +6,8 @@
 4. In one transaction, the object becomes STORED and the replicas DOOMED.
 
 Replicas go only in step 4, straight after a complete check, and only if this database owns the bucket. Steps 3 and 4
-also serve for objects that are suspected of damage, were found after a restore, or are scrubbed.
+also serve for objects that are suspected of damage, were found after a restore, or are scrubbed. An object is
+compared with the chunk's digest before it is replaced, and before it takes the place of the replicas.
 """
 
 import asyncio
@@ -18,12 +19,14 @@ import asyncpg
 import structlog
 
 from cloudverge_metaserver.chunks.buckets import Bucket
+from cloudverge_metaserver.chunks.digests import HAS_DIFFERING_COPY, Digests
 from cloudverge_metaserver.chunks.objects import VERIFY_AGAIN, ObjectState
 from cloudverge_metaserver.chunks.seal import confirms
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.backups import needed_since
 from cloudverge_metaserver.upkeep.bucketcalls import TRANSFER_WITHIN_S, Calls, is_whole
+from cloudverge_metaserver.upkeep.bucketmarks import BucketMarks
 from cloudverge_metaserver.upkeep.bucketplan import Pressure, lacks_bytes
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.messages import FrameType, Place, ReplicaFetch, ReplicaState
@@ -41,6 +44,7 @@ DAMAGED_AGAIN_S: Final = 24 * 3600.0  # this costs a download
 # now, so that its object leaves them out.
 _CANDIDATES: Final = f"""
     select k.chunk, c.space, c.epoch, c.sealed_length, c.wanted_replicas,
+        exists (select from meta.objects o where o.chunk = c.chunk offset 0) as has_object,
         c.sealed_at < clock_timestamp() - $4::float8 * interval '1 s' as is_old, k.is_tight
     from (
         select chunk, bool_or(server = any($5::bigint[])) as is_tight
@@ -48,6 +52,7 @@ _CANDIDATES: Final = f"""
         group by chunk
     ) k left join lateral (
         select * from meta.chunks c where c.chunk = k.chunk and c.state = 2 and c.pinned_by is null
+            and not {HAS_DIFFERING_COPY}
             and c.sealed_length > 0 and (c.live_bytes > 0 or {needed_since("c.idle_since")})
             and not exists (
                 select from meta.objects o where o.chunk = c.chunk and (o.bucket <> $3 or o.state not in (1, 4))
@@ -81,13 +86,14 @@ _SENT: Final = """
         verified_at = null, due_at = clock_timestamp() + b.settle_s * interval '1 s'
     from meta.buckets b where o.chunk = $1 and b.bucket = $2
 """
-_DUE: Final = """
+_DUE: Final = f"""
     select o.chunk, o.state, o.changed_at, c.space, c.sealed_length from meta.objects o
     join meta.chunks c on c.chunk = o.chunk and c.state = 2
     where o.due_at < clock_timestamp() and o.bucket = $1 and o.state + 0 in (2, 3, 4)
         and ($2 or not exists (select from meta.replicas r where r.chunk = o.chunk and r.state <> 6))
+        and not {HAS_DIFFERING_COPY}
     order by o.due_at limit $3
-"""
+"""  # noqa: S608  # our own text
 _SET: Final = """
     update meta.objects set state = $3::smallint, changed_at = clock_timestamp(),
         due_at = clock_timestamp() + $4::float8 * interval '1 s',
@@ -105,7 +111,8 @@ _HAS_LATE_REPLICA: Final = f"""{VERIFY_AGAIN}
 _LEAVE_DISKS: Final = """
     with whole as (update meta.chunks set durable_length = sealed_length where chunk = $1)
     update meta.replicas r set state = 6, changed_at = clock_timestamp()
-    where r.chunk = $1 and r.state <> 6 and (r.server = any($2::bigint[]) or exists (
+    where r.chunk = $1 and r.state <> 6 and not exists (select from meta.differing_copies where chunk = $1)
+    and (r.server = any($2::bigint[]) or exists (
         select from meta.servers s where s.server = r.server and s.removed_at is not null
     ))
 """
@@ -114,8 +121,9 @@ _LEAVE_DISKS: Final = """
 class Moving:
     """Its place among the chunks is in memory only: a new metaserver begins with the oldest."""
 
-    def __init__(self, database: Database, servers: Servers, calls: Calls) -> None:
-        self._database, self._servers, self._calls = database, servers, calls
+    def __init__(self, database: Database, servers: Servers, calls: Calls, marks: BucketMarks) -> None:
+        self._database, self._servers, self._calls, self._marks = database, servers, calls, marks
+        self._digests = Digests(database, calls.links, calls.desk)
         self._after: dict[str, int] = {}  # by bucket, the chunk that was looked at last
         self._was_pressed = False
         self._pauses: dict[
@@ -147,6 +155,8 @@ class Moving:
         if not rows:
             return False
         self._after[bucket.name] = (chosen if len(chosen) == len(gateways) else rows)[-1]["chunk"]
+        if chosen:
+            await self._marks.before_change(bucket.name, gateways)
         await asyncio.gather(*(self._upload(bucket, *each) for each in zip(gateways, chosen, strict=False)))
         return True
 
@@ -165,6 +175,8 @@ class Moving:
             desk.control(gateway.server, now_s), chunk, space, row["epoch"], length, sources, ticket
         )
         try:
+            if row["has_object"] and not await self._digests.is_same(gateway, chunk, is_object=True):
+                return
             state = await self._calls.links.call(
                 gateway, FrameType.REPLICA_FETCH, request, ReplicaState, TRANSFER_WITHIN_S
             )
@@ -194,6 +206,8 @@ class Moving:
         may_free = bucket.is_ours and not bucket.draining
         async with self._database.connection() as connection:
             rows = await connection.fetch(_DUE, bucket.name, may_free, VERIFIED_AT_ONCE)
+        if rows and may_free:
+            await self._marks.before_change(bucket.name, gateways)
         for turn, row in enumerate(rows):
             try:
                 await self._settle(gateways[turn % len(gateways)], row, may_free=may_free)
@@ -206,6 +220,9 @@ class Moving:
     async def _settle(self, gateway: Place, row: asyncpg.Record, *, may_free: bool) -> None:
         chunk = row["chunk"]
         sources = await self._sources(chunk) if may_free else ()
+        if not await self._digests.is_same(gateway, chunk, is_object=True):
+            self._servers.copies_changed()
+            return
         if sources and await self._lacks_bytes(gateway, row, sources):
             await self._set(row, ObjectState.RETURNING)  # and is written anew, from all copies
             return

@@ -13,6 +13,7 @@ import random
 import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Final, TypeVar
 
@@ -20,6 +21,7 @@ import structlog
 
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_metaserver.chunks.digests import OBJECT, Digests
 from cloudverge_metaserver.chunks.durability import ReplicaState
 from cloudverge_metaserver.chunks.objects import GATEWAYS, NEEDS_NO_REPLICAS, VERIFY_AGAIN
 from cloudverge_metaserver.chunks.placement import ServerState
@@ -88,12 +90,13 @@ _UNWELL: Final = f"""
 """  # noqa: S608  # our own text
 _CHUNKS: Final = f"""
     select c.chunk, c.space, c.epoch, c.sealed_length, c.wanted_replicas, c.kept_bytes is not null as cleaned,
-        r.servers, r.states, array(select g.server from {GATEWAYS} where o.chunk = c.chunk) as gateways
+        r.servers, r.states, array(select g.server from {GATEWAYS} where o.chunk = c.chunk) as gateways, d.differing
     from unnest($1::bigint[]) k(chunk)
     join meta.chunks c on c.chunk = k.chunk and c.state = 2 and not {NEEDS_NO_REPLICAS}
+    cross join lateral (select array(select server from meta.differing_copies where chunk = c.chunk) as differing) d
     cross join lateral (
         select coalesce(array_agg(server), '{{}}') as servers, coalesce(array_agg(state), '{{}}') as states
-        from meta.replicas where chunk = c.chunk and state <> 6
+        from meta.replicas where chunk = c.chunk and state <> 6 and server <> all(d.differing)
     ) r
 """  # noqa: S608  # our own text
 _DAMAGED: Final = "select chunk from meta.chunks where state in (1, 3) and state = 3 limit $1"
@@ -111,6 +114,7 @@ _PUT: Final = """
 _DOOM: Final = """
     update meta.replicas set state = 6, changed_at = clock_timestamp()
     where chunk = $1 and server = any($2::bigint[])
+        and server not in (select server from meta.differing_copies where chunk = $1)
         and (select wanted_replicas from meta.chunks where chunk = $1) <= (
             select count(*) from meta.replicas r
             where r.chunk = $1 and r.server = any($3::bigint[]) and r.state in (2, 3))
@@ -138,7 +142,10 @@ class Repairer:
         self._settle_s = settle_s  # a server that was only restarted is back by then
         self._alone_with: defaultdict[ServerId, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._failures: Counter[ServerId] = Counter()  # in this pass; a time-out may be the fault of a source
-        self._moved = MovedCopies(database, servers, links, desk)
+        self._moved, self._digests = (
+            MovedCopies(database, servers, links, desk),
+            Digests(database, links, desk),
+        )
         self.spreading = Spreading(database, sealer)
         self._writing = asyncio.Semaphore(WRITES_AT_ONCE)
         self._round_began_at: datetime | None = None  # by the clock of the database; None: now
@@ -234,7 +241,12 @@ class Repairer:
                 row["wanted_replicas"],
                 {s: ReplicaState(state) for s, state in zip(row["servers"], row["states"], strict=True)},
                 row["cleaned"],
-                tuple(each for each in working if each.server in row["gateways"]),
+                tuple(
+                    each
+                    for each in working
+                    if each.server in row["gateways"] and OBJECT not in row["differing"]
+                ),
+                frozenset(row["differing"]),
             )
             for row in rows
         ]
@@ -272,6 +284,8 @@ class Repairer:
         """Whether a replica was made good, or the surplus was removed."""
         chunk = plan.chunk
         await self._note_tried([chunk])
+        if not await self._has_same_contents(plan):
+            return False  # the next plan leaves that copy out
         if plan.surplus:
             return await self._drop_surplus(plan)
         missing = before = max(chunk.wanted - plan.copies, len(plan.copy_to))
@@ -284,12 +298,20 @@ class Repairer:
             missing -= await self._fetch(chunk, server, plan.sources)
         return missing < before
 
+    async def _has_same_contents(self, plan: RepairPlan) -> bool:
+        """Whether the replicas that the plan would use, replace or remove are copies of this chunk."""
+        for server in plan.holders:
+            with suppress(Unavailable):  # then it takes no part in this repair
+                if not await self._digests.is_same(server.place, plan.chunk.chunk):
+                    return False
+        return True
+
     async def _take_back(self, chunk: SealedChunk, server: ServerState) -> bool:
         """Whether a stale replica has the whole chunk after all."""
         ticket = self._desk.control(server.server, time.time())
         seal = messages.ReplicaSeal(ticket, chunk.chunk, chunk.epoch, chunk.length)
         state = await self._links.call(server.place, FrameType.REPLICA_SEAL, seal, messages.ReplicaState)
-        if not confirms(state, chunk.length):
+        if not confirms(state, chunk.length) or not await self._digests.is_same(server.place, chunk.chunk):
             return False
         await self._note(chunk, server.server, ReplicaState.GOOD)
         return True
@@ -323,7 +345,7 @@ class Repairer:
         except CloudVergeError as error:
             _log.warning("copy failed", chunk=chunk.chunk, server=server.server, reason=error.message)
             return False
-        if not confirms(state, chunk.length):
+        if not confirms(state, chunk.length) or not await self._digests.is_same(server.place, chunk.chunk):
             return False
         await self._note(chunk, server.server, ReplicaState.GOOD)
         self._copied.append((time.monotonic(), chunk.length))

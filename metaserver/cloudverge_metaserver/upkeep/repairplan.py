@@ -35,6 +35,9 @@ class SealedChunk:
     replicas: Mapping[ServerId, ReplicaState]
     is_cleaned: bool = False  # replicas may differ in unused bytes
     gateways: tuple[ServerState, ...] = ()  # those that run, if its object is needed
+    differing: frozenset[ServerId] = (
+        frozenset()
+    )  # have other contents under its id, which repair leaves alone
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +52,7 @@ class RepairPlan:
     copy_to: tuple[ServerState, ...]  # servers for the copies that are still missing then
     surplus: tuple[ServerId, ...]  # to be removed once the others are verified
     copies: int  # good replicas now
+    holders: tuple[ServerState, ...] = ()  # all reachable servers with a replica, in any state
 
 
 def plan_repair(
@@ -65,18 +69,19 @@ def plan_repair(
 
     good = [s for s, state in chunk.replicas.items() if state in WELL and not lost(s)]
     well, bad, stale = answering(*WELL), answering(ReplicaState.BAD), answering(ReplicaState.STALE)
-    missing = chunk.wanted - len(good)
+    missing, holders = chunk.wanted - len(good), (*well, *bad, *stale)
     beside = [servers[s] for s in good if s in servers]
-    roomy = [s for s in servers.values() if s.takes_more and s.free_bytes >= chunk.length + BLOCK_BYTES]
+    usable = (s for s in servers.values() if s.takes_more and s.server not in chunk.differing)
+    roomy = [s for s in usable if s.free_bytes >= chunk.length + BLOCK_BYTES]
     if missing <= 0:
         if well and (further := _further(beside, roomy, chunk.wanted, random)):
-            return RepairPlan(chunk, well, (), (), further, (), len(good))
-        return RepairPlan(chunk, well, (), (), (), _surplus(chunk, well, servers, lost), len(good))
+            return RepairPlan(chunk, well, (), (), further, (), len(good), holders)
+        return RepairPlan(chunk, well, (), (), (), _surplus(chunk, well, servers, lost), len(good), holders)
     fresh = [s for s in roomy if s.server not in chunk.replicas]
     chosen = choose(fresh, missing, beside, random)
     sources = (*well, *chunk.gateways, *bad, *stale)
     copy_to = tuple([*chosen, *stale][:missing]) if sources else ()
-    return RepairPlan(chunk, sources, bad, stale, copy_to, (), len(good))
+    return RepairPlan(chunk, sources, bad, stale, copy_to, (), len(good), holders)
 
 
 def further_places(

@@ -5,15 +5,18 @@ The object becomes RETURNING, and ``repair`` makes the replicas. Once they are v
 replaced while it is the only copy.
 """
 
+from collections.abc import Sequence
 from typing import Final
 
 import asyncpg
 import structlog
 
 from cloudverge_metaserver.chunks.buckets import Bucket
+from cloudverge_metaserver.chunks.digests import Digests
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.backups import needed_since
 from cloudverge_metaserver.upkeep.bucketcalls import Calls, is_whole
+from cloudverge_metaserver.upkeep.bucketmarks import BucketMarks
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.messages import Place
 
@@ -57,14 +60,19 @@ _RELEASE: Final = """
 _BAD: Final = """
     update meta.replicas set state = 4, changed_at = clock_timestamp() where chunk = $1 and server = $2 and state = 2
 """
+_LEAVE_BEHIND: Final = """
+    with noted as (delete from meta.differing_copies where chunk = $1 and server = 0 and $2)
+    delete from meta.objects where chunk = $1 and $2
+"""
 _FORGET: Final = "delete from meta.objects where chunk = $1 and bucket = $2"
 
 
 class Returning:
     """Runs one pass at a time."""
 
-    def __init__(self, database: Database, calls: Calls) -> None:
-        self._database, self._calls = database, calls
+    def __init__(self, database: Database, calls: Calls, marks: BucketMarks) -> None:
+        self._database, self._calls, self._marks = database, calls, marks
+        self._digests = Digests(database, calls.links, calls.desk)
 
     async def begin(self, bucket: Bucket) -> bool:
         """Choose some chunks that are to come back; returns whether there are any."""
@@ -74,15 +82,17 @@ class Returning:
         async with self._database.connection() as connection:
             return await connection.execute(query, bucket.name, most, STUCK_AFTER_S) != "UPDATE 0"
 
-    async def finish(self, bucket: Bucket, gateway: Place) -> bool:
+    async def finish(self, bucket: Bucket, gateways: Sequence[Place]) -> bool:
         """Let go of the objects whose chunks are on the disks; returns whether there were any."""
         async with self._database.connection() as connection:
             states = [1, 2, 4, 5] if bucket.draining else [5]
             rows = await connection.fetch(_ON_DISKS, bucket.name, states, DRAINED_AT_ONCE)
+        if rows and bucket.draining and bucket.is_ours:
+            await self._marks.before_change(bucket.name, gateways)
         done = 0
         for row in rows:
             try:
-                done += await self._finish(bucket, gateway, row)
+                done += await self._finish(bucket, gateways[0], row)
             except CloudVergeError as error:
                 _log.info("a chunk has not left its bucket yet", chunk=row["chunk"], reason=error.message)
         return bool(done)
@@ -90,11 +100,17 @@ class Returning:
     async def _finish(self, bucket: Bucket, gateway: Place, row: asyncpg.Record) -> bool:
         chunk = row["chunk"]
         for place in (Place(*each) for each in row["places"]):
+            if not await self._digests.is_same(place, chunk):
+                return False
             if not is_whole(await self._calls.verify(place, chunk), row["sealed_length"]):
                 async with self._database.on_space(row["space"]) as connection:
                     await connection.execute(_BAD, chunk, place.server)
                 return False
+        is_same = await self._digests.is_same(gateway, chunk, is_object=True)
         async with self._database.connection() as connection:
+            if not is_same:  # it stays in the bucket, which is not in the way of a drain
+                await connection.execute(_LEAVE_BEHIND, chunk, bucket.draining)
+                return bucket.draining
             if not await connection.fetchval(_RELEASE, chunk, row["changed_at"]):
                 return False
         if bucket.draining:

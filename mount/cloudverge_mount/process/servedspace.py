@@ -11,11 +11,12 @@ from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.filedata.background import keep_going
 from cloudverge_client.space import lastsession
 from cloudverge_client.space.cachefolder import CacheFolder
-from cloudverge_client.space.entering import Entry, enter, loss_of
+from cloudverge_client.space.entering import Entry, continued, enter, loss_of
 from cloudverge_client.space.lastsession import LastSession
 from cloudverge_client.space.openspace import OpenSpace, SpaceUse
 from cloudverge_client.space.pastrequests import PastRequests
 from cloudverge_client.space.salvage import saved_instead
+from cloudverge_client.space.seenmark import SeenMark
 from cloudverge_client.space.startup import OwnerPolicy
 from cloudverge_client.words.limits import parse_limits
 from cloudverge_mount.kernel.kernelcache import KernelCache
@@ -40,6 +41,17 @@ def _is_strict(config: MountConfig) -> bool:
     return "offline" in config.options.values
 
 
+async def _entry_if_rolled_back(config: MountConfig, auth: AuthClient, last: LastSession) -> Entry | None:
+    """Servers in an older state refuse what they do not know. The mount then starts offline, and keeps its files."""
+    for folder in used_folders(config.cache_folder):
+        if lastsession.load(folder) == last:
+            try:
+                await SeenMark(folder).check_servers(locate(config, last.ticket))
+            except CloudVergeError as error:
+                return continued(config.target, auth, last) if error.code == Code.OLDER_STATE else None
+    return None
+
+
 class ServedSpace:
     """``enter``, then ``space.run`` with work that stays within ``shown``."""
 
@@ -58,6 +70,8 @@ class ServedSpace:
         try:
             entry = await enter(config.target, auth, None if _is_strict(config) else last)
         except Denied as error:
+            if last is not None and (earlier := await _entry_if_rolled_back(config, auth, last)):
+                return await cls._prepare(config, earlier, taken)
             refusal = None if last is None else await cls.evict_if_lost(config, auth, last, taken)
             if refusal is None:
                 raise
@@ -70,7 +84,7 @@ class ServedSpace:
     ) -> Denied | None:
         """Clear the folder of ``last`` if auth says that its right has ended. Returns the error for the user then."""
         lost = await loss_of(config.target, auth, last)
-        if lost is None:
+        if lost is None or await _entry_if_rolled_back(config, auth, last):
             return None
         return await (await cls._prepare(config, lost.entry, taken)).space.evict(lost.refusal)
 

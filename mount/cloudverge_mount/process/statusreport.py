@@ -120,7 +120,7 @@ class ServerList:
             self.health = {
                 "unknown": "" if told.get("is_known", True) else "not all storage servers have reported yet",
                 "has_unreadable_files": told.get("has_unreadable_files", False),
-                **{key: told[key] for key in ("backup", "is_on_one_disk") if key in told},
+                **{key: told[key] for key in ("backup", "is_on_one_disk", "problems") if key in told},
             }
         except (httpx.HTTPError, trio.TooSlowError, CloudVergeError, ValueError, KeyError, TypeError):
             self._known, self.health = [], {"unknown": "the metaserver did not answer"}

@@ -86,12 +86,18 @@ from cloudverge_protocol.messages.replicas import (
     AppendReply,
     BucketList,
     BucketListed,
+    BucketMark,
+    BucketMarked,
+    Digest,
     Epochs,
     Read,
     ReadReply,
     ReplicaClean,
     ReplicaDelete,
+    ReplicaDigest,
     ReplicaFetch,
+    ReplicaList,
+    ReplicaListed,
     ReplicaSeal,
     ReplicaStat,
     ReplicaState,
@@ -113,14 +119,16 @@ from cloudverge_protocol.messages.sessions import (
 __all__ = [
     "LEASE_WAIT_S", "LOCKS_AT_ONCE", "PURGED_AT_ONCE", "REPLIES", "REQUESTS", "UNITS_MAX", "WHOLE_SPACE",
     "Acquire", "AcquireReply", "Append", "AppendReply", "Batch", "BatchReply", "BucketList", "BucketListed",
-    "Change", "ChangedBy",
+    "BucketMark", "BucketMarked", "Change", "ChangedBy",
     "ChangedByReply", "ChunkAllocate", "ChunkGrant", "ChunkGrants", "ChunkLocate", "ChunkLocateReply",
-    "ChunkPlaces", "ChunkSeal", "ChunkSealed", "Damage", "Deleted", "Empty", "Epochs", "ErrorReply", "Events",
+    "ChunkPlaces", "ChunkSeal", "ChunkSealed", "Damage", "Deleted", "Digest", "Empty", "Epochs", "ErrorReply",
+    "Events",
     "EventsReply", "Feed", "FeedReply", "Folder", "FrameType", "Hello", "HelloReply", "Ids", "IdsReply",
     "IncarnationClose", "Load", "LoadReply", "Lock", "LockOwner", "LockReply", "LockedRange", "Locks",
     "LocksReply", "Message", "Moment", "Moments", "MomentsReply", "Named", "OwnedLocks", "Place", "Purge",
     "RangeTicket", "Read", "ReadReply", "Recall", "Receipt", "Release", "ReplicaClean", "ReplicaDelete",
-    "ReplicaFetch", "ReplicaSeal", "ReplicaStat", "ReplicaState", "ReplicaStates", "ReplicaVerified",
+    "ReplicaDigest", "ReplicaFetch", "ReplicaList", "ReplicaListed",
+    "ReplicaSeal", "ReplicaStat", "ReplicaState", "ReplicaStates", "ReplicaVerified",
     "ReplicaVerify", "Retention", "RetentionReply", "SessionOpen", "SessionRef", "SessionRenewed",
     "SessionReply", "Snapshot", "SnapshotsReply", "Span", "Spare",
     "Tickets", "TicketsReply", "Trash", "TrashReply",
@@ -169,6 +177,9 @@ class FrameType(enum.IntEnum):
     EPOCHS = 67
     REPLICA_CLEAN = 68
     BUCKET_LIST = 69
+    REPLICA_DIGEST = 70
+    REPLICA_LIST = 71
+    BUCKET_MARK = 72
 
 
 REQUESTS: Final[dict[FrameType, type[Message]]] = {
@@ -210,6 +221,9 @@ REQUESTS: Final[dict[FrameType, type[Message]]] = {
     FrameType.EPOCHS: Epochs,
     FrameType.REPLICA_CLEAN: ReplicaClean,
     FrameType.BUCKET_LIST: BucketList,
+    FrameType.REPLICA_DIGEST: ReplicaDigest,
+    FrameType.REPLICA_LIST: ReplicaList,
+    FrameType.BUCKET_MARK: BucketMark,
 }
 
 REPLIES: Final[dict[FrameType, type[Message]]] = {
@@ -251,4 +265,7 @@ REPLIES: Final[dict[FrameType, type[Message]]] = {
     FrameType.EPOCHS: Empty,
     FrameType.REPLICA_CLEAN: Empty,
     FrameType.BUCKET_LIST: BucketListed,
+    FrameType.REPLICA_DIGEST: Digest,
+    FrameType.REPLICA_LIST: ReplicaListed,
+    FrameType.BUCKET_MARK: BucketMarked,
 }

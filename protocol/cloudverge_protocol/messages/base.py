@@ -26,6 +26,7 @@ class Hello(Message, frozen=True):
     from the server's is refused (WRONG_CLUSTER, WRONG_HISTORY). ``token`` is for a metaserver an identity ticket,
     for a chunkserver a chunk ticket that is good there, or a server ticket (from another server).
     ``follows``: a metaserver that is not the home of the space shall answer NOT_HOME, instead of forwarding requests.
+    ``mark``: the last one in a ``SessionRenewed``. A metaserver whose database lacks it answers OLDER_STATE.
     """
 
     version: int
@@ -34,6 +35,7 @@ class Hello(Message, frozen=True):
     history: str = ""
     software: str = ""
     follows: bool = False
+    mark: str = ""
 
 
 class HelloReply(Message, frozen=True):

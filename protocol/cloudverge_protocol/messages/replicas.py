@@ -159,6 +159,51 @@ class ReplicaClean(Message, frozen=True):
     unused: tuple[tuple[int, int], ...]
 
 
+class ReplicaDigest(Message, frozen=True):
+    """Metaserver: the ``Digest`` of this copy, as if it ended at ``length`` and these ranges were unused, too."""
+
+    ticket: str
+    chunk: ChunkId
+    length: int
+    unused: tuple[tuple[int, int], ...] = ()
+
+
+class Digest(Message, frozen=True):
+    """The contents of a copy: one CRC-32C for each block, with zeroes in the ``unused`` ranges (start, end)."""
+
+    space: SpaceId
+    length: int
+    crcs: tuple[int, ...]
+    unused: tuple[tuple[int, int], ...] = ()
+
+
+class ReplicaList(Message, frozen=True):
+    """Metaserver: all chunks on this disk whose id leaves the remainder ``part`` when divided by LIST_PARTS."""
+
+    ticket: str
+    part: int
+
+
+class ReplicaListed(Message, frozen=True):
+    """In any order."""
+
+    chunks: tuple[ChunkId, ...]
+
+
+class BucketMark(Message, frozen=True):
+    """Metaserver, to a gateway: read the mark in the bucket. If it is ``expected``, replace it by ``new``, if given."""
+
+    ticket: str
+    expected: str = ""
+    new: str = ""
+
+
+class BucketMarked(Message, frozen=True):
+    """The mark that was in the bucket before the request; "": none."""
+
+    mark: str
+
+
 class BucketList(Message, frozen=True):
     """Metaserver, to a gateway: the next objects in its bucket, of chunks above ``after``."""
 

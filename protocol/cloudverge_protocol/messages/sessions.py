@@ -1,6 +1,6 @@
 """Messages to the metaserver about sessions: opened, renewed, closed, and the ids they make things with."""
 
-from cloudverge_protocol.ids import EntryNumber, Epoch, Incarnation, Seq, SessionId, SpaceId
+from cloudverge_protocol.ids import ID_MAX, EntryNumber, Epoch, Incarnation, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages.base import Message
 
 
@@ -79,6 +79,7 @@ class SessionRef(Message, frozen=True):
     claim_inodes: int = 0
     used_bytes: int = -1  # what the mount knew of the use when it made the claim; -1: not told
     used_inodes: int = -1
+    marked_seq: int = ID_MAX  # a renewal asks for a mark if the space has a higher seq
 
 
 class SessionRenewed(Message, frozen=True):
@@ -94,6 +95,7 @@ class SessionRenewed(Message, frozen=True):
     promised_bytes: int = 0  # as in SessionReply
     promised_inodes: int = 0
     attribute_bytes: int = 0
+    mark: str = ""  # names a state of the database that contains ``seq``; see ``Hello``
 
 
 class IncarnationClose(Message, frozen=True):

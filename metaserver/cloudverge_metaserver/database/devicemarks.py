@@ -1,0 +1,61 @@
+"""Gives marks to devices, and refuses a device that has seen a later state of the database.
+
+Such a device would take the numbers of other changes for those that it knows, and show stale or mixed files. So it
+stays offline, with all that it has, until the operator has decided. Marks are signed, because a witness pauses the
+backups of everybody: a user must not be able to make one up.
+"""
+
+import hmac
+from typing import Final
+
+from cachetools import LRUCache
+
+from cloudverge_metaserver.database.continuity import Continuity
+from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.witnesses import ADVICE, Witness, note_witness
+from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_protocol.ids import SpaceId
+from cloudverge_wire.marks import Mark
+
+SPACES_MAX: Final = 10_000
+AHEAD: Final = (
+    "this device has seen changes that the servers lack: they were rolled back to an older state, or are a copy. "
+    f"The device keeps its files and waits for the administrator. {ADVICE}"
+)
+
+
+class DeviceMarks:
+    """``secret``: the same for all metaservers, and in all states of the cluster."""
+
+    def __init__(self, database: Database, continuity: Continuity, secret: str) -> None:
+        self._database, self._continuity = database, continuity
+        self._key = hmac.digest(secret.encode(), b"cloudverge marks of devices", "sha256")
+        self._given: LRUCache[SpaceId, tuple[int, str]] = LRUCache(SPACES_MAX)
+
+    def _signed(self, mark: Mark) -> str:
+        return f"{mark}:{hmac.digest(self._key, str(mark).encode(), 'sha256').hex()[:32]}"
+
+    async def covering(self, space: SpaceId, seq: int) -> str:
+        """A signed mark from after the commit of this seq; "" while the database is in doubt."""
+        if self._continuity.confirmed_mark is None:
+            return ""
+        covered, signed = self._given.get(space, (-1, ""))
+        if covered < seq:
+            signed = self._signed(await self._continuity.mark_now())
+            self._given[space] = seq, signed
+        return signed
+
+    async def check(self, shown: str) -> None:
+        """Raise Unavailable(OLDER_STATE) if the database lacks the mark in a HELLO.
+
+        The signature is all the right that this needs: a rollback also takes away the sign-ins of the lost time.
+        """
+        mark = Mark.parse(shown.partition(":")[0])
+        if mark is None or not hmac.compare_digest(
+            self._signed(mark).encode(), shown.encode(errors="replace")
+        ):
+            return
+        if await self._continuity.lacks(mark):
+            async with self._database.connection() as connection:
+                await note_witness(connection, Witness.DEVICE)
+            raise Unavailable(Code.OLDER_STATE, AHEAD)

@@ -1,0 +1,78 @@
+"""The job that gives chunks their digests, and looks again at copies that differ (``chunks.digests``)."""
+
+import math
+import time
+from collections.abc import Callable
+from typing import Final
+
+from cloudverge_metaserver.chunks.digests import Digests
+from cloudverge_metaserver.database.database import Database
+from cloudverge_protocol.ids import ID_MAX, ChunkId
+
+EVERY_S: Final = 3.0
+AT_ONCE: Final = 100
+NEWEST: Final = 20
+DIFFERING_EVERY_S: Final = 10.0
+
+_WAITING: Final = """
+    select chunk from meta.chunks where needs_digest and state = 2 and chunk <= $1 order by chunk desc limit $2
+"""
+_DIFFERING: Final = (
+    "select distinct chunk from meta.differing_copies where chunk > $1 order by chunk limit $2"
+)
+_COUNT: Final = """
+    select count(distinct d.chunk) from meta.differing_copies d join meta.chunks c on c.chunk = d.chunk and c.state <> 4
+"""
+
+
+class Comparing:
+    """``changed``: called when copies may have been taken off the list."""
+
+    def __init__(self, database: Database, digests: Digests, changed: Callable[[], None]) -> None:
+        self._database, self._digests, self._changed = database, digests, changed
+        self._up_to, self._differing_after = ID_MAX, 0  # where the two rounds go on
+        self._differing_at_s = -math.inf
+
+    async def run(self) -> bool:
+        """One pass. Chunks that wait for a server keep no others waiting, least of all the new ones."""
+        newest = await self._chunks(_WAITING, ID_MAX, NEWEST) if self._up_to < ID_MAX else []
+        chunks = await self._chunks(_WAITING, self._up_to, AT_ONCE)
+        self._up_to = chunks[-1] - 1 if len(chunks) == AT_ONCE else ID_MAX
+        done = [await self._digests.examine(chunk) for chunk in dict.fromkeys((*newest, *chunks))]
+        if time.monotonic() > self._differing_at_s + DIFFERING_EVERY_S:
+            self._differing_at_s = time.monotonic()
+            await self._look_at_differing()
+        return len(chunks) == AT_ONCE and any(done)
+
+    async def _look_at_differing(self) -> None:
+        before = await self._count()
+        chunks = await self._chunks(_DIFFERING, self._differing_after, NEWEST) if before else []
+        self._differing_after = chunks[-1] if len(chunks) == NEWEST else 0
+        for chunk in chunks:
+            await self._digests.examine(chunk)
+        if chunks and await self._count() != before:
+            self._changed()
+
+    async def catch_up(self) -> None:
+        """Try each chunk once that waits for a comparison."""
+        up_to = ID_MAX
+        while chunks := await self._chunks(_WAITING, up_to, AT_ONCE):
+            for chunk in chunks:
+                await self._digests.examine(chunk)
+            up_to = chunks[-1] - 1
+
+    async def _chunks(self, query: str, bound: int, most: int) -> list[ChunkId]:
+        async with self._database.connection() as connection:
+            return [row["chunk"] for row in await connection.fetch(query, bound, most)]
+
+    async def _count(self) -> int:
+        async with self._database.connection() as connection:
+            return int(await connection.fetchval(_COUNT))
+
+
+async def differing_problem(database: Database) -> str:
+    """For ``cv status``; "" if all copies agree."""
+    async with database.connection() as connection:
+        count = await connection.fetchval(_COUNT)
+    chunks = "a chunk" if count == 1 else f"{count} chunks"
+    return f"the copies of {chunks} have different contents: run cv fsck on the server" if count else ""

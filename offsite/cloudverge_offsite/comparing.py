@@ -1,0 +1,69 @@
+"""Compares copies of a chunk outside of the servers: by checksums if those say enough, else by bytes. Pure."""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable
+
+from cloudverge_chunkserver.blockchecks import Span
+from cloudverge_chunkserver.chunks import View
+from cloudverge_chunkserver.digesting import Digesting
+from cloudverge_offsite.ranges import Ranges, common, merged, without
+from cloudverge_protocol import digests
+from cloudverge_protocol.checksum import Buffer
+from cloudverge_protocol.ids import BLOCK_BYTES, SpaceId
+from cloudverge_protocol.messages import Digest, ReadReply
+
+
+def digest_like(expected: Digest, space: SpaceId, view: View, read: Callable[[Span], Buffer]) -> Digest:
+    """The digest of a copy, in the form that can be compared with ``expected``."""
+    digesting = Digesting(space, view, expected.length, expected.unused)
+    for span in digesting.spans:
+        digesting.add(span, read(span))
+    return digesting.finish()
+
+
+def proves(expected: Digest, found: Digest, ranges: Ranges) -> bool:
+    """Whether the checksums alone show that a copy has the expected bytes in all these ranges."""
+    blocks = digests.comparable_blocks(expected, found)
+    compared = without(merged((at * BLOCK_BYTES, (at + 1) * BLOCK_BYTES) for at in blocks), found.unused)
+    return not digests.differ(expected, found) and not without(ranges, compared)
+
+
+def reply_differs(expected: Digest, reply: ReadReply, size: int) -> bool:
+    """Whether the ``size`` bytes in the answer of a server are from other contents."""
+    before = expected.crcs[: reply.start // BLOCK_BYTES]
+    return digests.differ(
+        expected, Digest(expected.space, reply.start + size, before + reply.crcs, reply.unused)
+    )
+
+
+class Image:
+    """Some bytes of one chunk, in memory."""
+
+    def __init__(self, parts: Iterable[tuple[int, memoryview]]) -> None:
+        self._data, found = bytearray(), []
+        for start, data in parts:
+            self._data += bytes(max(0, start - len(self._data)))
+            self._data[start : start + len(data)] = data
+            found.append((start, start + len(data)))
+        self.ranges = merged(found)
+
+    def contradicts(self, parts: Iterable[tuple[int, memoryview]]) -> bool:
+        """Whether these parts have another byte at any offset that both have."""
+        for start, data in parts:
+            end = start + len(data)
+            near = self.ranges[
+                max(0, bisect_right(self.ranges, (start,)) - 1) : bisect_left(self.ranges, (end,))
+            ]
+            for first, last in common(near, [(start, end)]):
+                if self._data[first:last] != bytes(data[first - start : last - start]):
+                    return True
+        return False
+
+
+def parts_of(ranges: Ranges, data: Buffer) -> list[tuple[int, memoryview]]:
+    """``data`` has these ranges one after the other."""
+    parts, rest = [], memoryview(data)
+    for start, end in ranges:
+        parts.append((start, rest[: end - start]))
+        rest = rest[end - start :]
+    return parts

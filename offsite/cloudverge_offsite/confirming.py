@@ -1,0 +1,51 @@
+"""Makes sure that the objects which a run would not send again have the bytes of the cluster's chunks.
+
+An object that was made from a chunk with the same digest needs no look. Others are read from the target and compared:
+those of earlier releases, once, and those of chunks that were still open.
+"""
+
+import asyncio
+from collections.abc import Iterable, Iterator
+
+from cloudverge_offsite.catalog import Catalog
+from cloudverge_offsite.clusterreader import ClusterReader
+from cloudverge_offsite.comparing import Image, parts_of
+from cloudverge_offsite.formats import Piece
+from cloudverge_offsite.needs import Need
+from cloudverge_offsite.ranges import common, size_of, without
+from cloudverge_offsite.vault import Damaged, Vault
+
+
+def usable_pieces(catalog: Catalog, need: Need) -> list[Piece]:
+    """The objects that may have bytes of a chunk. One that could not be compared is no mismatch."""
+    identity = need.identity
+    return [piece for piece in catalog.pieces(need.chunk, identity.born_us) if identity.admits(piece)]
+
+
+def doubtful_pieces(catalog: Catalog, needs: Iterable[Need]) -> Iterator[tuple[Need, Piece]]:
+    """Those that must be compared."""
+    for need in needs:
+        for piece in usable_pieces(catalog, need):
+            if not need.identity.vouches_for(piece) and common(piece.ranges, need.ranges):
+                yield need, piece
+
+
+async def confirm(vault: Vault, catalog: Catalog, reader: ClusterReader, need: Need, piece: Piece) -> str:
+    """Compare one object, and note the result in the catalog. Returns a message if the object is damaged."""
+    try:
+        stored = parts_of(piece.ranges, await asyncio.to_thread(vault.get, piece.name))
+    except Damaged as fault:
+        catalog.note_read(piece.name, is_good=False)
+        return fault.message
+    catalog.note_read(piece.name, is_good=True)
+    needed, identity = common(piece.ranges, need.ranges), need.identity
+    found, data = await reader.read(need, needed)
+    # A journal may still come to use the rest of a sealed chunk.
+    rest = await reader.read(
+        need, without(common(piece.ranges, [(0, need.length)]), [(0, need.ranges[-1][1])])
+    )
+    if Image(stored).contradicts([*parts_of(found, data), *parts_of(*rest)]):
+        catalog.refute(piece.name, identity.born_us)
+    elif size_of(found) == size_of(needed):
+        catalog.confirm(piece.name, identity.born_us, identity.fingerprint)
+    return ""

@@ -1,0 +1,85 @@
+"""Finds backups of earlier releases that list another chunk's bytes for a file.
+
+After a rollback, such a release gave a chunk id out again, and took the target's objects of the lost chunk for those of
+the new one. Two things show that. The backup that first listed an object has another chunk under that id. Or a run
+has compared the object with the cluster's bytes, and has *refuted* it.
+"""
+
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from cloudverge_client.words.pendingwork import count_in_words
+from cloudverge_embedded.backup.folders import DUMP
+from cloudverge_offsite.formats import Head, Piece
+from cloudverge_offsite.identities import Identities
+from cloudverge_offsite.tables import Dump, scratch_database
+from cloudverge_offsite.vault import Damaged, Vault
+
+_SCHEMA: Final = "create table first (name text primary key, born integer) without rowid;"
+
+
+def are_examined(heads: Sequence[Head]) -> bool:
+    """The first backup with a number has examined all older ones, and each later head repeats what it has found."""
+    return not heads or bool(heads[-1].number)
+
+
+def find_wrong(vault: Vault, heads: Sequence[Head], refuted: Mapping[str, int]) -> list[Head]:
+    """The same heads, the oldest first, with all their ``wrong_objects``. It reads the metadata of each.
+
+    ``refuted``: by the name of an object, the ``born_us`` of a chunk whose bytes it does not have.
+    """
+    found = []
+    with closing(scratch_database(_SCHEMA)) as first:
+        for head in heads:
+            wrong = set(head.wrong_objects)
+            with suppress(Damaged):  # a check reports it
+                for piece, is_proven in _pieces_with_births(vault, head):
+                    first.execute("insert or ignore into first values (?, ?)", (piece.name, piece.born_us))
+                    (born_us,) = first.execute(
+                        "select born from first where name = ?", (piece.name,)
+                    ).fetchone()
+                    if not is_proven and (born_us != piece.born_us or refuted.get(piece.name) == born_us):
+                        wrong.add(piece.name)
+            found.append(replace(head, wrong_objects=tuple(sorted(wrong))))
+    return found
+
+
+def right_pieces(vault: Vault, head: Head) -> Iterator[Piece]:
+    """The pieces of a backup, each with the ``born_us`` of its chunk, without the wrong ones. Raises Damaged."""
+    wrong = set(head.wrong_objects)
+    return (piece for piece, _ in _pieces_with_births(vault, head) if piece.name not in wrong)
+
+
+def in_words(head: Head) -> str:
+    """What is wrong with a backup."""
+    return (
+        f"the backup {head.name} has the bytes of other files in {count_in_words(len(head.wrong_objects), 'object')}, "
+        "because the cluster had been rolled back or copied. These are never used; cv export --at names the files"
+    )
+
+
+def _pieces_with_births(vault: Vault, head: Head) -> Iterator[tuple[Piece, bool]]:
+    """True: the index itself has the birth, so the run has read these bytes from that chunk."""
+    if all(piece.born_us for piece in vault.index(head)):
+        yield from ((piece, True) for piece in vault.index(head))
+        return
+    with _identities(vault, head) as identities:
+        for piece in vault.index(head):
+            if piece.born_us:
+                yield piece, True
+            elif (identity := identities.get(piece.chunk)) is not None:
+                yield replace(piece, born_us=identity.born_us), False
+
+
+@contextmanager
+def _identities(vault: Vault, head: Head) -> Iterator[Identities]:
+    with tempfile.TemporaryDirectory(prefix="cloudverge-") as folder:
+        vault.unpack_metadata(head, Path(folder))
+        identities = Identities(Dump(Path(folder) / DUMP))
+    with closing(identities):
+        yield identities
