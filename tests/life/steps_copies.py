@@ -10,6 +10,7 @@ import copy
 import itertools
 import re
 import shutil
+import time
 
 from tests.fixtures.cluster import wait_until
 from tests.life.edits import save
@@ -196,12 +197,15 @@ class CopySteps:
             expect_equal(scan(visitor.root), tree, "the files of the second future on a new device")
             assert not has_run, "both futures have written to the target"
             assert not has_moved, "both futures have written to the bucket"
-
-            def names_the_cause():
-                done = machine.try_cv("status", "--check", visitor.mountpoint)
-                return done.returncode and NAMES_THE_CAUSE.search(done.stdout + done.stderr)
-
             if self._bucket or self._backups:
-                wait_until(
-                    names_the_cause, SETTLED_WITHIN_S, "cv status --check names the rollback or copy", 1
-                )
+                self._expect_a_named_problem(machine, visitor)
+
+    def _expect_a_named_problem(self, machine, device):
+        deadline_s = time.monotonic() + SETTLED_WITHIN_S
+        while True:
+            done = machine.try_cv("status", "--check", device.mountpoint)
+            said = done.stdout + done.stderr
+            if done.returncode and NAMES_THE_CAUSE.search(said):
+                return
+            assert time.monotonic() < deadline_s, f"cv status --check names no rollback or copy: {said}"
+            time.sleep(1)
