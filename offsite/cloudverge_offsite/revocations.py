@@ -1,8 +1,9 @@
 """Decides what a restored database must end again, from *witnesses*: other states of the same cluster. Pure.
 
-No id is used twice, so what has ended for ever in any witness has ended. Other rights come and go, and a witness can
-lack one just because it stems from an older backup. So it counts for those only if its log continues that of the
-backup, or has a later line about that right. The newest such witness decides.
+A row is known by its id and the time of its creation, because a database that was rolled back uses ids again. What has
+ended for ever in any witness has ended. Other rights come and go, and a witness can lack one just because it stems from
+an older backup. So it counts for those only if its log continues that of the backup, or has a later line about that
+right. The newest such witness decides.
 
 No step deletes a file or a space: a deleted user is only disabled.
 """
@@ -53,7 +54,7 @@ class Witness:
     def __init__(self, rights: Rights, restored: Rights) -> None:
         self.rights = rights
         self.rows = {
-            name: rights.by_id(name)
+            name: _without_strangers(rights.by_id(name), restored.by_id(name))
             for name in ("users", "devices", "families", "spaces", "grants", "invites")
         }
         self.members = {(row["space_id"], row["user_id"]): row for row in rights.tables["auth.members"]}
@@ -75,6 +76,15 @@ class Witness:
     def tells_of(self, space: str, kind: str, subject: str) -> bool:
         """Whether it has a later line such as ``member.remove`` about a name."""
         return (space, kind, subject) in self._told
+
+
+def _without_strangers(rows: dict[str, Row], restored: dict[str, Row]) -> dict[str, Row]:
+    """Leave out the rows that only share their id with one of the restored database."""
+    return {
+        number: row
+        for number, row in rows.items()
+        if moment(row["created_at"]) == moment(restored.get(number, row)["created_at"])
+    }
 
 
 class Revocations:

@@ -14,16 +14,18 @@ Row = dict[str, str]
 
 _COLUMNS: Final = {
     "public.cluster": ("cluster", "history"),
-    "auth.users": ("id", "name", "password_hash", "admin", "disabled_at", "deleted_at", "suspended_at"),
-    "auth.devices": ("id", "user_id", "name", "revoked_at"),
-    "auth.families": ("id", "device_id", "ended_at", "end_reason"),
-    "auth.spaces": ("id", "name", "kind", "owner_id", "deleted_at", "purged_at"),
+    "auth.users": (
+        "id", "name", "password_hash", "admin", "disabled_at", "deleted_at", "suspended_at", "created_at",
+    ),
+    "auth.devices": ("id", "user_id", "name", "revoked_at", "created_at"),
+    "auth.families": ("id", "device_id", "ended_at", "end_reason", "created_at"),
+    "auth.spaces": ("id", "name", "kind", "owner_id", "deleted_at", "purged_at", "created_at"),
     "auth.members": ("space_id", "user_id", "role", "accepted"),
     "auth.grants": (
         "id", "kind", "space_id", "given_by", "path", "rw", "until", "password_hash", "downloads", "max_downloads",
-        "ended_at", "end_reason",
+        "ended_at", "end_reason", "created_at",
     ),
-    "auth.invites": ("id", "admin", "made_by", "used_at", "revoked_at"),
+    "auth.invites": ("id", "admin", "made_by", "used_at", "revoked_at", "created_at"),
     "auth.totp": ("user_id", "secret"),
     "auth.recovery_codes": ("user_id", "hash"),
     "auth.passkeys": ("user_id", "name", "credential", "public_key", "sign_count"),

@@ -30,6 +30,7 @@ from cloudverge_metaserver.access.leases import Held, fence, in_the_way, in_use,
 from cloudverge_metaserver.access.quotas import alone_of, attribute_use, promise, tell
 from cloudverge_metaserver.access.subtree import check_root
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.randomids import INCARNATIONS, InodeSkips, Jumps
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault
 from cloudverge_protocol.ids import EntryNumber, Epoch, Incarnation, SessionId
@@ -91,7 +92,7 @@ _END_EARLIER: Final = """
 """
 _TAKE_LEASE: Final = """
     with raised as (
-        update meta.spaces set lease_epoch = lease_epoch + 1, next_id = next_id + $5,
+        update meta.spaces set lease_epoch = lease_epoch + 1, next_id = next_id + $5 + $13,
             membership_epoch = greatest(membership_epoch, $6), quota_bytes = $7, quota_inodes = $8,
             owner = $9, owner_quota_bytes = $10, owner_quota_inodes = $11
         where space = $1 returning *
@@ -134,16 +135,28 @@ class SessionOpener:
     """
 
     def __init__(
-        self, database: Database, lease_s: float, replicas: int, spare_ids: Callable[[Identity], int]
+        self,
+        database: Database,
+        lease_s: float,
+        replicas: int,
+        spare_ids: Callable[[Identity], int],
+        skips: InodeSkips,
     ) -> None:
         self._database, self._lease_s, self._replicas = database, lease_s, replicas
-        self._spare_ids = spare_ids
+        self._spare_ids, self._skips, self._incarnations = spare_ids, skips, Jumps(database, INCARNATIONS)
 
     async def open(self, identity: Identity, message: SessionOpen) -> SessionReply:
         """Open a session; raises Denied(SPACE_IN_USE) while another mount needs the space for itself."""
         check_space(identity, message.space)
         if len(message.cache_id) != CACHE_ID_BYTES:
             raise ProtocolFault(Code.BAD_REQUEST, f"a cache id has {CACHE_ID_BYTES} bytes")
+        await self._incarnations.prepare()
+        reply = await self._open(identity, message)
+        if reply.ids:
+            self._skips.note(identity.space)
+        return reply
+
+    async def _open(self, identity: Identity, message: SessionOpen) -> SessionReply:
         async with self._database.on_space(message.space, sharer_of(identity)) as connection:
             if is_limited(terms_of(identity)):
                 await alone_of(connection, identity.owner)
@@ -227,6 +240,7 @@ class SessionOpener:
             identity.membership_epoch,
             *terms_of(identity),
             shares,
+            self._skips.due(identity.space),
         )
         assert row is not None
         if is_limited(terms_of(identity)):

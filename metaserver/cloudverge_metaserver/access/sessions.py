@@ -15,6 +15,7 @@ from cloudverge_metaserver.access.quotas import Told, alone_of, attribute_use, p
 from cloudverge_metaserver.access.subtree import check_root
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.devicemarks import DeviceMarks
+from cloudverge_metaserver.database.randomids import InodeSkips
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
 from cloudverge_protocol.ids import UserId
@@ -53,7 +54,8 @@ class Sessions:
     ) -> None:
         self._database, self._lease_s, self._marks = database, lease_s, marks
         self._minute, self._given = 0, Counter[tuple[int, ...]]()
-        self.open = SessionOpener(database, lease_s, replicas, self._spare_ids).open
+        self._skips = InodeSkips()
+        self.open = SessionOpener(database, lease_s, replicas, self._spare_ids, self._skips).open
 
     async def renew(self, identity: Identity, message: SessionRef) -> SessionRenewed:
         """Extend the lease. This works after it has expired, too, unless the session has been fenced."""
@@ -158,11 +160,13 @@ class Sessions:
         async with self._database.on_space(identity.space, sharer_of(identity)) as connection:
             await admit(connection, identity, message.session, message.incarnation, message.lease_epoch)
             first = await connection.fetchval(
-                "update meta.spaces set next_id = next_id + $2 where space = $1 returning next_id - $2",
+                "update meta.spaces set next_id = next_id + $2 + $3 where space = $1 returning next_id - $2",
                 identity.space,
                 message.count,
+                self._skips.due(identity.space),
             )
             await add_range(connection, message.session, message.incarnation, first, message.count)
+        self._skips.note(identity.space)
         return IdsReply(first, message.count)
 
     def _spare_ids(self, identity: Identity) -> int:

@@ -23,12 +23,12 @@ from cloudverge_metaserver.access.admission import (
 )
 from cloudverge_metaserver.access.tickets import TicketDesk, life_left_s
 from cloudverge_metaserver.chunks.buckets import explain_full_disks
-from cloudverge_metaserver.chunks.chunkids import ChunkIds, below_step
 from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES, Placement, ServerState, place_chunk
 from cloudverge_metaserver.chunks.rangetickets import RangeTickets
 from cloudverge_metaserver.chunks.rows import chunk_places
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.randomids import CHUNKS, Jumps, below_chunk_step
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, NoRoom, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import CHUNK_BYTES, ID_MAX, ChunkId, Epoch, ServerId
@@ -148,7 +148,7 @@ class Chunks:
 
     def __init__(self, database: Database, servers: Servers, desk: TicketDesk) -> None:
         self._database, self._servers, self._desk = database, servers, desk
-        self._ranges, self._ids = RangeTickets(database, desk), ChunkIds(database)
+        self._ranges, self._ids = RangeTickets(database, desk), Jumps(database, CHUNKS)
         self.free_space: Callable[[], bool] = lambda: False  # begins with it; returns whether it is under way
 
     async def allocate(self, identity: Identity, message: ChunkAllocate) -> ChunkGrants:
@@ -235,7 +235,7 @@ class Chunks:
                 admitted.replicas,
                 FIRST_EPOCH,
                 servers,
-                below_step(),
+                below_chunk_step(),
             )
         )
         places = tuple(s.place for s in placement.servers)

@@ -1,6 +1,6 @@
 """PostgreSQL: ``database`` (connections and transactions), ``rows`` (values), ``statement`` (many changes at once),
 ``grouping`` (one transaction for several spaces), ``places`` (paths), ``past`` (earlier states), ``sharedquery`` (one
 result for many requests), ``continuity`` (whether the database has lost changes),
-``witnesses`` and ``devicemarks`` (whether the whole cluster has),
+``witnesses`` and ``devicemarks`` (whether the whole cluster has), ``randomids`` (which it must not give out again),
 ``authors`` (devices and their labels), ``activelock`` (standbys), ``roster`` (the metaservers that work together).
 """

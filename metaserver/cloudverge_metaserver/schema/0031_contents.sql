@@ -1,4 +1,4 @@
--- A chunk's id is the next value of this sequence, less a random number below the step (chunks/chunkids.py).
+-- A chunk's id is the next value of this sequence, less a random number below the step (database/randomids.py).
 alter sequence meta.chunk_ids increment by 1048576;
 
 -- The marks that were left in backup targets and buckets. Only the latest ones of each kind are kept.
