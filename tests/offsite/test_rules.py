@@ -12,6 +12,7 @@ from cloudverge_embedded.accesskeys import read_credentials
 from cloudverge_offsite import keeping, ranges, targets
 from cloudverge_offsite.config import read_key
 from cloudverge_offsite.filling import choose
+from cloudverge_offsite.flags import chosen_head
 from cloudverge_offsite.formats import Head, Piece, cover, head_name
 from cloudverge_offsite.vault import Damaged, RecoveryKey, Vault
 from cloudverge_protocol.errors import Refused
@@ -132,3 +133,43 @@ def test_a_rate_limit_delays_each_object_by_its_size(tmp_path, monkeypatch):
 def test_two_backups_of_one_second_both_count_among_the_last():
     heads = [head(100), head(200.1), replace(head(200.9), name=head(201).name)]
     assert keeping.expired(heads, dict.fromkeys(keeping.DEFAULT, 0) | {"last": 2}) == heads[:1]
+
+
+def one_after_the_other(dates_s):
+    """Backups with these dates, made once a day."""
+    heads = []
+    for day, at_s in enumerate(dates_s):
+        counted_s = keeping.counted_time(heads[-1] if heads else None, at_s, clock_s := 1e9 + day * DAY_S)
+        heads.append(replace(head(at_s), number=day + 1, clock_s=clock_s, counted_s=counted_s))
+    return heads
+
+
+@pytest.mark.parametrize("leap_s", [365 * DAY_S, -3650 * DAY_S])
+@pytest.mark.parametrize("wrong_days", [range(400, 401), range(398, 401), range(390, 391), range(300, 330)])
+def test_a_wrong_date_deletes_no_backup_that_the_right_one_keeps(leap_s, wrong_days):
+    right = [1.8e9 + day * DAY_S for day in range(401)]
+    wrong = [at_s + leap_s * (day in wrong_days) + day for day, at_s in enumerate(right)]
+    expired = [
+        {each.number for each in keeping.expired(one_after_the_other(dates), keeping.DEFAULT)}
+        for dates in (right, wrong)
+    ]
+    assert expired[1] <= expired[0]
+    assert len(expired[1]) > 350
+
+
+def test_the_last_backup_is_the_newest_whatever_the_dates_say(tmp_path):
+    vault = Vault(targets.Directory(tmp_path), RecoveryKey())
+    earlier_release = head(3e9)
+    for each in (earlier_release, *one_after_the_other([2.5e9, 1.7e9])):
+        vault.put_head(each)
+    heads = vault.heads()[0]
+    assert chosen_head(vault, "").taken_at_s == 1.7e9
+    assert [each.taken_at_s for each in keeping.expired(heads, {"last": 1})] == [3e9, 2.5e9]
+
+
+def test_a_backup_of_an_earlier_release_with_a_future_date_is_not_taken_for_the_newest(tmp_path):
+    vault = Vault(targets.Directory(tmp_path), RecoveryKey())
+    for at_s in (time.time(), time.time() + 365 * DAY_S):
+        vault.put_head(head(at_s))
+    with pytest.raises(Refused, match="in the future"):
+        chosen_head(vault, "")

@@ -101,7 +101,7 @@ def test_random_bytes_are_decoded_or_are_the_peers_fault(kind: type, header: byt
 
 
 def test_a_newer_peer_may_append_fields_and_an_older_peer_may_omit_optional_ones() -> None:
-    longer = msgspec.msgpack.encode([1, "token", "", "", "", False, "a new field"])
+    longer = msgspec.msgpack.encode([1, "token", "", "", "", False, "", "a new field"])
     assert codec.decode(messages.Hello, longer) == messages.Hello(1, "token")
     assert codec.decode(messages.Hello, msgspec.msgpack.encode([1, "token"])) == messages.Hello(1, "token")
 

@@ -10,7 +10,7 @@ from cloudverge_metaserver.upkeep.repair import Repairer
 from cloudverge_metaserver.upkeep.repairplan import RepairPlan, SealedChunk
 from cloudverge_metaserver.upkeep.serverremoval import Removal
 from cloudverge_protocol.errors import Code, Refused, Unavailable
-from cloudverge_protocol.messages import FrameType, ReplicaState, ReplicaStates, ReplicaVerified
+from cloudverge_protocol.messages import Digest, FrameType, ReplicaState, ReplicaStates, ReplicaVerified
 
 pytestmark = pytest.mark.anyio
 LENGTH = 1000
@@ -20,6 +20,8 @@ class Chunkservers:
     """The connections to them."""
 
     async def call(self, place, kind, message, reply, timeout_s=0.0):
+        if kind == FrameType.REPLICA_DIGEST:
+            return Digest(1, LENGTH, (7,))
         if kind == FrameType.REPLICA_STAT:
             return ReplicaStates(tuple(ReplicaState(chunk, "ABSENT", 0, 0) for chunk in message.chunks))
         if kind == FrameType.REPLICA_VERIFY:
@@ -105,7 +107,7 @@ async def test_copies_that_were_moved_after_a_backup_are_found_again(world):
             if kind == FrameType.REPLICA_STAT:
                 found = ("SEALED", 1, LENGTH) if place.server == new else ("ABSENT", 0, 0)
                 return ReplicaStates(tuple(ReplicaState(chunk, *found) for chunk in message.chunks))
-            if message.sources == ():
+            if kind == FrameType.REPLICA_FETCH and message.sources == ():
                 raise Unavailable(Code.UNAVAILABLE, "nobody has it")
             return await super().call(place, kind, message, reply, timeout_s)
 

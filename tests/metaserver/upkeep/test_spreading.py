@@ -10,7 +10,7 @@ from cloudverge_metaserver.upkeep.copycount import CopyCount, set_copies
 from cloudverge_metaserver.upkeep.jobs import Abandoned
 from cloudverge_metaserver.upkeep.repair import Repairer
 from cloudverge_protocol.errors import Refused
-from cloudverge_protocol.messages import FrameType, ReplicaState, ReplicaStates, ReplicaVerified
+from cloudverge_protocol.messages import Digest, FrameType, ReplicaState, ReplicaStates, ReplicaVerified
 from tests.metaserver.upkeep.test_repair import LENGTH, seal
 
 pytestmark = pytest.mark.anyio
@@ -27,6 +27,8 @@ class Machine:
         self.repairer = Repairer(world.database, world.servers, self, desk, self.sealer, 0.0)
 
     async def call(self, place, kind, message, reply, timeout_s=0.0):
+        if kind == FrameType.REPLICA_DIGEST:
+            return Digest(1, LENGTH, (7,))
         if kind == FrameType.REPLICA_VERIFY:
             return ReplicaVerified(LENGTH, (0,) if place.server in self.rotten else ())
         if kind == FrameType.REPLICA_FETCH:

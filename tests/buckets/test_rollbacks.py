@@ -1,0 +1,56 @@
+"""A bucket is shared with an older state of its cluster, or with a copy. Neither harms what the other has stored."""
+
+import os
+
+from cloudverge_embedded.backup.samebucket import WARNING
+from tests.buckets.site import MIB, NAME, QUICK, WITHIN_S, Site
+from tests.fixtures.cluster import assert_consistent, try_program, wait_until
+from tests.fixtures.garage import garage
+from tests.fixtures.images import return_to, take_image
+from tests.fixtures.seaweed import BUCKET
+
+
+def test_an_older_state_only_reads_the_bucket_until_the_operator_decides(make_cluster):
+    cluster = make_cluster(2, 2, QUICK)
+    cluster.up()
+    files = {name: {name: os.urandom(MIB)} for name in ("sunday", "monday", "tuesday")}
+    with garage() as s3:
+        site = Site(cluster, s3)
+        site.add("--after", "0", "--settle", "0")
+        ann = site.written(files["sunday"])
+        site.until_moved()
+        older = take_image(cluster)
+        site.written(files["monday"], cluster.mount(user=ann.user))
+        site.until_moved()
+        newer = take_image(cluster)
+
+        return_to(cluster, older)
+        before = site.versions()
+        site.written(files["tuesday"], cluster.mount(user=ann.user))
+        wait_until(lambda: "its bucket has seen" in site.listed()["rollback"], WITHIN_S, "it is noticed", 0.5)
+        assert site.listed()["state"] == "read-only"
+        assert "cv new-history" in site.refusal("bucket", "adopt", NAME, "--yes")
+        site.assert_reads(ann, files["sunday"] | files["tuesday"]).umount()
+        assert site.versions() == before
+
+        return_to(cluster, newer)  # the original has not noticed the copy
+        site.assert_reads(ann, files["sunday"] | files["monday"]).umount()
+        assert_consistent(lambda: try_program("cv", "fsck", "--read-data", "--dir", cluster.home))
+        assert site.listed()["state"] == "up"
+        check_damage_is_found(site)
+        check_warning_of_one_bucket(site, s3)
+
+
+def check_damage_is_found(site):
+    path = f"chunks/{max(site.objects()):016x}"
+    damaged = bytearray(site.store.get(path).bytes())
+    damaged[len(damaged) // 2] ^= 1
+    site.store.put(path, bytes(damaged))
+    assert f"in the bucket {NAME})" in site.refusal("fsck", "--read-data")
+
+
+def check_warning_of_one_bucket(site, s3):
+    target = f"s3://{BUCKET}/backups", "--endpoint", s3.endpoint, *site.credentials
+    words = "offsite", "set", *target, "--key-file", site.cluster.folder / "key", "--dir", site.cluster.home
+    assert WARNING in try_program("cv", *words).stderr
+    assert site.cluster.mount().status()["backup"]["is_same_bucket"]

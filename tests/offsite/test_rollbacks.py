@@ -1,0 +1,224 @@
+"""The whole machine returns to an image. Backups, restores and devices never give the bytes of another file."""
+
+import os
+import shutil
+
+import pytest
+
+from tests.fixtures.cluster import assert_consistent, program, try_program, wait_until
+from tests.fixtures.images import give_other_contents, holders_of, return_to, take_image
+from tests.offsite.backups import MIB, WITHIN_S, Site, save
+from tests.releases.installed import CURRENT, Device, install
+
+DAYS = {name: os.urandom(MIB) for name in ("sunday", "monday", "tuesday")}
+
+
+def put(cluster, name, cache=None):
+    mount = cluster.mount(user="ann", cache=cache)
+    save(mount / name, DAYS[name])
+    mount.umount()
+    return mount
+
+
+def exported(site, *options):
+    to, done = site.try_export(*options)
+    assert done.returncode == 0, done.stderr
+    return {path.name: path.read_bytes() for path in (to / "ann").iterdir()}
+
+
+def of(*names):
+    return {name: DAYS[name] for name in names}
+
+
+def files_in(folder):
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def cv(cluster, *words):
+    return try_program("cv", *words, "--dir", cluster.home, within_s=WITHIN_S)
+
+
+def test_a_target_that_has_seen_the_lost_time_stays_untouched_until_the_operator_decides(make_cluster):
+    cluster = make_cluster(2, 2)
+    cluster.up()
+    site = Site(cluster)
+    put(cluster, "sunday")
+    site.set()
+    image = take_image(cluster)
+    put(cluster, "monday")
+    lost, lost_ids = site.run(), {row[0] for row in cluster.sql("select chunk from meta.chunks")}
+    return_to(cluster, image)
+    known_ids = {row[0] for row in cluster.sql("select chunk from meta.chunks")}
+    put(cluster, "tuesday")
+    assert {row[0] for row in cluster.sql("select chunk from meta.chunks")} & lost_ids == known_ids
+
+    before = files_in(site.target)
+    for words in (("set", "--limit", "5M"), ("run",), ("prune",), ("set", "--take-over")):
+        assert "was rolled back" in site.refusal(*words)
+    assert files_in(site.target) == before
+    assert "its backup target has seen later changes" in cluster.mount(user="ann").status()["problems"][0]
+    assert "was rolled back" in cv(cluster, "fsck").stdout
+    cluster.end_mounts()
+
+    program("cv", "new-history", "--dir", cluster.home, within_s=WITHIN_S)
+    cluster.up()
+    site.set("--take-over")
+    site.run()
+    assert exported(site) == of("sunday", "tuesday")
+    assert exported(site, "--at", lost["name"]) == of("sunday", "monday")
+    assert_consistent(lambda: cv(cluster, "fsck"))
+
+
+def test_a_device_that_has_seen_the_lost_time_waits_with_all_its_files_and_pauses_the_backups(make_cluster):
+    cluster = make_cluster(2, 2)
+    cluster.up()
+    site, laptop = Site(cluster), Device(cluster.new_path("laptop"), CURRENT)
+    site.set()
+    url = cluster.report["auth_url"]
+    image = take_image(cluster)
+    laptop.sign("signup", url, "bob")
+    with laptop.mounted() as cloud:
+        save(cloud / "monday", DAYS["monday"])
+        laptop.cv("pin", cloud / "monday")
+    return_to(cluster, image)  # which knows neither the account nor its sign-in
+    try:
+        laptop.mount()
+        assert (laptop.cloud / "monday").read_bytes() == DAYS["monday"]
+        wait_until(
+            lambda: "has seen changes that the servers lack" in laptop.status()["verdict"],
+            30,
+            "it says why",
+            1,
+        )
+        assert "a device has seen later changes" in site.refusal("run")
+    finally:
+        laptop.crash()
+
+
+def test_a_device_never_mixes_the_lost_time_with_the_changes_that_have_its_numbers(make_cluster):
+    cluster = make_cluster(2, 2)
+    cluster.up()
+    cache = put(cluster, "sunday").cache
+    image = take_image(cluster)
+    put(cluster, "monday", cache)
+    return_to(cluster, image)
+    for _ in range(2):
+        put(cluster, "tuesday")
+    mount = cluster.mount(user="ann", cache=cache)
+    assert mount.status()["is_away"]
+    assert sorted(os.listdir(mount.path)) == ["monday", "sunday"]
+    save(mount / "unsent", b"written meanwhile")
+    save(mount / "monday", b"changed meanwhile")
+    program("cv", "new-history", "--dir", cluster.home, within_s=WITHIN_S)
+    cluster.up()
+    wait_until(
+        lambda: not (mount.status()["is_away"] or any(mount.pending())), WITHIN_S, "the device is back"
+    )
+    found = {path.name: path.read_bytes() for path in cluster.mount(user="ann").path.iterdir()}
+    assert found.items() >= of("sunday", "tuesday").items()
+    assert {path.name: path.read_bytes() for path in mount.path.iterdir()} == found
+    # Its numbers for new files may be in a range that the other device has got.
+    kept = {*found.values(), *files_in(cache / "recovery").values()}
+    assert kept >= {b"written meanwhile", b"changed meanwhile"}
+
+
+def test_a_restore_over_a_rolled_back_cluster_gives_each_file_and_each_account_its_own(make_cluster):
+    cluster = make_cluster(2, 2)
+    cluster.up()
+    site, bob = Site(cluster), Device(cluster.new_path("bob"), CURRENT)
+    site.set()
+    put(cluster, "sunday")
+    image = take_image(cluster)
+    bob.sign("signup", cluster.report["auth_url"], "bob")
+    put(cluster, "monday")
+    site.run()
+    return_to(cluster, image)
+    carol = Device(cluster.new_path("carol"), CURRENT)
+    carol.sign("signup", cluster.report["auth_url"], "carol")  # with the ids of Bob and of his sign-in
+    carol.cv("logout")
+    put(cluster, "tuesday")
+
+    assert site.restore().returncode == 0
+    assert {path.name: path.read_bytes() for path in cluster.mount(user="ann").path.iterdir()} == of(
+        "sunday", "monday"
+    )
+    assert bob.json("devices")
+
+
+@pytest.mark.parametrize("has_digests", [True, False], ids=["by digests", "by bytes"])
+def test_a_restore_moves_replicas_with_other_contents_aside(make_cluster, has_digests):
+    cluster = make_cluster(2, 2)
+    cluster.up()
+    site = Site(cluster)
+    put(cluster, "monday")
+    assert_consistent(lambda: cv(cluster, "fsck"))
+    ((chunk,),) = cluster.sql(
+        "select chunk from meta.chunks join meta.digests using (chunk) where live_bytes > 0"
+    )
+    if not has_digests:
+        cluster.sql("delete from meta.digests")
+    site.set()
+    site.run()
+    metadata = program("cv", "backup", "--dir", cluster.home, "--to", cluster.new_path("saved")).split()[-1]
+    cluster.down()
+    first, second = holders_of(cluster, chunk)
+    other = give_other_contents(first, chunk)
+
+    done = try_program(
+        "cv", "export", metadata, "--chunks", cluster.home, "--to", to := cluster.new_path("out")
+    )
+    assert (
+        (to / "ann" / "monday").read_bytes() == DAYS["monday"]
+        if has_digests
+        else "different contents" in done.stderr
+    )
+    assert bool(done.returncode) != has_digests
+
+    site.killed("cloudverge_offsite.filling:Filling.write_rows", 1, *site.restoring)
+    assert "has not finished" in cv(cluster, "up").stderr, "the old database would have other bytes now"
+    assert site.restore().returncode == 0
+    cluster.kill(second.name)
+    assert (cluster.mount(user="ann") / "monday").read_bytes() == DAYS["monday"]
+    assert [path.read_bytes() for path in cluster.home.glob("chunkserver-*/replaced/*/chunks/*/*.data")] == [
+        other
+    ]
+
+
+@pytest.mark.timeout(900)
+def test_wrong_backups_of_the_last_release_are_named_and_the_next_one_is_right(make_cluster, tmp_path):
+    cluster = make_cluster(2, 2)
+    old, site = Device(cluster.new_path("old"), install("df46313", tmp_path)), Site(cluster)
+    here, image = ("--dir", cluster.home), cluster.new_path("image")
+    old.environment["CLOUDVERGE_WEB"] = "0"
+
+    def back_up(name):
+        old.cv("up", *here, "--chunkservers", 2)
+        with old.mounted("--cluster", cluster.home, "--cache-dir", cluster.new_path("cache")) as cloud:
+            save(cloud / "file", DAYS[name])
+        old.cv("offsite", "run", *here)
+        old.cv("down", "--force", *here)
+
+    old.cv("up", *here, "--chunkservers", 2)
+    old.cv("offsite", "set", site.target, "--key-file", site.key, *here)
+    old.cv("down", "--force", *here)
+    os.spawnlp(os.P_WAIT, "cp", "cp", "-a", cluster.home, image)
+    back_up("monday")
+    shutil.rmtree(cluster.home)
+    image.rename(cluster.home)
+    back_up("tuesday")
+
+    def file_in(name):
+        to, done = site.try_export("--at", name)
+        return None if done.returncode else next(to.glob("*/file")).read_bytes()
+
+    monday, tuesday = (row["name"] for row in site.listed())
+    assert f"the backup {tuesday} has the bytes of other files" in site.refusal("check", "--all")
+    assert (file_in(monday), file_in(tuesday)) == (DAYS["monday"], None)
+
+    (site.target / "backups" / monday).unlink()  # now only the contents can tell
+    cluster.up()
+    assert f"the backup {tuesday} has the bytes of other files" in site.refusal("run")
+    wrong, right = site.listed()
+    assert (wrong["is_complete"], wrong["has_wrong_contents"], right["is_complete"]) == (False, True, True)
+    assert file_in(right["name"]) == file_in(tuesday) == DAYS["tuesday"]
+    assert site.run()["is_complete"]
