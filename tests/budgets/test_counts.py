@@ -19,15 +19,13 @@ from pathlib import Path
 
 import pytest
 
-from cloudverge_mount.kernel.handlers import keeps_pages_right
 from tests.fixtures.cluster import Cluster, wait_until
 
 COUNTING = Path(__file__).parent / "counting"
 MIB = 1 << 20
 FILES, SAVES, STREAM_MIB = 400, 200, 256
 
-# Before Linux 6.19, writes pass through the kernel's pages.
-REQUESTS_A_FILE = 11 if keeps_pages_right(os.uname().release) else 12.5
+REQUESTS_A_FILE = 12.5
 CALLS_A_FILE = 1000
 WRITE_COPIES_IN_MOUNT = 1.4
 READ_COPIES_IN_MOUNT = 0.7

@@ -18,6 +18,7 @@ from cloudverge_mount.kernel import bindings
 from cloudverge_mount.kernel.mountoptions import MountOptions
 from cloudverge_mount.kernel.mounttable import mounted_at
 from cloudverge_mount.kernel.protocol import handshake
+from tests.fixtures.cluster import wait_until
 from tests.posix.memory.failures import WAYS
 from tests.posix.memory.memorymount import REQUEST_TIMEOUT_S, MemoryMount
 
@@ -298,11 +299,11 @@ def test_a_killed_mount_ends_though_one_of_its_threads_waits_for_the_kernel(new_
     fd = os.open(path, os.O_RDONLY)
     os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
     new_mount.fail(f"hang:{new_mount.asks_for('read')}")
-    reader = subprocess.Popen(["cat"], stdin=fd, stderr=subprocess.DEVNULL)
+    reader = subprocess.Popen(["cat"], stdin=fd, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     with contextlib.suppress(OSError):  # the connection may be gone already
         os.close(fd)
-    time.sleep(0.2)
-    new_mount.fail(str(ino))
+    wait_until(lambda: "hangs" in new_mount.log(), 30, "the read has arrived", 0.01)
+    new_mount.fail(str(ino), f"hang:{new_mount.asks_for('read')}")
     new_mount.process.send_signal(signal.SIGUSR1)
     time.sleep(0.2)
     new_mount.process.kill()

@@ -35,6 +35,7 @@ from cloudverge_client.metadata.databasewriter import ReplicaWriter
 from cloudverge_client.metadata.folderpages import FolderPages
 from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.appends import Appends
 from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_client.servers.soleuse import SoleUse
@@ -125,6 +126,7 @@ class Core:
         self.owners = owners
         self.clock_ns = clock_ns
         self.handles = handles
+        self.appends = Appends()
         self.cover = ledger.cover
         self.subscribers = ledger.subscribers
         self.pages = FolderPages(ledger.rows)

@@ -42,8 +42,8 @@ class Copying:
     ) -> int:
         """Copy a range of one file to another file, or within a file. Returns the number of copied bytes."""
         source, target = self.core.handles.file(fh_in), self.core.handles.file(fh_out)
-        if target.append or not target.writable:
-            raise Refused(Code.BAD_HANDLE, "the file is not open for writing at a given offset")
+        if not target.writable:  # the kernel checks O_APPEND, which fcntl(2) can change
+            raise Refused(Code.BAD_HANDLE, "the file is not open for writing")
         if min(offset_in, offset_out, length) < 0:
             raise Refused(
                 Code.INVALID, f"{length} bytes from {offset_in} to {offset_out} are not valid ranges"

@@ -1,5 +1,6 @@
 """Open files: create, tmpfile, open, read, write, flush, release, fsync."""
 
+import mmap
 import os
 import stat
 from collections.abc import Callable, Sequence
@@ -7,14 +8,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+import trio
+
 from cloudverge_client.journal.quota import Spent
 from cloudverge_client.journal.unsavedattributes import Pending
-from cloudverge_client.metadata.database import HAS_XATTRS, XATTRS
 from cloudverge_client.operations.attributes import may_keep_setgid, truncate, without_setid
 from cloudverge_client.operations.context import Core, NotHeld, past_is_fixed
 from cloudverge_client.operations.defragment import Defragment
 from cloudverge_client.operations.filesystem import Caller, Opened
-from cloudverge_client.operations.inheritance import CAPABILITY
 from cloudverge_client.operations.locking import Locking
 from cloudverge_client.operations.nameless import pin_nameless, reap
 from cloudverge_client.operations.names import Names
@@ -24,11 +25,10 @@ from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
 from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
-from cloudverge_protocol.operations import Removexattr
 
 SETID: Final = stat.S_ISUID | stat.S_ISGID
 CREATE_TRIES: Final = 10
-_KNOWN_XATTRS: Final = XATTRS | HAS_XATTRS
+DROP_WAIT_S: Final = 0.02
 
 
 class _Forked(Exception):
@@ -43,6 +43,7 @@ class Files:
         self._names = names
         self._locking = locking
         self._defragment = defragment
+        self._uncached: set[int] = set()  # open files of which the kernel has no pages
 
     async def create(
         self, parent: int, name: bytes, mode: int, flags: int, ctx: Caller, tries: int = CREATE_TRIES
@@ -122,6 +123,8 @@ class Files:
         await self._locking.unlock_released(fh)
         ino = InodeId(self.core.handles.close_file(fh))
         if ino:
+            self._uncached.discard(ino)
+            self.core.appends.closed(ino)
             reap(self.core, ino)
             if not self.core.content.is_spilled(ino):  # written through a memory map after the last close(2)
                 self.core.content.save_locally(ino)
@@ -167,6 +170,7 @@ class Files:
         ino = InodeId(core.handles.file(fh).ino)
         if ino >= VIRTUAL_START:
             return (core.loader.virtual.texts.get(ino, b"")[offset : offset + size],)
+        self._uncached.discard(ino)
         pending = core.pendings.get(ino)
         if pending is not None:
             end = pending.size
@@ -185,46 +189,70 @@ class Files:
             return ()
         return await core.content.views(ino, offset, length)
 
-    async def write(self, fh: int, offset: int, data: bytes) -> int:
-        """Write a range. With O_APPEND, write at the current end of the file."""
-        core = self.core
-        handle = core.handles.file(fh)
+    async def write(self, fh: int, offset: int, data: bytes, appends: bool | None = None) -> int:
+        """Write a range, or at the current end of the file. See ``FileSystem.write``."""
+        handle = self.core.handles.file(fh)
         if handle.write_text is not None:
             return handle.write_text(offset, data)
-        if not handle.mappable and self._has_capability(handle.ino):
-            await core.change(self._drop_capability, handle)
+        if len(data) >= mmap.PAGESIZE:  # the kernel keeps each page that a write fills
+            self._uncached.discard(handle.ino)
+        if not (handle.append if appends is None else appends):
+            await self._write(handle, offset, data, appends=False)
+        elif await self._append(handle, offset, data) != offset:
+            await self._drop_misplaced(handle.ino)
+        return len(data)
+
+    async def _append(self, handle: FileHandle, offset: int, data: bytes) -> int:
+        """With O_DIRECT, the kernel sends all requests of a large append at once. They must keep their order."""
+        turn = handle.append_turn = handle.append_turn or trio.Semaphore(1)
+        try:
+            turn.acquire_nowait()
+        except trio.WouldBlock:
+            await turn.acquire()
+        try:
+            await self.core.appends.admit(handle.ino)
+            at = await self._write(handle, offset, data, appends=True)
+            self.core.appends.stored(handle.ino, offset, len(data))
+        finally:
+            turn.release()
+        return at
+
+    async def _drop_misplaced(self, ino: int) -> None:
+        """Another device has moved the end, so the kernel has put an append into the wrong place of its pages.
+
+        Readers must not find it there when the write has returned. But the wait for that is short: if the kernel has
+        not cached the last page of the write, it keeps it locked until the answer, and the drop stops at this page.
+        """
+        self.core.handles.bypass(ino)
+        if ino not in self._uncached and self.core.handles.has_reader(ino):
+            self._uncached.add(ino)
+            dropped = trio.Event()
+            self.core.subscribers.outdated([ino], [], dropped.set)
+            with trio.move_on_after(DROP_WAIT_S):
+                await dropped.wait()
+
+    async def _write(self, handle: FileHandle, offset: int, data: bytes, *, appends: bool) -> int:
+        """Returns the offset that the bytes have got."""
+        core = self.core
         if core.fragments:
             await self._defragment.before_write(InodeId(handle.ino), offset)
         try:
-            end = await self._put(handle, offset, data) + len(data)
+            at = await self._put(handle, offset, data, appends)
         except NoRoom:
             if not await core.ledger.writes.free_covered(core.disk.sync, least=1):
                 raise
-            end = await self._put(handle, offset, data) + len(data)
+            at = await self._put(handle, offset, data, appends)
             core.rights.contact.shortage = ""
         ino = InodeId(handle.ino)
         if ino not in core.pendings:
             core.content.drop(ino)
             raise Refused(Code.NOT_FOUND, "the file was deleted during the write")
-        self._written(handle, end, len(data))
+        self._written(handle, at + len(data), len(data))
         if handle.direct:
             core.handles.bypass(ino)
-        return len(data)
+        return at
 
-    def _has_capability(self, ino: int) -> bool:
-        """A write must remove it. The kernel does that itself only for writes that pass through its pages."""
-        node = self.core.rows.node(ino)
-        if node is None or node.known & _KNOWN_XATTRS != _KNOWN_XATTRS:
-            return False
-        return CAPABILITY in self.core.rows.xattrs(ino)
-
-    def _drop_capability(self, handle: FileHandle) -> None:
-        handle.check_unfenced()
-        self.core.check_writable(handle.ino)
-        if self._has_capability(handle.ino):
-            self.core.ledger.accept(Removexattr(InodeId(handle.ino), CAPABILITY, self.core.clock_ns()))
-
-    async def _put(self, handle: FileHandle, offset: int, data: bytes) -> int:
+    async def _put(self, handle: FileHandle, offset: int, data: bytes, appends: bool) -> int:
         """Make these bytes dirty. Returns their offset.
 
         After each wait, the file may have another size, and the mount may need the lease again. If another device has
@@ -236,7 +264,7 @@ class Files:
             if pending is None or not core.is_calm() or not core.holds(handle.ino):
                 pending = await core.change(self._begin_writing, handle)
             ino = InodeId(handle.ino)
-            at = pending.size if handle.append else offset
+            at = pending.size if appends else offset
             check = partial(self._check_growth, handle, ino, at + len(data), pending.size, len(data))
             try:
                 check()

@@ -4,7 +4,6 @@ It does not depend on FUSE. All methods raise only ``CloudVergeError``, and do n
 They return inodes as programs see them, with the owner already replaced by the owner policy.
 """
 
-import os
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
@@ -38,16 +37,6 @@ class Opened(NamedTuple):
 
     fh: int
     keep_cache: bool = True
-    direct_io: bool = False
-
-
-def only_appends(flags: int) -> bool:
-    """Whether a file opened with these flags is written at its end only, and not read.
-
-    The kernel must not cache its pages: it would put the bytes where it believes the end to be, but another device may
-    have appended to the file, too.
-    """
-    return bool(flags & os.O_APPEND) and flags & os.O_ACCMODE == os.O_WRONLY
 
 
 class Statfs(NamedTuple):
@@ -111,7 +100,12 @@ class FileSystem(Protocol):
     async def views(self, fh: int, offset: int, size: int) -> Sequence[Buffer]:
         """As ``read``, in pieces that can be parts of caches. The caller must use them at once, and not change them."""
 
-    async def write(self, fh: int, offset: int, data: bytes) -> int: ...
+    async def write(self, fh: int, offset: int, data: bytes, appends: bool | None = None) -> int:
+        """With ``appends``, the bytes go to the end of the file, which the caller believes to be at ``offset``.
+
+        None: it appends if the file was opened with O_APPEND.
+        """
+
     async def flush(self, fh: int, lock_owner: int = 0) -> None:
         """``lock_owner`` (0: none) has closed a descriptor, and so loses all its POSIX locks of the file."""
 

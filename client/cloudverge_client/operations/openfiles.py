@@ -4,9 +4,8 @@ An inode is *kept* while it is open or pinned. There are two reasons to pin an i
 operation waits for its bytes. ``KNOWN``: the kernel has not forgotten it, because the kernel opens fifos, sockets,
 devices and O_PATH descriptors by itself. When the last reason ends, the caller deletes the inode (see ``nameless``).
 
-A write through a descriptor with O_DIRECT, or one that only appends, *bypasses* the kernel's pages. If it is
-asynchronous, a page that was read meanwhile is outdated. So the kernel must drop the pages of the file when it is
-opened next.
+A write through a descriptor with O_DIRECT *bypasses* the kernel's pages. If it is asynchronous, a page that was read
+meanwhile is outdated. So the kernel must drop the pages of the file when it is opened next.
 """
 
 import os
@@ -15,9 +14,9 @@ from collections.abc import Callable, Collection, Mapping
 from itertools import islice
 from typing import Final
 
+import trio
 from cachetools import LRUCache
 
-from cloudverge_client.operations.filesystem import only_appends
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import UNITS_MAX
@@ -44,6 +43,7 @@ class FileHandle:
 
     __slots__ = (
         "append",
+        "append_turn",
         "direct",
         "failure",
         "ino",
@@ -53,6 +53,7 @@ class FileHandle:
         "keeps_setgid",
         "locks_ranges",
         "mappable",
+        "readable",
         "uid",
         "writable",
         "write_text",
@@ -68,7 +69,9 @@ class FileHandle:
         self.is_written = self.is_fenced = self.locks_ranges = self.is_wal_index = False
         self.failure: CloudVergeError | None = None
         self.append = bool(flags & os.O_APPEND)
-        self.direct = bool(flags & os.O_DIRECT) or only_appends(flags)
+        self.append_turn: trio.Semaphore | None = None  # from the first append on
+        self.direct = bool(flags & os.O_DIRECT)
+        self.readable = flags & os.O_ACCMODE != os.O_WRONLY
         self.writable = flags & os.O_ACCMODE != os.O_RDONLY
         self.mappable = flags & os.O_ACCMODE == os.O_RDWR
 
@@ -121,6 +124,10 @@ class Handles:
     def has_writer(self, ino: int) -> bool:
         """Whether a program has this file open for writing."""
         return ino in self._opens and any(each.ino == ino and each.writable for each in self._files.values())
+
+    def has_reader(self, ino: int) -> bool:
+        """Whether a program has this file open for reading."""
+        return any(each.ino == ino and each.readable for each in self._files.values())
 
     def keeps(self, ino: int) -> bool:
         """Whether this inode must stay when it loses its last name."""

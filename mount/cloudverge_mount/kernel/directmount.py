@@ -15,7 +15,7 @@ import structlog
 from cloudverge_client.operations.filesystem import FileSystem
 from cloudverge_mount.kernel import device
 from cloudverge_mount.kernel.device import Cannot
-from cloudverge_mount.kernel.handlers import INTERRUPTIBLE, SLOW_TIMEOUTS_S, Handlers, keeps_pages_right
+from cloudverge_mount.kernel.handlers import INTERRUPTIBLE, SLOW_TIMEOUTS_S, Handlers
 from cloudverge_mount.kernel.mount import BACKGROUND_MAX, KernelMount
 from cloudverge_mount.kernel.mounttable import unmount
 from cloudverge_mount.kernel.protocol import notifications
@@ -73,9 +73,8 @@ class DirectMount(KernelMount):
             self.lasting,
             opens_folders=opens_folders,
             after_acl=after_acl,
-            bypasses_pages=keeps_pages_right(os.uname().release),
         )
-        self.replay = ReplayAnswers(self._handlers.handlers)
+        self.replay = ReplayAnswers(self._handlers.handlers, self._handlers.sizes.shown)
         self._loop = RequestLoop(
             self._fd,
             Decoder(setxattr_ext=agreed.setxattr_ext),

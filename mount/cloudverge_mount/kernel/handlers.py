@@ -6,14 +6,15 @@ The node id is the inode number. ``pyfuse`` does the same over pyfuse3, and must
 The kernel caches written pages, but a page that was written only in part has to be read from the mount later. A program
 that writes a file in small pieces leaves many such pages, and reading them one by one takes longer than reading the
 whole file again. So if a write starts within a page, the file is *ragged*, and the kernel has to drop its pages at the
-next open.
+next open. The same holds after a write with O_DIRECT, during which a reader may have cached an old page.
+
+No file is opened with FOPEN_DIRECT_IO: see docs/decisions/0027-speed.md.
 """
 
 import errno
 import math
 import mmap
 import os
-import re
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -21,7 +22,8 @@ from typing import Final
 
 import trio
 
-from cloudverge_client.operations.filesystem import Caller, FileSystem, Lock, SetattrRequest, only_appends
+from cloudverge_client.operations.filesystem import Caller, FileSystem, Lock, SetattrRequest
+from cloudverge_mount.kernel.filesizes import FileSizes
 from cloudverge_mount.kernel.kernelcache import absence_s, attributes_s
 from cloudverge_mount.kernel.listingsize import ListingSize, Names
 from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S, Lasting
@@ -58,11 +60,13 @@ _ATIME: Final = int(SetattrValid.ATIME)
 _MTIME: Final = int(SetattrValid.MTIME)
 _ATIME_NOW: Final = int(SetattrValid.ATIME_NOW)
 _MTIME_NOW: Final = int(SetattrValid.MTIME_NOW)
+_KEEP_SIZE: Final = 1  # FALLOC_FL_KEEP_SIZE
 COPY_MAX: Final = 0x7FFF_F000  # the reply to COPY_FILE_RANGE has 32 bits; the kernel then requests the rest
 VIEWS_MAX: Final = 512  # buffers in one reply; IOV_MAX is 1024
 UNLOCKED: Final = 2  # F_UNLCK
 IN_PAGE: Final = mmap.PAGESIZE - 1
 RAGGED_MAX: Final = 50_000  # files; others are read page by page
+_DIRECT_SYNC: Final = os.O_DIRECT | os.O_DSYNC  # O_SYNC includes O_DSYNC
 _WAITING: Final = int(Opcode.SETLKW)
 
 
@@ -78,12 +82,6 @@ def changes_of(body: arguments.Setattr, now_ns: int) -> SetattrRequest:
         (now_ns if valid & _MTIME_NOW else body.mtime_ns) if valid & _MTIME else None,
         body.fh if valid & _SIZE and valid & _FH else 0,
     )
-
-
-def keeps_pages_right(release: str) -> bool:
-    """Whether this Linux drops cached pages after a write that bypasses them, and not just before. Pure."""
-    version = re.match(r"(\d+)\.(\d+)", release)
-    return version is not None and (int(version[1]), int(version[2])) >= (6, 19)
 
 
 def caller_of(request: Request, umask: int = 0) -> Caller:
@@ -102,8 +100,6 @@ class Handlers:
     ``opens_folders``: the kernel sends OPENDIR and RELEASEDIR.
     ``after_acl`` gets each inode whose access ACL was set. Unless the kernel checks ACLs, it does not expect that this
     changes the mode.
-    ``bypasses_pages``: see ``keeps_pages_right``. Then a new file that is open only for writing is written past the
-    kernel's pages, which saves a copy of its bytes, and a request for each write that starts within a page.
     """
 
     def __init__(
@@ -113,7 +109,6 @@ class Handlers:
         *,
         opens_folders: bool = True,
         after_acl: Callable[[int], None] | None = None,
-        bypasses_pages: bool = False,
     ) -> None:
         self._files: FileSystem = files
         self._lasting = lasting or Lasting()
@@ -121,7 +116,7 @@ class Handlers:
         self._reads = SlowReads()
         self._opens_folders = opens_folders
         self._after_acl = after_acl
-        self._bypasses_pages = bypasses_pages
+        self.sizes = FileSizes()
         self._is_revoked = False
         self._ragged: set[int] = set()
         self.handlers = {int(opcode): handler for opcode, handler in self._table().items()}
@@ -190,9 +185,11 @@ class Handlers:
 
     def _entry(self, request: Request, inode: Inode) -> bytes:
         cache_s = self._lasting.of(request.node, inode)
+        self.sizes.shown(inode)
         return replies.entry(request.unique, inode, cache_s, attributes_s(inode.mode, cache_s))
 
     def _attributes(self, request: Request, inode: Inode) -> bytes:
+        self.sizes.shown(inode)
         return replies.attr(
             request.unique, inode, attributes_s(inode.mode, self._lasting.of(inode.parent, inode))
         )
@@ -263,13 +260,17 @@ class Handlers:
 
     async def _statx(self, request: Request, body: arguments.Statx) -> bytes:
         inode = await self._files.getattr(request.node)
+        self.sizes.shown(inode)
         return replies.statx(
             request.unique, inode, attributes_s(inode.mode, self._lasting.of(inode.parent, inode))
         )
 
     async def _setattr(self, request: Request, body: arguments.Setattr) -> bytes:
         changes = changes_of(body, time.time_ns())
-        return self._attributes(request, await self._files.setattr(request.node, changes, caller_of(request)))
+        inode = await self._files.setattr(request.node, changes, caller_of(request))
+        if changes.size is not None:
+            self.sizes.resized(request.node, inode.size)
+        return self._attributes(request, inode)
 
     async def _readlink(self, request: Request, body: arguments.Readlink) -> bytes:
         return replies.data(request.unique, await self._files.readlink(request.node))
@@ -349,6 +350,7 @@ class Handlers:
 
     def _add_plus(self, folder: int, dirents: Dirents, name: bytes, inode: Inode, cookie: int) -> bool:
         cache_s = self._lasting.of(folder, inode)
+        self.sizes.shown(inode)
         return dirents.add_plus(name, inode, cookie, cache_s, attributes_s(inode.mode, cache_s))
 
     async def _releasedir(self, request: Request, body: arguments.Release) -> bytes:
@@ -364,19 +366,19 @@ class Handlers:
     async def _create(self, request: Request, body: arguments.Create) -> bytes:
         caller = caller_of(request, body.umask)
         fh, inode = await self._files.create(request.node, body.name, body.mode, body.flags, caller)
-        return self._created(request, inode, fh, body.flags)
+        return self._created(request, inode, fh)
 
     async def _tmpfile(self, request: Request, body: arguments.Create) -> bytes:
         caller = caller_of(request, body.umask)
         fh, inode = await self._files.tmpfile(request.node, body.mode, body.flags, caller)
-        return self._created(request, inode, fh, body.flags)
+        return self._created(request, inode, fh)
 
-    def _created(self, request: Request, inode: Inode, fh: int, flags: int) -> bytes:
+    def _created(self, request: Request, inode: Inode, fh: int) -> bytes:
         cache_s = self._lasting.of(request.node, inode)
         valid_s = attributes_s(inode.mode, cache_s)
-        is_direct = only_appends(flags) or (self._bypasses_pages and flags & os.O_ACCMODE == os.O_WRONLY)
-        open_flags = abi.FOPEN_DIRECT_IO if is_direct else abi.FOPEN_KEEP_CACHE
-        return replies.created(request.unique, inode, cache_s, valid_s, fh, open_flags)
+        self.sizes.shown(inode)
+        self.sizes.writers[fh] = inode.ino
+        return replies.created(request.unique, inode, cache_s, valid_s, fh, abi.FOPEN_KEEP_CACHE)
 
     async def _open(self, request: Request, body: arguments.Open) -> bytes:
         opened = await self._files.open(request.node, body.flags, caller_of(request))
@@ -385,22 +387,35 @@ class Handlers:
             self._ragged.remove(request.node)
             keep_cache = False
         flags = abi.FOPEN_KEEP_CACHE if keep_cache else 0
-        if opened.direct_io:
-            flags |= abi.FOPEN_DIRECT_IO
+        if body.flags & os.O_TRUNC:
+            self.sizes.resized(request.node, 0)
         if body.flags & os.O_ACCMODE == os.O_RDONLY:
             flags |= abi.FOPEN_NOFLUSH  # no written bytes that a flush could save
+        else:
+            self.sizes.opened(opened.fh, request.node)
         return replies.opened(request.unique, opened.fh, flags)
 
     async def _read(self, request: Request, body: arguments.Read) -> Sequence[Buffer]:
         views = await self._reads.give(self._files.views, body.fh, body.offset, body.size)
         if len(views) > VIEWS_MAX:
             views = (b"".join(views),)
-        return replies.header(request.unique, sum(map(len, views))), *views
+        length = sum(map(len, views))
+        if length < body.size:
+            self.sizes.ends_before(request.node, body.offset + length)
+        return replies.header(request.unique, length), *views
 
     async def _write(self, request: Request, body: arguments.Write) -> bytes:
-        if body.offset & IN_PAGE and len(self._ragged) < RAGGED_MAX:
-            self._ragged.add(request.node)
-        return replies.written(request.unique, await self._files.write(body.fh, body.offset, body.data))
+        """``body.flags`` are those of the descriptor now, after fcntl(2). The pages of a map come without any."""
+        ino, flags = request.node, body.flags
+        if (body.offset & IN_PAGE or flags & os.O_DIRECT) and len(self._ragged) < RAGGED_MAX:
+            self._ragged.add(ino)
+        appends = bool(flags & os.O_APPEND) and self.sizes.takes_as_append(ino, body.offset, body.size)
+        length = await self._files.write(body.fh, body.offset, body.data, appends)
+        if flags & _DIRECT_SYNC == _DIRECT_SYNC:  # the kernel sends no FSYNC after an asynchronous write
+            await self._files.fsync(body.fh, True)
+        if not body.write_flags & abi.WRITE_CACHE:
+            self.sizes.reaches(ino, body.offset + length)
+        return replies.written(request.unique, length)
 
     async def _flush(self, request: Request, body: arguments.Flush) -> bytes:
         await self._files.flush(body.fh, body.lock_owner)
@@ -408,6 +423,7 @@ class Handlers:
 
     async def _release(self, request: Request, body: arguments.Release) -> bytes:
         is_flock = body.release_flags & abi.RELEASE_FLOCK_UNLOCK
+        self.sizes.writers.pop(body.fh, None)
         await self._files.release(body.fh, body.lock_owner if is_flock else 0)
         return replies.ok(request.unique)
 
@@ -419,6 +435,8 @@ class Handlers:
 
     async def _fallocate(self, request: Request, body: arguments.Fallocate) -> bytes:
         await self._files.fallocate(body.fh, body.mode, body.offset, body.length)
+        if not body.mode & _KEEP_SIZE:
+            self.sizes.reaches(request.node, body.offset + body.length)
         return replies.ok(request.unique)
 
     async def _lseek(self, request: Request, body: arguments.Lseek) -> bytes:
@@ -430,6 +448,8 @@ class Handlers:
         copied = await self._files.copy_file_range(
             body.fh_in, body.offset_in, body.fh_out, body.offset_out, length
         )
+        if copied:
+            self.sizes.reaches(body.node_out, body.offset_out + copied)
         return replies.copied(request.unique, copied) if is_long else replies.written(request.unique, copied)
 
     # --- locks -------------------------------------------------------------------------------------------

@@ -33,9 +33,15 @@ Names = Mapping[tuple[int, bytes], Inode | None]
 
 
 class ReplayAnswers:
-    """``table`` has the handler of each opcode. It is changed between ``begin`` and ``end``."""
+    """``table`` has the handler of each opcode. It is changed between ``begin`` and ``end``.
 
-    def __init__(self, table: dict[int, Handler]) -> None:
+    ``on_shown`` gets the attributes that these answers give to the kernel.
+    """
+
+    def __init__(
+        self, table: dict[int, Handler], on_shown: Callable[[Inode], None] = lambda inode: None
+    ) -> None:
+        self._on_shown = on_shown
         self._table = table
         self._ordinary: dict[int, Handler] = {}
         self._is_over = False
@@ -93,6 +99,7 @@ class ReplayAnswers:
         shown = inode if inode.ino >= SIMULATED else self._current(inode)
         if shown is None:
             return replies.error(request.unique, errno.EAGAIN)
+        self._on_shown(shown)
         return replies.entry(request.unique, shown, 0, 0)
 
     async def _lookup(self, request: Request, body: Any) -> bytes:  # noqa: ANN401

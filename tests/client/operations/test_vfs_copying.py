@@ -103,13 +103,12 @@ async def test_ranges_of_one_file_may_be_copied_unless_they_overlap(mounts) -> N
 async def test_a_copy_from_the_end_is_nothing_and_one_to_where_it_may_not_go_is_refused(mounts) -> None:
     vfs = await mounts.start()
     _, fh = await opened(mounts, b"bytes")
-    other, appending = await opened(mounts, b"", b"g", os.O_WRONLY | os.O_APPEND)
+    other, _ = await opened(mounts, b"", b"g")
     assert await vfs.copy_file_range(fh, 5, fh, 0, 10) == 0
     assert await vfs.copy_file_range(fh, 99, fh, 0, 10) == 0
     reading = (await vfs.open(other, os.O_RDONLY, ROOT)).fh
-    for into in (appending, reading):
-        with refused(Code.BAD_HANDLE):
-            await vfs.copy_file_range(fh, 0, into, 0, 5)
+    with refused(Code.BAD_HANDLE):
+        await vfs.copy_file_range(fh, 0, reading, 0, 5)
     with refused(Code.FILE_TOO_BIG):
         await vfs.copy_file_range(fh, 0, fh, FILE_BYTES_MAX, 5)
     with refused(Code.INVALID):

@@ -20,6 +20,9 @@ from cloudverge_protocol.memoryset import MemorySet
 from cloudverge_protocol.rules import apply
 
 BLOCK_BYTES = 4096
+APPEND_ELSEWHERE = (
+    b"user.append"  # setting it appends the value unknown to the kernel, as another device does
+)
 
 
 class MemoryFiles:
@@ -128,18 +131,19 @@ class MemoryFiles:
             self.rows,
         )  # fmt: skip
 
-    def _handle(self, ino: int) -> int:
+    def _handle(self, ino: int, flags: int = 0) -> int:
         fh = next(self._fhs)
+        self.flags[fh] = flags
         self.handles[fh] = ino
         return fh
 
     async def create(self, parent: int, name: bytes, mode: int, flags: int, ctx: Caller) -> tuple[int, Inode]:
         inode = self._make(parent, name, stat.S_IFREG | (mode & ~ctx.umask & 0o7777), ctx)
-        return self._handle(inode.ino), inode
+        return self._handle(inode.ino, flags), inode
 
     async def tmpfile(self, parent: int, mode: int, flags: int, ctx: Caller) -> tuple[int, Inode]:
         inode = self._make(parent, b"", stat.S_IFREG | (mode & ~ctx.umask & 0o7777), ctx)
-        return self._handle(inode.ino), inode
+        return self._handle(inode.ino, flags), inode
 
     async def fallocate(self, fh: int, mode: int, offset: int, length: int) -> None:
         ino, end = self.handles[fh], offset + length
@@ -162,12 +166,12 @@ class MemoryFiles:
     async def copy_file_range(
         self, fh_in: int, offset_in: int, fh_out: int, offset_out: int, length: int
     ) -> int:
-        return await self.write(fh_out, offset_out, await self.read(fh_in, offset_in, length))
+        return await self.write(fh_out, offset_out, await self.read(fh_in, offset_in, length), False)
 
     async def open(self, ino: int, flags: int, ctx: Caller) -> Opened:
         if flags & 0o1000:  # O_TRUNC
             self._resize(ino, 0)
-        return Opened(self._handle(ino))
+        return Opened(self._handle(ino, flags))
 
     async def read(self, fh: int, offset: int, size: int) -> bytes:
         return bytes(self.data.get(self.handles[fh], b"")[offset : offset + size])
@@ -175,9 +179,11 @@ class MemoryFiles:
     async def views(self, fh: int, offset: int, size: int) -> list[bytes]:
         return [await self.read(fh, offset, size)]
 
-    async def write(self, fh: int, offset: int, data: bytes) -> int:
+    async def write(self, fh: int, offset: int, data: bytes, appends: bool | None = None) -> int:
         ino = self.handles[fh]
         content = self.data.setdefault(ino, bytearray())
+        if self.flags[fh] & os.O_APPEND if appends is None else appends:
+            offset = len(content)
         if offset > len(content):
             content.extend(bytes(offset - len(content)))
         content[offset : offset + len(data)] = data
@@ -227,6 +233,10 @@ class MemoryFiles:
     async def setxattr(
         self, ino: int, name: bytes, value: bytes, flags: int, kill_sgid: bool = False
     ) -> None:
+        if name == APPEND_ELSEWHERE:
+            self.data[ino] += value
+            self._touch(ino, len(self.data[ino]))
+            return
         apply(ops.Setxattr(InodeId(ino), name, value, flags, time.time_ns()), self.rows)
 
     async def listxattr(self, ino: int) -> list[bytes]:

@@ -20,7 +20,7 @@ IN_PLACE_OF = {  # pyfuse3 operation -> the operation that the direct binding ca
 class MemoryMount:
     """A mounted ``MemoryFiles``. ``fail`` makes operations raise or hang."""
 
-    def __init__(self, folder: Path, kind: str) -> None:
+    def __init__(self, folder: Path, kind: str, *options: str, timeout_s: float = REQUEST_TIMEOUT_S) -> None:
         self.kind = kind
         self.path = folder / "mnt"
         self.path.mkdir()
@@ -29,7 +29,7 @@ class MemoryMount:
         self._log_read_to = 0
         with self._log.open("wb") as log:
             self.process = subprocess.Popen(
-                [sys.executable, SERVE, self.path, self._faults, str(REQUEST_TIMEOUT_S), kind],
+                [sys.executable, SERVE, self.path, self._faults, str(timeout_s), kind, *options],
                 stdout=subprocess.PIPE, stderr=log, text=True,
             )  # fmt: skip
         assert self.process.stdout.readline() == "ready\n", self._log.read_text()

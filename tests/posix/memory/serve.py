@@ -1,8 +1,8 @@
-"""Serve a MemoryFiles at a mountpoint: ``serve.py MOUNTPOINT FAULTS REQUEST_TIMEOUT_S BINDING``, until it is unmounted.
+"""Serve a MemoryFiles at a mountpoint: ``serve.py MOUNTPOINT FAULTS REQUEST_TIMEOUT_S BINDING [OPTION...]``.
 
 The file FAULTS lists the operations that must fail: ``raise:OPERATION`` or ``hang:OPERATION``. It need not exist.
 A request for the extended attribute ``user.fail.WAY`` fails in one of the ways of ``failures``.
-After SIGUSR1, a thread tells the kernel to forget the inode whose number is the only word in FAULTS.
+After SIGUSR1, a thread tells the kernel to forget the inode whose number is the first word in FAULTS.
 The program prints ``ready`` when it has started. At the end it prints a JSON object with the CPU time, the longest time
 that another task had to wait, and the number of calls of each operation.
 """
@@ -53,19 +53,22 @@ class Faulty:
         if f"raise:{operation}" in words:
             raise RuntimeError(f"{operation} was told to fail")
         if f"hang:{operation}" in words:
+            print(f"{operation} hangs", file=sys.stderr, flush=True)
             await trio.sleep_forever()
         return await function(*arguments)
 
 
-async def serve(mountpoint: Path, faults: Path, timeout_s: float, kind: str) -> None:
+async def serve(mountpoint: Path, faults: Path, timeout_s: float, kind: str, more: list[str]) -> None:
     faulty = Faulty(MemoryFiles(os.getuid(), os.getgid()), faults)
-    options = {"default_permissions", "fsname=memory"}
+    options = {"default_permissions", "fsname=memory", *more}
     if os.getuid() == 0:
         options |= {"suid", "dev", "allow_other"}
     kernel = make_mount(kind, faulty, mountpoint, options, timeout_s)
     kernel.attach()
     forget = partial(
-        threading.Thread, daemon=True, target=lambda: kernel.invalidate_inode(int(faults.read_text()))
+        threading.Thread,
+        daemon=True,
+        target=lambda: kernel.invalidate_inode(int(faults.read_text().split()[0])),
     )
     signal.signal(signal.SIGUSR1, lambda *_: forget().start())
     print("ready", flush=True)
@@ -96,4 +99,4 @@ async def beat() -> None:
 
 if __name__ == "__main__":
     logs.set_up()
-    trio.run(serve, Path(sys.argv[1]), Path(sys.argv[2]), float(sys.argv[3]), sys.argv[4])
+    trio.run(serve, Path(sys.argv[1]), Path(sys.argv[2]), float(sys.argv[3]), sys.argv[4], sys.argv[5:])

@@ -5,10 +5,14 @@ pyfuse3 ends its loop and unmounts if a handler raises anything but FUSEError. T
 limits the time of each call, because the kernel does not.
 
 The node id is the inode number.
+
+pyfuse3 does not pass on the flags of a write, nor whether it comes from a memory map. So the flags of the open are
+used, and ``FileSizes`` tells which writes of a file with O_APPEND are appends.
 """
 
 import errno
 import inspect
+import os
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial, wraps
 from typing import Any, Final
@@ -25,7 +29,8 @@ from pyfuse3 import (
     StatvfsData,
 )
 
-from cloudverge_client.operations.filesystem import Caller, FileSystem, SetattrRequest, only_appends
+from cloudverge_client.operations.filesystem import Caller, FileSystem, SetattrRequest
+from cloudverge_mount.kernel.filesizes import FileSizes
 from cloudverge_mount.kernel.kernelcache import attributes_s
 from cloudverge_mount.kernel.listingsize import ListingSize
 from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S, Lasting
@@ -72,6 +77,8 @@ class PyfuseHandlers(pyfuse3.Operations):
         self._lasting = lasting or Lasting()
         self._listing = ListingSize()
         self._reads = SlowReads()
+        self._sizes = FileSizes()
+        self._opened: dict[int, tuple[int, int]] = {}  # handle -> inode, flags
         self._running: set[trio.CancelScope] = set()  # bounded by pyfuse3's max_tasks
         self._is_revoked = False
 
@@ -101,6 +108,7 @@ class PyfuseHandlers(pyfuse3.Operations):
         return errno.ETIMEDOUT if scope.cancel_called else 0
 
     def _entry(self, inode: Inode) -> EntryAttributes:
+        self._sizes.shown(inode)
         entry = EntryAttributes()
         entry.st_ino = inode.ino
         entry.st_mode = inode.mode
@@ -189,7 +197,10 @@ class PyfuseHandlers(pyfuse3.Operations):
         self, inode: int, attr: EntryAttributes, fields: SetattrFields, fh: int | None, ctx: RequestContext
     ) -> EntryAttributes:
         request = _setattr_request(attr, fields, fh)
-        return self._entry(await self._files.setattr(inode, request, _caller(ctx)))
+        changed = await self._files.setattr(inode, request, _caller(ctx))
+        if request.size is not None:
+            self._sizes.resized(inode, changed.size)
+        return self._entry(changed)
 
     async def readlink(self, inode: int, ctx: RequestContext) -> bytes:
         return await self._files.readlink(inode)
@@ -226,22 +237,44 @@ class PyfuseHandlers(pyfuse3.Operations):
         self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: RequestContext
     ) -> tuple[FileInfo, EntryAttributes]:
         fh, inode = await self._files.create(parent_inode, name, mode, flags, _caller(ctx))
-        return FileInfo(fh=fh, keep_cache=True, direct_io=only_appends(flags)), self._entry(inode)
+        self._opened[fh] = inode.ino, flags
+        self._sizes.writers[fh] = inode.ino
+        return FileInfo(fh=fh, keep_cache=True), self._entry(inode)
 
     async def open(self, inode: int, flags: int, ctx: RequestContext) -> FileInfo:
         opened = await self._files.open(inode, flags, _caller(ctx))
-        return FileInfo(fh=opened.fh, keep_cache=opened.keep_cache, direct_io=opened.direct_io)
+        self._opened[opened.fh], keep_cache = (inode, flags), opened.keep_cache
+        if flags & os.O_TRUNC:
+            self._sizes.resized(inode, 0)
+        if flags & os.O_ACCMODE != os.O_RDONLY and not self._sizes.opened(opened.fh, inode):
+            keep_cache = False  # ``FileSizes`` must see the read of each page that a map can change
+        return FileInfo(fh=opened.fh, keep_cache=keep_cache)
 
     async def read(self, fh: int, off: int, size: int) -> bytes:
-        return await self._reads.give(self._files.read, fh, off, size)
+        data = await self._reads.give(self._files.read, fh, off, size)
+        ino, flags = self._opened.get(fh, (0, 0))  # a read ahead can end after the release
+        if not flags & os.O_DIRECT:
+            self._sizes.cached(ino, off, len(data))
+        if len(data) < size:
+            self._sizes.ends_before(ino, off + len(data))
+        return data
 
     async def write(self, fh: int, off: int, buf: bytes) -> int:
-        return await self._files.write(fh, off, buf)
+        ino, flags = self._opened[fh]
+        appends = bool(flags & os.O_APPEND) and self._sizes.takes_as_append(ino, off, len(buf))
+        length = await self._files.write(fh, off, buf, appends)
+        if flags & (os.O_DIRECT | os.O_DSYNC):
+            # The kernel sends no FSYNC after an asynchronous write, and RWF_DSYNC cannot be seen here.
+            await self._files.fsync(fh, True)
+        self._sizes.reaches(ino, off + length)
+        return length
 
     async def flush(self, fh: int) -> None:
         await self._files.flush(fh)
 
     async def release(self, fh: int) -> None:
+        self._opened.pop(fh, None)
+        self._sizes.writers.pop(fh, None)
         await self._files.release(fh)
 
     async def fsync(self, fh: int, datasync: bool) -> None:

@@ -1,0 +1,65 @@
+"""Keeps an append in one piece, although the kernel may send it in several requests.
+
+The kernel ends a request at the end of a page that it has not cached, and at the largest size of a request. It does not
+say that more will follow. If another device got the file between two such requests, its line would land inside ours.
+So a file stays here for a moment after a request that looks like the beginning of a longer append.
+"""
+
+import mmap
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+REST_WITHIN_S: Final = 0.5  # the kernel sends the next request at once, unless the machine is very busy
+LOOK_EVERY_S: Final = 0.002
+SMALLEST_LIMIT_BYTES: Final = 128 << 10  # no kernel cuts a request for its size below this
+
+
+def may_continue(offset: int, length: int) -> bool:
+    """Whether the kernel may have cut this request from a longer write. ``offset`` is the kernel's. Pure."""
+    if (offset + length) % mmap.PAGESIZE:
+        return False
+    return bool(offset % mmap.PAGESIZE) or length >= SMALLEST_LIMIT_BYTES
+
+
+class Appends:
+    """The open files whose last append may be incomplete."""
+
+    def __init__(self) -> None:
+        self._incomplete: dict[int, float] = {}  # inode -> the time until which the rest is expected
+        self._finishing: trio.Event | None = None
+
+    async def admit(self, ino: int) -> None:
+        """Hold back a new append while ``finish`` waits for others. The rest of an append passes."""
+        if self._finishing is not None and ino not in self._incomplete:
+            await self._finishing.wait()
+
+    def stored(self, ino: int, offset: int, length: int) -> None:
+        """One request of an append has been stored."""
+        if may_continue(offset, length):
+            self._incomplete[ino] = trio.current_time() + REST_WITHIN_S
+        else:
+            self._incomplete.pop(ino, None)
+
+    def closed(self, ino: int) -> None:
+        """No program has this file open any more."""
+        self._incomplete.pop(ino, None)
+
+    async def finish(self, is_leaving: Callable[[int], bool]) -> None:
+        """Wait for the rest of the appends to these files, for at most REST_WITHIN_S.
+
+        The caller must stop changes of the files before it suspends again.
+        """
+        self._finishing = finishing = trio.Event()
+        try:
+            with trio.move_on_after(REST_WITHIN_S):
+                while any(map(is_leaving, self._expected())):  # noqa: ASYNC110
+                    await trio.sleep(LOOK_EVERY_S)
+        finally:
+            self._finishing = None
+            finishing.set()
+
+    def _expected(self) -> list[int]:
+        now = trio.current_time()
+        return [ino for ino, until in self._incomplete.items() if now < until]

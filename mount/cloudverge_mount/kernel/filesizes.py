@@ -1,0 +1,72 @@
+"""Tells appends from other writes by the size that the kernel has for the file.
+
+The kernel sends an append with its own size of the file as the offset. That size is outdated after another device has
+written, so the mount must move an append to the real end. Flags alone do not say which requests are appends: pyfuse3
+hides them, and O_APPEND is also set for a write with RWF_NOAPPEND. But a write at any other offset is never one.
+
+The kernel ignores some of the sizes that it gets, so only a range is known. It is a single number for a file that no
+other device has changed. In doubt, a write counts as an append, which overwrites nothing.
+"""
+
+import mmap
+from typing import Final
+
+from cloudverge_protocol.inodes import Inode
+
+FILES_MAX: Final = 50_000  # besides those that are open for writing
+UNKNOWN: Final = (0, 1 << 63)
+
+
+class FileSizes:
+    """The handlers report all that changes the kernel's size of a file."""
+
+    def __init__(self) -> None:
+        self._ranges: dict[int, tuple[int, int]] = {}  # inode -> the least and the greatest possible size
+        self.writers: dict[int, int] = {}  # handle -> inode; these files are never forgotten
+
+    def shown(self, inode: Inode) -> None:
+        """The kernel gets these attributes."""
+        size, known = inode.size, self._ranges.get(inode.ino)
+        if known is None:
+            if len(self._ranges) >= FILES_MAX + len(self.writers):
+                kept = self._ranges.keys() & self.writers.values()
+                self._ranges = {ino: self._ranges[ino] for ino in kept}
+            self._ranges[inode.ino] = size, size
+        elif not known[0] <= size <= known[1]:
+            self._ranges[inode.ino] = min(known[0], size), max(known[1], size)
+
+    def opened(self, fh: int, ino: int) -> bool:
+        """A file was opened for writing. Returns whether anything is known about its size."""
+        self.writers[fh] = ino
+        return self._ranges.setdefault(ino, UNKNOWN) != UNKNOWN
+
+    def resized(self, ino: int, size: int) -> None:
+        """The kernel has truncated the file to this size."""
+        if ino in self._ranges:
+            self._ranges[ino] = size, size
+
+    def reaches(self, ino: int, end: int) -> None:
+        """The kernel has changed the file up to here."""
+        known = self._ranges.get(ino)
+        if known is not None and known[0] < end:
+            self._ranges[ino] = end, max(known[1], end)
+
+    def cached(self, ino: int, offset: int, length: int) -> None:
+        """The kernel has read these bytes into its pages. Each of these pages begins below its size."""
+        if length:
+            self.reaches(ino, (offset + length - 1) // mmap.PAGESIZE * mmap.PAGESIZE + 1)
+
+    def ends_before(self, ino: int, end: int) -> None:
+        """A read was short, and the kernel may conclude that the file ends here."""
+        known = self._ranges.get(ino)
+        if known is not None and end < known[0]:
+            self._ranges[ino] = end, known[1]
+
+    def takes_as_append(self, ino: int, offset: int, length: int) -> bool:
+        """Whether a write through a descriptor with O_APPEND is an append. Call ``reaches`` when it is done."""
+        least, most = self._ranges.get(ino, UNKNOWN)
+        if not least <= offset <= most:
+            return False
+        # With O_DIRECT, the next request of a large append arrives before this one is done.
+        self._ranges[ino] = least, max(most, offset + length)
+        return True
