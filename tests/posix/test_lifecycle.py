@@ -156,6 +156,24 @@ def test_mount_and_fstab_find_the_helper(new_mount, cluster, helper):
     mount.umount()
 
 
+@pytest.mark.skipif(os.getuid() != 0, reason="mount(8) is for root")
+def test_mount_and_fstab_honour_suid_and_dev_only_on_request(new_mount, cluster, helper, tmp_path):
+    mount, fstab = new_mount(), tmp_path / "fstab"
+    mount.umount()
+    options = f"login={mount.user},cache-dir={mount.cache},{mount.options[1]}"
+    by_hand = ("-t", "fuse.cloudverge", cluster.home)
+    for entry, arguments, flags in (
+        ("defaults", ("-T", fstab), os.ST_NOSUID | os.ST_NODEV),
+        ("suid,dev", ("-T", fstab, "-onodev"), os.ST_NODEV),
+        ("defaults", (*by_hand, "-o", options, "-vo", "suid,dev"), 0),
+    ):
+        fstab.write_text(f"{cluster.home} {mount.path} fuse.cloudverge {options},{entry} 0 0\n")
+        subprocess.run(["mount", *arguments, mount.path], check=True, timeout=60)
+        found = os.statvfs(mount.path).f_flag & (os.ST_NOSUID | os.ST_NODEV)
+        mount.umount()
+        assert found == flags, (entry, arguments)
+
+
 def test_an_interrupt_ends_a_mount_in_the_foreground_cleanly(new_mount, cluster):
     mount = new_mount()
     mount.umount()

@@ -18,6 +18,7 @@ from typing import Final, NoReturn
 
 from cloudverge_cli.commands.commandline import MountRequest
 from cloudverge_cli.commands.cvmount import run
+from cloudverge_cli.commands.liftedoptions import lifted_options
 from cloudverge_mount.kernel import device
 from cloudverge_mount.kernel.device import Cannot
 from cloudverge_mount.kernel.mounttable import mounted_at, resolve
@@ -87,6 +88,7 @@ def main() -> NoReturn:
         elif "remount" in words:
             remount(resolve(Path(given.mountpoint)), words)
         else:
+            given.options[:0] = lifted_options(given.device, given.mountpoint)
             run(request_of(given))
     except CloudVergeError as error:
         print(f"mount.fuse.cloudverge: {error.message}", file=sys.stderr)
