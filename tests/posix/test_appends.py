@@ -62,7 +62,7 @@ def test_lines_that_cross_pages_stay_whole_while_two_devices_append(logs):
 
 def has_read_all(reader, expected: bytes) -> bool:
     """An open file may lag behind another device, but it never has other bytes."""
-    found = os.pread(reader.fileno(), 100_000, 0)
+    found = os.pread(reader.fileno(), 1 << 20, 0)
     assert found == expected[: len(found)]
     return found == expected
 
@@ -74,8 +74,11 @@ def test_a_reader_finds_an_append_behind_that_of_another_device(logs):
         for size in (10, 10_000, 10):
             with there.open("ab") as other:
                 other.write(b"b" * size)
-            for _ in range(2):  # the second one finds the lease here, and the kernel's size still outdated
-                log.write(b"a" * size)
-            expected += b"b" * size + b"a" * 2 * size
+            expected += b"b" * size
+            for (
+                mark
+            ) in b"0123456789":  # the kernel's size stays outdated, long after the other device's change
+                log.write(bytes([mark]) * size)
+                expected += bytes([mark]) * size
             wait_until(partial(has_read_all, reader, expected), 30, "the reader has all appends")
     assert here.read_bytes() == there.read_bytes() == expected
