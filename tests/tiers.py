@@ -37,6 +37,7 @@ NOT_SLOW = ("devices/test_openfiles", "history/test_together", "history/test_und
 # They take minutes, and must not begin last.
 LONGEST = (
     "releases/test_released_versions",
+    "posix/test_oldkernel",
     "faults/test_laptop_life",
     "life/",
     "oneaddress/test_journey",

@@ -163,6 +163,7 @@ class Recalls:
         if core.has_moved_folders() and not core.cover.is_doubtful:
             with core.cover.committing():
                 await self._try(core.store_all)
+        await core.appends.finish(asked.__contains__)
         held = leases.known.may_change
         ours = {
             ino for ino in asked if any(unit != ino and held(InodeId(unit)) for unit in core.unit_known(ino))
@@ -259,6 +260,7 @@ class Recalls:
             with trio.move_on_after(COMMIT_WITHIN_S):
                 if self._core.pendings or len(self._core.holding):
                     await self._store(leaving, kept)
+            await self._core.appends.finish(lambda ino: ino not in kept and self._meets((ino,), leaving))
             self._leases.pause(leaving)
             is_done = False
             with trio.move_on_after(COMMIT_WITHIN_S):
