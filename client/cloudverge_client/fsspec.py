@@ -7,7 +7,7 @@ It caches nothing: the engine does, and knows when others change something. Wher
 import errno
 import os
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from functools import lru_cache, partial
 from typing import IO, Any, Final, TypeVar, cast
@@ -15,10 +15,12 @@ from typing import IO, Any, Final, TypeVar, cast
 from fsspec import AbstractFileSystem
 from fsspec.compression import compr
 from fsspec.core import get_compression
+from fsspec.utils import other_paths, stringify_path
 
 from cloudverge_client.api.asyncspace import MISSING, Stat
 from cloudverge_client.api.blocking import BlockingSpace, list_spaces
 from cloudverge_client.api.blockingfiles import CompressedFile, binary_mode, wrap
+from cloudverge_client.api.moves import Location, Move, move_all
 from cloudverge_client.api.opening import Options, check_options
 
 SPACES_MAX: Final = 256  # whose addresses are remembered
@@ -49,6 +51,12 @@ def _refuse_home(path: str) -> None:
         raise OSError(
             errno.EINVAL, "begin with the name of a space, which ls('') lists, and not with ~ or /", path
         )
+
+
+def _as_text(paths: str | os.PathLike[str] | Iterable[str]) -> str | list[str]:
+    if isinstance(paths, str | os.PathLike):
+        return str(stringify_path(paths))
+    return [stringify_path(each) for each in paths]
 
 
 def _info(name: str, found: Stat) -> Info:
@@ -239,15 +247,76 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
                     self.rm_file(below)
 
     def mv(
-        self, path1: str, path2: str, recursive: bool = False, maxdepth: int | None = None, **_: object
+        self,
+        path1: str | list[str],
+        path2: str | list[str],
+        recursive: bool = False,
+        maxdepth: int | None = None,
+        **_: object,
     ) -> None:
-        """One file or folder is renamed in one step. All else is copied and removed."""
-        is_one = isinstance(path1, str) and isinstance(path2, str) and not path1.endswith("/")
-        if is_one and maxdepth is None and self._lstat(path1):
+        """One file or folder is renamed in one step. All else goes name by name, to where ``copy`` would put it."""
+        path1, path2 = _as_text(path1), _as_text(path2)
+        if maxdepth is not None and maxdepth < 1:
+            raise ValueError("maxdepth must be at least 1")
+        if isinstance(path1, str) and isinstance(path2, str) and not path1.endswith("/") and maxdepth is None:
             (space, source), (other, target) = self._split(path1), self._split(path2)
-            if space is other:
+            if space is other and self._lstat(path1):
                 if source != target and (path2.endswith("/") or self.isdir(path2)):
                     name = source.rpartition("/")[2]
                     path2, target = f"{path2.rstrip('/')}/{name}", f"{target}/{name}"
                 return self._in_folder(path2, partial(space.rename, source, target))
-        super().mv(path1, path2, recursive, maxdepth)
+        if path1 != path2:
+            pairs = self._pairs(path1, path2, recursive, maxdepth)
+            moves = [self._move(source, target) for source, target in pairs]
+            move_all(moves, self.cp_file, is_partial=maxdepth is not None)
+
+    def _move(self, path1: str, path2: str) -> Move:
+        source, target = (Location(*self._split(each), self._strip_protocol(each)) for each in (path1, path2))
+        return Move(source, target, source.space.stat(source.inside, follow_symlinks=False))
+
+    def _pairs(
+        self, path1: str | list[str], path2: str | list[str], recursive: bool, maxdepth: int | None
+    ) -> list[tuple[str, str]]:
+        """Each name that moves, with its target. These are the rules of fsspec's ``copy``, but for literal names."""
+        if isinstance(path1, list) and isinstance(path2, list):
+            named = list(zip(self._strip_protocol(path1), self._strip_protocol(path2), strict=True))
+            listed = {source for source, _ in named}
+            below = {  # the nearest listed folder decides
+                each: target + each.removeprefix(source)
+                for source, target in sorted(named)
+                for each in self._tree(source, recursive, maxdepth)
+                if each not in listed
+            }
+            return list(dict.fromkeys([*named, *below.items()]))
+        if isinstance(path1, list):
+            found = sorted({each for path in path1 for each in self._matches(path, recursive, maxdepth)})
+            return list(zip(found, other_paths(found, path2, flatten=True), strict=True))
+        is_pattern, found = not self._lstat(path1), self._matches(path1, recursive, maxdepth)
+        if not recursive or maxdepth is not None:
+            found = [each for each in found if not self._is_folder(each)]
+        if not found and not (is_pattern or recursive):
+            raise OSError(errno.EISDIR, "this is a folder: add recursive=True", path1)
+        is_into = isinstance(path2, str) and (path2.endswith("/") or self.isdir(path2))
+        keeps_name = len(found) == 1 if is_pattern else is_into and not path1.endswith("/")
+        return list(zip(found, other_paths(found, path2, exists=keeps_name), strict=True)) if found else []
+
+    def _matches(self, path: str, recursive: bool, maxdepth: int | None) -> list[str]:
+        """As ``expand_path``. A name that exists is no pattern, and no symlink is followed."""
+        path = self._strip_protocol(path)
+        if self._lstat(path):
+            return self._tree(path, recursive, maxdepth)
+        matches = self.glob(path, maxdepth=maxdepth)
+        if not matches:
+            raise FileNotFoundError(errno.ENOENT, "there is no such file or folder", path)
+        depth = None if maxdepth is None else maxdepth - 1
+        return sorted({each for top in matches for each in self._tree(top, recursive and depth != 0, depth)})
+
+    def _tree(self, path: str, recursive: bool, maxdepth: int | None) -> list[str]:
+        if recursive and self._is_folder(path):
+            return sorted({path, *self.find(path, maxdepth, withdirs=True)})
+        return [path]
+
+    def _is_folder(self, path: str) -> bool:
+        """Unlike ``isdir``, false for a symlink."""
+        found = self._lstat(path)
+        return found is not None and found.is_dir

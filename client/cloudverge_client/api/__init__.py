@@ -4,5 +4,5 @@ Reading order:
 
 - for both: hosting, files, past, upload, overwrite, transfer, contenttags, treeversions;
 - for async programs: opening, asyncspace, streams, paths, calls, programfolder, librarylog;
-- for blocking ones: blocking, blockingfiles, processspaces, loopthread.
+- for blocking ones: blocking, blockingfiles, moves, processspaces, loopthread.
 """

@@ -157,12 +157,15 @@ class Space:
 
         await self._at(source, copy)
 
-    async def remove(self, path: AnyPath) -> None:
-        """Move a file or symlink to the trash."""
+    async def remove(self, path: AnyPath, *, if_unchanged: Stat | None = None) -> None:
+        """Move a file or symlink to the trash. With ``if_unchanged``, only if ``stat`` would still give that."""
 
         async def remove(found: Found) -> None:
             def check() -> None:
-                found._replace(there=self._files.held(found.folder.ino, found.name)).check_no_folder()
+                now = found._replace(there=self._files.held(found.folder.ino, found.name))
+                now.check_no_folder()
+                if if_unchanged and _stat_of(self._files.fs.core.shown(now.inode)) != if_unchanged:
+                    raise Refused(Code.STALE, "the file was changed meanwhile, so it is not removed")
 
             removed = found.inode
             found.check_no_folder()

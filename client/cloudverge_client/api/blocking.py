@@ -75,8 +75,8 @@ class BlockingSpace:
     def copy(self, source: AnyPath, target: AnyPath) -> None:
         self._run(lambda space: space.copy(source, target))
 
-    def remove(self, path: AnyPath) -> None:
-        self._run(lambda space: space.remove(path))
+    def remove(self, path: AnyPath, *, if_unchanged: Stat | None = None) -> None:
+        self._run(lambda space: space.remove(path, if_unchanged=if_unchanged))
 
     def rmdir(self, path: AnyPath) -> None:
         self._run(lambda space: space.rmdir(path))

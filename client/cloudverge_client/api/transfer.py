@@ -53,11 +53,43 @@ async def transfer(source: Files, path: Path, to: Destination, *, is_move: bool)
     await _copy(source, entries, target, folder, name)
     if is_move:
         if _states(await _entries(source, path, await source.find(path))) != _states(entries):
-            raise Refused(
-                Code.STALE, f"{text_of(path)} was changed while it was copied, so it stays here, too"
-            )
-        await source.delete(path)
+            raise _changed(path)
+        await _remove_copied(source, path, entries)
     return name
+
+
+def _changed(path: Path) -> Refused:
+    return Refused(Code.STALE, f"{text_of(path)} was changed while it was copied, so it stays here, too")
+
+
+async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -> None:
+    """Move these entries to the trash. Others can still write here, so each is checked in the step that removes it."""
+    above, unlinked = await files.find(path[:-1]), set[int]()
+
+    def remove_file(folder: int, at: Path, copied: Inode) -> None:
+        there = files.held(folder, at[-1])
+        if there is None:
+            return
+        now = files.fs.core.shown(there)
+        # Removing one hard link changes the ctime of the others.
+        is_touched = now.ctime_ns != copied.ctime_ns and now.ino not in unlinked
+        if is_touched or (now.ino, now.size, now.mtime_ns) != (copied.ino, copied.size, copied.mtime_ns):
+            raise _changed(at)
+        files.fs.names.try_trash(folder, at[-1])
+        unlinked.add(now.ino)
+
+    with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
+        for below, inode in reversed(entries.items()):
+            at, folder = (*path, *below), entries[below[:-1]] if below else above
+            try:
+                if inode.is_dir:
+                    await files.fs.names.rmdir(folder.ino, at[-1], trashed=True)
+                else:
+                    await files.fs.core.change(remove_file, folder.ino, at, inode)
+                await files.fs.names.forget([(inode.ino, 1)])  # or it would still count for the quota
+            except Refused as error:
+                if error.code != Code.NOT_FOUND:
+                    raise _changed(at) if error.code == Code.NOT_EMPTY else error from None
 
 
 def _into_itself(path: Path) -> Refused:

@@ -1,0 +1,138 @@
+"""Moves many files and folders, each to its own target, within a space or to another one. For fsspec's ``mv``.
+
+Within a space, a file is renamed. Between spaces, all files are copied first. Then each source is removed, but only if
+it has not changed since its copy began. A folder is removed only when it is empty.
+"""
+
+import errno
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from cloudverge_client.api.asyncspace import MISSING, Stat
+from cloudverge_client.api.blocking import BlockingSpace
+
+Identity = tuple[int, int, int]
+
+
+class Location(NamedTuple):
+    """``path`` begins with the name of the space, and ``inside`` is the rest of it."""
+
+    space: BlockingSpace
+    inside: str
+    path: str
+
+    def stat(self, *, follows: bool = False) -> Stat | None:
+        """None: nothing is there."""
+        try:
+            return self.space.stat(self.inside, follow_symlinks=follows)
+        except OSError as error:
+            if error.errno not in MISSING:
+                raise
+        return None
+
+
+class Move(NamedTuple):
+    """One name. ``found`` is what the source was when the move was planned."""
+
+    source: Location
+    target: Location
+    found: Stat
+
+    @property
+    def is_copied(self) -> bool:
+        """Whether the contents go to another space."""
+        return not self.found.is_dir and self.source.space is not self.target.space
+
+
+def move_all(moves: Sequence[Move], copy: Callable[[str, str], None], *, is_partial: bool) -> None:
+    """Raises OSError. ``is_partial``: the folders may have contents that are not meant to move."""
+    _check(moves)
+    copied: list[Move] = []
+    arrived: set[Identity] = set()
+    # Copies come first, because a rename could take away the file to which a symlink leads.
+    for move in sorted(moves, key=lambda each: not each.is_copied):
+        source, target, found = move
+        if found.is_dir:
+            target.space.mkdir(target.inside, parents=True, exist_ok=True)
+            continue
+        if arrived & _replaced_by(move):  # two paths lead to one place, by a symlink or two names of a space
+            raise _same_target(move)
+        if move.is_copied:
+            copied.append(move._replace(found=source.space.stat(source.inside, follow_symlinks=False)))
+            copy(source.path, target.path)
+        else:
+            _rename(source, target)
+        arrived |= _replaced_by(move)
+    _remove_files(copied)
+    _remove_folders([each.source for each in moves if each.found.is_dir], is_partial=is_partial)
+
+
+def _check(moves: Sequence[Move]) -> None:
+    """Refuse a move that would lose a file, before it changes anything."""
+    sources = {_identity(each.found) for each in moves if not each.found.is_dir}
+    folders = {each.source.path for each in moves if each.found.is_dir}
+    is_folder: dict[str, bool] = {}
+    for move in moves:
+        source, target, found = move
+        if target.path in is_folder and not (found.is_dir and is_folder[target.path]):
+            raise _same_target(move)
+        is_folder[target.path] = found.is_dir
+        if found.is_dir:
+            if f"{target.path}/".startswith(f"{source.path}/") or target.path in folders:
+                raise OSError(errno.EINVAL, "a folder cannot go into itself or one that moves", source.path)
+        elif sources & _replaced_by(move):
+            why = "a file cannot be moved onto itself, or onto another file that moves"
+            raise OSError(errno.EINVAL, why, source.path, None, target.path)
+        elif move.is_copied and not ((followed := source.stat(follows=True)) and followed.is_file):
+            why = "only files and folders can go to another space: move this with a mount"
+            raise OSError(errno.EOPNOTSUPP, why, source.path)
+
+
+def _identity(found: Stat) -> Identity:
+    """The same for all names of a file. The number alone could be that of a file in another space."""
+    return found.ino, found.size, found.mtime_ns
+
+
+def _replaced_by(move: Move) -> set[Identity]:
+    """What is at the target. A copy follows a symlink there, and a rename does not."""
+    there = move.target.stat(follows=move.is_copied)
+    return set() if there is None or there.is_dir else {_identity(there)}
+
+
+def _same_target(move: Move) -> OSError:
+    why = "another file of this move has the same target: give each one its own"
+    return OSError(errno.EEXIST, why, move.source.path, None, move.target.path)
+
+
+def _rename(source: Location, target: Location) -> None:
+    try:
+        source.space.rename(source.inside, target.inside)
+    except FileNotFoundError:
+        target.space.mkdir(target.inside.rpartition("/")[0], parents=True, exist_ok=True)
+        source.space.rename(source.inside, target.inside)
+
+
+def _remove_files(copied: Sequence[Move]) -> None:
+    removed: set[Identity] = set()
+    for source, _, found in copied:
+        now = source.stat()
+        if now is not None:
+            is_link = _identity(now) == _identity(found) and _identity(found) in removed
+            # Removing one hard link changes the ctime of the others.
+            source.space.remove(source.inside, if_unchanged=now if is_link else found)
+            removed.add(_identity(found))
+
+
+def _remove_folders(folders: Sequence[Location], *, is_partial: bool) -> None:
+    for folder in sorted(folders, key=lambda each: each.path, reverse=True):
+        try:
+            with suppress(FileNotFoundError):
+                if folder.inside:  # the top folder of a space stays
+                    folder.space.rmdir(folder.inside)
+        except OSError as error:
+            if error.errno != errno.ENOTEMPTY:
+                raise
+            if not is_partial:
+                why = "this folder stays, because it has files that were not moved: move them, too"
+                raise OSError(errno.ENOTEMPTY, why, folder.path) from None
