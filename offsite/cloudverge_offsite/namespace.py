@@ -3,7 +3,7 @@
 import os
 import stat
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing
 from itertools import groupby
 from typing import Final, NamedTuple
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from cloudverge_metaserver.database.rows import unpack_extents
 from cloudverge_offsite.ranges import Ranges, common
 from cloudverge_offsite.tables import NULL, Dump, bytes_in, scratch_database, text_in
-from cloudverge_protocol.ids import ID_MAX, ROOT_INODE
+from cloudverge_protocol.ids import ID_MAX, NAME_MAX, ROOT_INODE
 from cloudverge_protocol.inodes import Extent
 
 NAMED_MAX: Final = 1000
@@ -83,14 +83,36 @@ def spaces_in(dump: Dump) -> list[Space]:
     for space, field, number, folder in rows["meta.snapshots"]:
         snapshots.setdefault(space, []).append((bytes_in(field), int(folder), seqs[space, number]))
     spaces = [row[:3] for row in rows["auth.spaces"] if row[3] == NULL]
-    uses = Counter(text_in(name) for _, name, deleted_at in spaces if deleted_at == NULL)
-    found = []
-    for space, field, deleted_at in spaces:
-        name, is_deleted = text_in(field), deleted_at != NULL
-        is_plain = uses[name] == 1 and not is_deleted and not name.startswith(".") and "/" not in name
-        label = name if is_plain else f"{name.replace('/', '_')} ({int(space)})"
-        found.append(Space(int(space), name, label, is_deleted, snapshots.get(space, [])))
-    return sorted(found)
+    names = {int(space): text_in(name) for space, name, _ in spaces}
+    deleted = {int(space) for space, _, deleted_at in spaces if deleted_at != NULL}
+    labels = folder_names(names, deleted)
+    return sorted(
+        Space(space, name, labels[space], space in deleted, snapshots.get(b"%d" % space, []))
+        for space, name in names.items()
+    )
+
+
+def folder_names(names: Mapping[int, str], deleted: Collection[int]) -> dict[int, str]:
+    """A unique folder name for each space: its own name if that will do, else one that ends with its id. Pure."""
+    present = {space: name for space, name in names.items() if space not in deleted}
+    uses = Counter(present.values())
+    plain = {name: space for space, name in present.items() if uses[name] == 1 and _is_usable(name)}
+    labels = {space: name for name, space in plain.items()}
+    numbered = [space for space in names if space not in labels]
+    while numbered:  # numbered names differ from each other, but one can be the own name of another space
+        space = numbered.pop()
+        end = f" ({space})"
+        start = names[space].replace("/", "_").encode()[: NAME_MAX - len(end)]
+        labels[space] = start.decode(errors="ignore") + end
+        if labels[space] in plain:
+            numbered.append(plain.pop(labels[space]))
+    return labels
+
+
+def _is_usable(name: str) -> bool:
+    """The export has a folder of its own that begins with a dot, and a new disk has ``lost+found``."""
+    is_reserved = name.startswith(".") or name == "lost+found"
+    return 0 < len(name.encode()) <= NAME_MAX and "/" not in name and not is_reserved
 
 
 class Namespace:
