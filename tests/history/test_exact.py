@@ -12,6 +12,7 @@ import time
 import pytest
 
 from cloudverge_protocol.errors import NoRoom, Refused
+from cloudverge_protocol.moments import moment_of
 from tests.faults.test_sharing import Someone
 from tests.fixtures.cluster import program, try_program
 from tests.fixtures.sharing import Sharer
@@ -74,6 +75,10 @@ def kept(mount, path):
         ask(mount, "restore", path=path, at=version["at"], to="out")
         found.append((mount / "out").read_text())
     return [text for text in found if text]  # a moment can lie between creating and writing
+
+
+def in_trash(mount, path=""):
+    return sorted(each["path"] for each in ask(mount, "trash", path=path)["deleted"])
 
 
 def stop_recording(cluster, mount):
@@ -290,6 +295,78 @@ def test_undo_leaves_changes_from_before_its_time_although_no_moment_has_them(cl
     assert "/twice: its state of that time is not kept" in done.stderr
     finals = dict.fromkeys(("edited", "new", "moved"), b"final")
     assert contents(mount.path) == finals | {"later": b"draft", "twice": b"final!"}
+
+
+def test_undo_gives_no_damaged_file_its_old_name_and_names_paths_that_exist(cluster, mount):
+    (mount / "docs").mkdir()
+    stop_recording(cluster, mount)
+    for name in ("list", "linked", "in place", "only renamed"):
+        (mount / "docs" / name).write_text("good")
+    os.link(mount / "docs/linked", mount / "docs/link")
+    since = now(mount)
+    for name in ("list", "linked", "in place"):
+        (mount / "docs" / name).write_text("enc")
+    for name in ("list", "linked", "only renamed"):
+        (mount / "docs" / name).rename(mount / "docs" / f"{name}.locked")
+    (mount / "docs").rename(mount / "hidden")
+    done = try_program("cv", "undo", mount.path, "--since", since, "--yes")
+    damaged = dict.fromkeys(("list.locked", "linked.locked", "link", "in place"), b"enc")
+    assert contents(mount / "docs") == damaged | {"only renamed": b"good"}
+    left = re.findall(r"left as it is: /(.*?): ", done.stderr)
+    assert (done.returncode, len(left), "stay" in done.stdout) == (1, 3, False)
+    assert all((mount / path).exists() for path in left), left
+    assert "for its old name /docs/list\n" in done.stderr
+
+
+def test_the_trash_lists_what_a_restore_has_left_at_the_quota(cluster):
+    ann = Sharer(cluster, "ann")
+    cluster.sql("update auth.spaces set quota_bytes = $2 where name = $1", ann.name, 1000 * KIB)
+    mount = ann.mount()
+    record_always(cluster, mount)
+    (mount / "top/sub").mkdir(parents=True)
+    for name, size in {"top/small": 1, "top/large": 400, "top/sub/small": 1, "top/sub/large": 400}.items():
+        (mount / name).write_bytes(os.urandom(size * KIB))
+    before = contents(mount / "top")
+    mount.sync()
+    shutil.rmtree(mount / "top")
+    mount.sync()
+    (mount / "in the way").write_bytes(os.urandom(800 * KIB))
+    with pytest.raises(NoRoom, match="2 are left"):
+        ask(mount, "restore", path="top")
+    assert in_trash(mount) == ["/top/large", "/top/sub/large"]
+    assert in_trash(mount, "top/sub") == ["/top/sub/large"]
+    (mount / "in the way").unlink()
+    ask(mount, "restore", path="top")
+    assert (contents(mount / "top"), in_trash(mount, "top")) == (before, [])
+
+
+def test_the_trash_lists_the_rest_of_a_folder_from_which_one_file_was_restored(mount):
+    for name in ("top/a", "top/sub/b", "top/sub/c", "top/other/d"):
+        (mount / name).parent.mkdir(parents=True, exist_ok=True)
+        (mount / name).write_text(name)
+    before = contents(mount.path)
+    mount.sync()
+    shutil.rmtree(mount / "top")
+    assert in_trash(mount) == ["/top"]
+    ask(mount, "restore", path="top/sub/b")
+    assert in_trash(mount) == ["/top/a", "/top/other", "/top/sub/c"]
+    for item in ask(mount, "trash", path="")["deleted"]:
+        ask(mount, "restore", path=item["path"], item=item["item"])
+    assert (contents(mount.path), in_trash(mount)) == (before, [])
+
+
+def test_a_restore_announces_itself_and_changes_nothing_if_its_listed_version_has_ended(cluster, mount):
+    for text in ("old", "new"):
+        (mount / "file").write_text(text)
+        mount.sync()
+    item = next(each["item"] for each in ask(mount, "history", path="file")["versions"][1:] if each["size"])
+    ask(mount, "restore", path="file", item=item, to="copy")  # now the mount has its rows
+    cluster.sql("delete from meta.moments where space = $1 and number = $2", space_of(mount), moment_of(item))
+    cluster.sql("update meta.spaces set copied_back_at = null where space = $1", space_of(mount))
+    with pytest.raises(Refused, match="choose one from a new list"):
+        ask(mount, "restore", path="file", item=item)
+    assert (mount / "file").read_text() == "new"
+    assert cluster.sql("select copied_back_at from meta.spaces where space = $1", space_of(mount))[0][0]
 
 
 def test_undo_of_a_path_keeps_an_older_file_that_was_moved_there(mount):

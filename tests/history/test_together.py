@@ -9,8 +9,9 @@ import sys
 
 import pytest
 
+from cloudverge_protocol.moments import present
 from tests.fixtures.cluster import program, try_program, wait_until
-from tests.history.conftest import ask
+from tests.history.conftest import ask, space_of
 from tests.history.test_undo import rename_device
 
 CRASH = "import os, sqlite3, sys; d = sqlite3.connect(sys.argv[1]); d.executescript(sys.argv[2]); os._exit(0)"
@@ -68,6 +69,34 @@ def test_mounts_that_have_read_a_purged_version_forget_it(cluster, mount):
         )
         assert [path.read_text() for path in folder.iterdir()] == ["stays"]
     assert "did not exist" in try_program("cv", "restore", mount / "secret", "--at", "before").stderr
+
+
+def cached_state_with_a_deleted_file(cluster, mount):
+    """Another mount, and a state that it has read. One of its two files is in the trash now."""
+    other = cluster.mount(user=mount.user)
+    for name in ("deleted", "plain"):
+        (mount / name).write_text(name)
+    mount.sync()
+    (mount / "deleted").unlink()
+    mount.sync()
+    states = (path for path in (other / ".snapshots").iterdir() if len(os.listdir(path)) == 2)
+    state = max(path for path in states if all(each.read_text() for each in path.iterdir()))
+    return other, state
+
+
+def test_mounts_that_have_read_a_state_forget_what_was_deleted_from_the_trash(cluster, mount):
+    _, state = cached_state_with_a_deleted_file(cluster, mount)
+    ask(mount, "purge", path="", items=[each["item"] for each in ask(mount, "trash", path="")["deleted"]])
+    wait_until(lambda: os.listdir(state) == ["plain"], 30, "the other mount has forgotten the file")
+
+
+def test_a_restore_copies_no_cached_file_that_the_servers_have_removed(cluster, mount):
+    other, state = cached_state_with_a_deleted_file(cluster, mount)
+    ino = present(ask(mount, "trash", path="")["deleted"][0]["item"])
+    for table in ("dentries", "inodes"):  # as a released server does, which tells no mount
+        cluster.sql(f"delete from meta.past_{table} where space = $1 and ino = $2", space_of(mount), ino)
+    ask(other, "restore", path="", name=state.name, to="copy")
+    assert os.listdir(other / "copy") == ["plain"]
 
 
 def test_a_deleted_folder_comes_back_with_its_snapshots(mount):

@@ -276,7 +276,8 @@ def _fail_if_left(failed: list[str]) -> None:
     for message in failed:
         say(f"left as it is: {message}")
     if failed:
-        raise Refused(Code.INVALID, f"the undo is incomplete: {len(failed)} files and folders are left")
+        left = "1 file or folder is" if len(failed) == 1 else f"{len(failed)} files and folders are"
+        raise Refused(Code.INVALID, f"the undo is incomplete: {left} left")
 
 
 def snapshot(
@@ -324,9 +325,10 @@ def retention(
 ) -> None:
     """Show or set for how long a space keeps earlier states of its files.
 
-    all=1d,hourly=7d keeps all states for a day, then one for each hour up to an age of 7 days. There is also daily,
-    weekly and monthly. trash=7d keeps deleted files for 7 days, whatever the other rules say. Rules that you do
-    not name stay as they are.
+    A space records about one state a minute, so contents that last for less than a minute may be in none.
+    all=1d,hourly=7d keeps every recorded state for a day, then one for each hour up to an age of 7 days. There is
+    also daily, weekly and monthly. trash=7d keeps deleted files for 7 days, whatever the other rules say. Rules
+    that you do not name stay as they are.
     """
     place, policy = path or _only_mount(), stored_form(policy)
     if policy:

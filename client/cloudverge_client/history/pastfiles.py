@@ -1,16 +1,18 @@
 """Finds files and folders of the past by their path."""
 
 import os
-from collections.abc import Sequence
-from typing import NamedTuple, Protocol
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import NamedTuple, Protocol, TypeVar
 
+import trio
 from msgspec.structs import replace
 
 from cloudverge_client.metadata.momentnames import distinct, is_listed, just_before, micros, moment_called
 from cloudverge_client.metadata.virtualfolders import PastSource
 from cloudverge_client.operations.context import Core
 from cloudverge_client.operations.names import Names
-from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import (
@@ -28,6 +30,9 @@ from cloudverge_protocol.moments import at_moment, moment_of, present
 TOGETHER_S = 3600.0  # what was deleted from a folder within this time is brought back together
 FOLDERS_MAX = 20  # that had one path, and in which versions are looked for
 SAVING_S = 60
+RENEW_HOLD_S = 60.0  # the servers wait for five minutes
+
+T = TypeVar("T")
 
 
 class VersionSource(PastSource, Protocol):
@@ -51,6 +56,36 @@ class PastFiles:
     def __init__(self, core: Core, names: Names, meta: VersionSource) -> None:
         self._core, self._names, self._meta = core, names, meta
         self._space = core.rights.space
+
+    async def holding(self, action: Callable[[], Awaitable[T]]) -> T:
+        """The result of ``action``. Meanwhile, the servers remove no state of the space, even if it has expired."""
+        announcement = Versions(self._space, ROOT_INODE, b"", restoring=True)
+
+        async def renew() -> None:
+            while True:
+                await trio.sleep(RENEW_HOLD_S)
+                with suppress(CloudVergeError):  # ``action`` finds out if the servers are away
+                    await self._meta.versions(announcement)
+
+        await self._meta.versions(announcement)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(renew)
+            try:
+                return await action()
+            except Exception as error:  # the nursery would put it into a group
+                failure = error
+            finally:
+                nursery.cancel_scope.cancel()
+        raise failure
+
+    async def listed(self, item: int) -> Inode:
+        """An inode from an earlier list of versions or of the trash."""
+        try:
+            return await self._core.retry(self._core.row, item)
+        except Refused as error:
+            raise Refused(
+                error.code, "this version is not kept any more: choose one from a new list"
+            ) from None
 
     async def now(self, path: Sequence[bytes], root: int = ROOT_INODE) -> Inode | None:
         """The file or folder at this path; None: it does not exist. With another ``root``, in the past."""

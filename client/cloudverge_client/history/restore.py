@@ -288,6 +288,10 @@ class Restoring:
                 found.extend([(inode.ino, *each) async for each in self._listing.children(inode.ino)])
         return found
 
+    async def names_in(self, folder: int) -> dict[int, bytes]:
+        """One name of each inode in a folder."""
+        return {inode.ino: name async for name, inode in self._listing.children(folder)}
+
     async def _clear(self, row: Inode, twin: int | None, parent: int, name: bytes, there: Inode) -> None:
         """Remove ``there`` with all that is in it, unless ``row`` would not fit even then."""
         found = await self.tree(parent, name, there)

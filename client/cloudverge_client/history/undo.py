@@ -2,16 +2,16 @@
 
 The metaserver tells which inode each changed name had, and in which moment each inode is as it was. ``Undo.plan``
 compares that with the present (``undoplan`` decides about the names). What others have changed later is left alone, and
-so is a file whose earlier state is not kept.
+so is a file whose earlier state is not kept: damaged contents never get the name of the good ones back.
 
 The order of the steps depends on what is in which folder, and on the quota. So ``Undo.run`` tries those that are
 refused again after the others. If names wait for each other, one of them moves aside.
 """
 
-import contextlib
 import os
 import stat
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -24,7 +24,7 @@ from cloudverge_client.operations.context import Core
 from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.operations.names import Names
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
-from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode, root_inode
 from cloudverge_protocol.messages import ChangedByReply
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
@@ -43,14 +43,15 @@ LEFT_ALONE: Final = (
     Code.QUOTA,
 )
 ASIDE: Final = b".cv-undo-%d-%d"
-NOT_KEPT: Final = "its state of that time is not kept; cv history lists those that are"
+NOT_KEPT: Final = "its state of that time is not kept"
+LISTED: Final = "cv history lists those that are"
 DEPTH_MAX: Final = 2_048
 
 
 class Undo:
     """``is_below``: whether the user means this inode. ``top``: the name that the user gave.
 
-    After ``plan``, ``staying`` names what stays because of others, and ``impossible`` says what is not kept.
+    After ``plan``, ``staying`` names what stays because of others.
     """
 
     def __init__(
@@ -64,7 +65,9 @@ class Undo:
         self._core, self._names, self._restoring, self._is_below = core, names, restoring, is_below
         self._top = top
         self.staying: list[str] = []
-        self.impossible: list[str] = []
+        self._lost_names: list[Place] = []  # of deleted files whose earlier state is not kept
+        self._not_kept: dict[int, None] = {}  # existing inodes of that kind
+        self._names_in: dict[int, dict[int, bytes]] = {}  # of each folder, by inode
         self._states: dict[int, tuple[int, bool]] = {}
         self._created: set[int] = set()
         self._paths: dict[InodeId, bytes] = {}
@@ -73,6 +76,7 @@ class Undo:
         self._successors: dict[int, int] = {}  # of deleted folders
         self._aside: dict[Place, bytes] = {}
         self._rewritten: set[int] = set()
+        self._to_rewrite: set[int] = set()  # files
 
     # --- planning ----------------------------------------------------------------------------------------
 
@@ -91,6 +95,7 @@ class Undo:
                 await self._plan_mtime(ino, mtime_ns)
         edited = [ino for ino, (_, is_edited) in self._states.items() if is_edited and ino in meant]
         rewrites = [step for ino in edited if ino not in theirs and (step := await self._rewrite(ino))]
+        self._to_rewrite = {step.now.ino for step in rewrites if step.now and not step.now.is_dir}
         places = {ino: (ino, b"") for ino in theirs.intersection(edited)} | staying
         self.staying = sorted(self._path(*place) for place in places.values())
         # Rewrites come first: after a rename, the history would need another moment to keep the file.
@@ -142,14 +147,20 @@ class Undo:
             is_elsewhere = ino not in movable and (ino in theirs or ino in moved or self._top is not None)
             if is_elsewhere and alive and then and not alive.is_dir and alive.nlink >= then.nlink:
                 alive = None  # it stays where it has gone, and the name gets a copy
-            if alive is None and then is None:
-                self.impossible.append(f"{self._path(*place)}: {NOT_KEPT}")
+            is_damaged = alive is not None and not alive.is_dir and self._states.get(ino, (0, False))[1]
+            if then is None and (alive is None or is_damaged):
+                if is_damaged:
+                    self._not_kept[ino] = None
+                else:
+                    self._lost_names.append(place)
                 if ino not in folders:
                     if place in found and found[place].ino in self._created:  # perhaps its only version
                         del found[place], leaving[place]
                     continue
                 then = replace(root_inode(0, 0o700), ino=InodeId(ino))  # what was in it needs a folder
             wanted[place] = Wanted(ino, alive, then)
+        found = {place: now for place, now in found.items() if now.ino not in self._not_kept}
+        leaving = {place: now for place, now in leaving.items() if place in found}
         plan = NamePlan(wanted, found, leaving, self._created, gone)
         staying = {each.ino: (each.ino, b"") for place, each in wanted.items() if place not in plan.wanted}
         staying |= {now.ino: at for at, now in found.items() if at not in plan.leaving and at not in wanted}
@@ -168,7 +179,7 @@ class Undo:
         if now is None:
             return None
         if then is None:
-            self.impossible.append(f"{self._path(ino, b'')}: {NOT_KEPT}")
+            self._not_kept[ino] = None
             return None
         if then.is_dir:
             then = replace(then, mtime_ns=self._mtimes.get(ino, now.mtime_ns))
@@ -191,6 +202,33 @@ class Undo:
             parent, above = self._old_places[parent]
             name = os.path.join(above, name) if name else above
         return path_of(self._paths, InodeId(parent), name)
+
+    async def impossible(self) -> list[str]:
+        """What cannot be returned, because its earlier state is not kept. The paths are those of the present."""
+        self._names_in.clear()
+        told = [f"{await self._path_of_name(*at)}: {NOT_KEPT}; {LISTED}" for at in self._lost_names]
+        for ino in self._not_kept:
+            path = await self._path_now(ino) or self._path(ino, b"")
+            old = await self._path_of_name(*self._old_places[ino]) if ino in self._old_places else path
+            told.append(f"{path}: {NOT_KEPT}; {LISTED}" + ("" if old == path else f" for its old name {old}"))
+        return told
+
+    async def _path_of_name(self, parent: int, name: bytes) -> str:
+        folder = await self._path_now(self._successors.get(parent, parent))
+        return os.path.join(folder, os.fsdecode(name)) if folder else self._path(parent, name)
+
+    async def _path_now(self, ino: int) -> str:
+        """Empty if it is not known. The paths from the metaserver are outdated once a folder was renamed."""
+        names: list[bytes] = []
+        with suppress(CloudVergeError, KeyError):
+            while ino != ROOT_INODE and len(names) < DEPTH_MAX:
+                parent = (await self._core.retry(self._current, ino)).parent
+                if parent not in self._names_in:
+                    self._names_in[parent] = await self._restoring.names_in(parent)
+                names.append(self._names_in[parent][ino])
+                ino = parent
+            return "/" + os.fsdecode(b"/".join(reversed(names)))
+        return ""
 
     async def _row(self, ino: int) -> Inode | None:
         """None: it has no name."""
@@ -227,7 +265,13 @@ class Undo:
         aside = [
             f"{self._path(*at)}: its name is {os.fsdecode(name)} now" for at, name in self._aside.items()
         ]
-        return [f"{step.path}: {error.message}" for step, error in waiting.items() if error] + aside + stopped
+        left = [f"{await self._path_left(step)}: {error.message}" for step, error in waiting.items() if error]
+        return list(dict.fromkeys(left)) + aside + stopped
+
+    async def _path_left(self, step: Step) -> str:
+        """Where the file of a failed step is, or would be."""
+        path = await self._path_now(step.now.ino) if step.now and step.kind in ("rewrite", "rename") else ""
+        return path or (await self._path_of_name(step.parent, step.name) if step.name else step.path)
 
     async def _try(self, waiting: dict[Step, CloudVergeError | None]) -> bool:
         """Returns whether a step was done."""
@@ -263,7 +307,7 @@ class Undo:
 
     async def _tidy(self) -> None:
         for place, name in list(self._aside.items()):
-            with contextlib.suppress(Refused):  # ``run`` reports it
+            with suppress(Refused):  # ``run`` reports it
                 await self._rename((place[0], name), place)
                 del self._aside[place]
         for old, mtime_ns in self._mtimes.items():
@@ -277,6 +321,8 @@ class Undo:
             await self._core.change(self._check, now)
         if then is None:
             assert now is not None
+            if now.ino in self._to_rewrite and now.ino not in self._rewritten and kind != "remove":
+                raise Refused(Code.STALE, "it keeps this name, because its contents are not back")
             await (self._restoring.link(now.ino, *place) if kind == "link" else self._take_away(step, place))
         elif kind == "rewrite":
             assert now is not None

@@ -9,7 +9,7 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from msgspec.structs import asdict
 
@@ -37,6 +37,7 @@ FOR_GUESTS: Final = ("history", "restore", "trash")  # who may change their fold
 _TOLD: Final = {"rewrite": "replace", "link": "restore"}
 
 Answer = dict[str, Any]
+T = TypeVar("T")
 
 
 async def _for_a_guest(handler: Callable[[Answer], Awaitable[Answer]], request: Answer) -> Answer:
@@ -61,9 +62,9 @@ class PastRequests:
         self._files = PastFiles(vfs.core, vfs.names, meta)
         self.handlers: dict[str, Callable[[Answer], Awaitable[Answer]]] = {
             "history": self._history,
-            "restore": self._restore,
+            "restore": partial(self._holding, self._restore),
             "trash": self._trash,
-            "undo": self._undo,
+            "undo": partial(self._holding, self._undo),
             "snapshot": self._snapshot,
             "retention": self._retention,
             "purge": self._purge,
@@ -76,6 +77,17 @@ class PastRequests:
 
     def _restoring(self, manner: Manner = PLAIN) -> Restoring:
         return Restoring(self._core, self._vfs.names, self._vfs.listing, manner)
+
+    async def _holding(self, action: Callable[..., Awaitable[T]], *arguments: object) -> T:
+        """Run a restore or an undo on the past that the servers have now, and keep that until the end."""
+
+        async def with_fresh_rows() -> T:
+            # The servers would refuse a copy of a cached file that has been purged or has expired since.
+            await self._vfs.changes.forget_past()
+            return await action(*arguments)
+
+        await self._vfs.sync()
+        return await self._files.holding(with_fresh_rows)
 
     async def _keep_present(self, folder: int) -> None:
         """Make all that is committed a moment. This takes the lease of ``folder``."""
@@ -138,7 +150,6 @@ class PastRequests:
 
     async def _restore(self, request: Answer) -> Answer:
         """The state is ``item``, or ``name`` if ``.snapshots`` has it, or the time ``at``, or what was lost last."""
-        await self._vfs.sync()
         await self._keep_present(ROOT_INODE)
         path, to = _names(request["path"]), None if request.get("to") is None else _names(request["to"])
         moment = await self._called(request, "at")
@@ -163,7 +174,9 @@ class PastRequests:
         self, items: Sequence[tuple[str, int]], made: dict[int, Inode] | None = None
     ) -> list[str]:
         """Bring items of the trash back to their paths, and replace nothing. Returns the paths that are in use."""
-        await self._vfs.sync()
+        return await self._holding(self._undelete, items, made)
+
+    async def _undelete(self, items: Sequence[tuple[str, int]], made: dict[int, Inode] | None) -> list[str]:
         restoring, jobs = self._restoring(Manner(replaces=False, relinks=True)), []
         try:
             for path, item in items:
@@ -190,7 +203,7 @@ class PastRequests:
 
     async def _sources(self, request: Answer, path: tuple[bytes, ...], moment: Moment | None) -> list[Source]:
         if item := request.get("item"):  # one of those that ``trash`` or ``history`` has listed
-            source = Source(path, await self._core.retry(self._core.row, item))
+            source = Source(path, await self._files.listed(item))
         elif moment is not None:
             source = await self._files.in_moment(path, moment)
         elif request.get("at") is not None:
@@ -287,7 +300,6 @@ class PastRequests:
 
     async def _undo(self, request: Answer) -> Answer:
         """Without ``go``, only list the steps."""
-        await self._vfs.sync()
         path, moment = _names(request["path"]), await self._called(request, "since")
         since_s = request["since"] if moment is None else moment.at_s
         changed = await self._meta.changed_by(ChangedBy(self._space, request["device"], since_s, exact=True))
@@ -312,7 +324,7 @@ class PastRequests:
         }
         if not request.get("go"):
             told = [{"do": _TOLD.get(each.kind, each.kind), "path": each.path} for each in steps[:SHOWN_MAX]]
-            return answer | {"steps": told, "failed": undo.impossible}
+            return answer | {"steps": told, "failed": await undo.impossible()}
         try:
             failed = await undo.run(steps)
         finally:
@@ -323,7 +335,7 @@ class PastRequests:
             if not failed:
                 raise
             failed.insert(0, error.message)
-        return answer | {"failed": undo.impossible + failed}
+        return answer | {"failed": await undo.impossible() + failed}
 
     def _is_below(self, root: Inode | None) -> Callable[[int], Awaitable[bool]]:
         is_all = root is not None and root.ino == ROOT_INODE

@@ -6,7 +6,7 @@ back as it goes.
 """
 
 from bisect import bisect_right
-from itertools import groupby, pairwise
+from itertools import chain, groupby, pairwise
 from typing import Final
 
 import asyncpg
@@ -20,6 +20,7 @@ from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.database.authors import Authors, authors_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.places import names_above
+from cloudverge_metaserver.database.restoring import announce_restore
 from cloudverge_metaserver.database.rows import INODE, INODE_FIELDS, Connection
 from cloudverge_metaserver.namespace.past import inode_then
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
@@ -89,14 +90,29 @@ _LINKS: Final = f"""
 _WAS_LAST: Final = """{0}.deleted and exists (
     select from meta.past_inodes where space = $1 and ino = {0}.ino and deleted and version < {0}.until offset 0
 )"""
+_IS_FREE: Final = """not exists (
+    select from meta.dentries n where n.space = $1 and n.parent = {} and n.name = d.name
+        and (n.kind = 16384 or d.kind <> 16384)  -- a file is no newer version of a folder
+)"""
+_SUCCESSOR: Final = """cross join lateral (
+    select ino from meta.dentries where space = $1 and parent = {} and name = d.name and kind = 16384 offset 0
+) n"""
+_BELOW: Final = (
+    "cross join lateral (select * from meta.past_dentries where space = $1 and parent = p.earlier offset 0) d"
+)
+_ITEMS: Final = f"""
+    select {INODE}, d.folder, d.parent as deleted_from, d.name, extract(epoch from d.ended_at)::float8 as ended_s,
+        who.user_name, who.device_name
+    from found d
+    cross join lateral (select * from meta.inodes_deleted where space = $1 and ino = d.ino offset 0) i
+    {_WHO.format("d.until")}
+    order by d.ended_at desc
+"""  # noqa: S608
 _TRASH: Final = f"""
     with found as (
-        select * from meta.past_dentries d where {{}} and {_WAS_LAST.format("d")}
+        select *, parent as folder from meta.past_dentries d where {{}} and {_WAS_LAST.format("d")}
             and exists (select from meta.inodes f where f.space = $1 and f.ino = d.parent and f.nlink > 0)
-            and not exists (
-                select from meta.dentries n where n.space = $1 and n.parent = d.parent and n.name = d.name
-                    and (n.kind = 16384 or d.kind <> 16384)  -- a file is no newer version of a folder
-            )
+            and {_IS_FREE.format("d.parent")}
             and not exists (
                 select from meta.past_dentries n
                 where n.space = $1 and n.parent = d.parent and n.name = d.name and n.until > d.until
@@ -104,12 +120,22 @@ _TRASH: Final = f"""
             )
         order by d.ended_at desc limit {TRASH_MAX}
     )
-    select {INODE}, d.parent as folder, d.name, extract(epoch from d.ended_at)::float8 as ended_s,
-        who.user_name, who.device_name
-    from found d
-    cross join lateral (select * from meta.inodes_deleted where space = $1 and ino = d.ino offset 0) i
-    {_WHO.format("d.until")}
-    order by d.ended_at desc
+    {_ITEMS}
+"""  # noqa: S608
+# A deleted folder is not listed while another one has its path, as after a restore that has stopped halfway. What the
+# new folder lacks is listed in its place. ``pairs`` has each such deleted folder with the present one.
+_LEFT_BEHIND: Final = f"""
+    with recursive pairs(earlier, folder) as (
+        select d.ino, n.ino from meta.past_dentries d {_SUCCESSOR.format("d.parent")}
+        where d.space + 0 = $1 and d.kind = 16384 and {_WAS_LAST.format("d")}
+        union
+        select d.ino, n.ino from pairs p {_BELOW} {_SUCCESSOR.format("p.folder")}
+        where d.kind = 16384 and {_WAS_LAST.format("d")}
+    ), newest as (
+        select distinct on (p.folder, d.name) d.*, p.folder from pairs p {_BELOW}
+        where {_IS_FREE.format("p.folder")} and {_WAS_LAST.format("d")} order by p.folder, d.name, d.until desc
+    ), found as (select * from newest order by ended_at desc limit {TRASH_MAX})
+    {_ITEMS}
 """  # noqa: S608
 _EVERYWHERE: Final = _TRASH.format("d.space + 0 = $1 and $2 = 0")
 _IN_FOLDER: Final = _TRASH.format("d.space = $1 and d.parent = $2")
@@ -125,6 +151,9 @@ class PastFiles:
     async def versions(self, identity: Identity, message: Versions) -> VersionsReply:
         """The kept versions of a name; raises Refused(NOT_FOUND) if the caller may not see them."""
         _check(identity, message.space)
+        if message.restoring:
+            async with self._database.on_space(message.space) as connection:
+                await announce_restore(connection, message.space)
         parent = Scope(identity.root).inward(message.parent)
         async with self._database.snapshot() as connection:
             rows = await connection.fetch(_VERSIONS, message.space, parent, message.name)
@@ -157,6 +186,8 @@ class PastFiles:
                 )
             query = _IN_FOLDER if message.folder else _EVERYWHERE
             rows = await connection.fetch(query, message.space, scope.inward(message.folder))
+            if not message.folder:  # ``cv restore`` of a folder asks for that one, and merges the deleted one
+                rows = _newest(rows, await connection.fetch(_LEFT_BEHIND, message.space))
             is_complete = len(rows) < TRASH_MAX
             authors = await authors_of(connection, message.space, identity.name)
             kept_s = retention_of(await connection.fetchval(_POLICY, message.space) or self._policy).trash_s
@@ -183,6 +214,14 @@ class PastFiles:
         return TrashReply(deleted, is_complete, places)
 
 
+def _newest(*lists: list[asyncpg.Record]) -> list[asyncpg.Record]:
+    """The newest item of each name, the newest first."""
+    found: dict[tuple[int, bytes], asyncpg.Record] = {}
+    for row in sorted(chain(*lists), key=lambda row: -row["ended_s"]):
+        found.setdefault((row["folder"], row["name"]), row)
+    return list(found.values())[:TRASH_MAX]
+
+
 def _check(identity: Identity, space: SpaceId) -> None:
     (check_space if identity.sees_own_past else check_past)(identity, space)
 
@@ -194,7 +233,7 @@ async def _trash_inside(
     folders = await inside(connection, identity.space, identity.root, (row["folder"] for row in rows))
     rows = [row for row in rows if row["folder"] in folders]
     deleted = await deleted_inside(connection, identity, (row["ino"] for row in rows))
-    return [row for row in rows if (row["ino"], row["folder"]) in deleted]
+    return [row for row in rows if (row["ino"], row["deleted_from"]) in deleted]
 
 
 async def _versions_inside(

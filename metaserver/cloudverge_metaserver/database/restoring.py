@@ -1,0 +1,46 @@
+"""Makes thinning wait while a restore or an undo reads the past of a space.
+
+A state stays listed until thinning removes it, which can be minutes after it has expired. A restore takes many
+requests, so it would lose such a state halfway. The client therefore announces a restore before it chooses its source,
+and again while it runs. Each commit that copies from the past counts, too, which covers older clients.
+"""
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_protocol.ids import SpaceId
+
+HOLD_S: Final = 300.0  # after the last sign of a restore
+# Restores without a pause must not keep history for ever, least of all history that takes too much space.
+WAIT_MAX_S: Final = 86_400.0
+URGENT_WAIT_MAX_S: Final = 3_600.0
+
+_ANNOUNCE: Final = "update meta.spaces set copied_back_at = now() where space = $1"
+# A time far in the future is from a wrong clock, and holds nothing.
+_IS_RUNNING: Final = """
+    select abs(extract(epoch from now() - copied_back_at)) < $2::float8 from meta.spaces where space = $1
+"""
+
+
+async def announce_restore(connection: Connection, space: SpaceId) -> None:
+    """Keep the states that the space has now for ``HOLD_S``."""
+    await connection.execute(_ANNOUNCE, space)
+
+
+class RunningRestores:
+    """Remembers since when thinning has waited for each space."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._since_s: dict[SpaceId, float] = {}
+
+    async def hold(self, connection: Connection, space: SpaceId, *, is_urgent: bool) -> bool:
+        """Whether thinning must wait. The caller has the lock of the space, so no restore can begin meanwhile."""
+        if await connection.fetchval(_IS_RUNNING, space, HOLD_S):
+            waited_s = self._clock() - self._since_s.setdefault(space, self._clock())
+            if waited_s < (URGENT_WAIT_MAX_S if is_urgent else WAIT_MAX_S):
+                return True
+        self._since_s.pop(space, None)
+        return False
