@@ -102,7 +102,7 @@ _BELOW: Final = (
 )
 _ITEMS: Final = f"""
     select {INODE}, d.folder, d.parent as deleted_from, d.name, extract(epoch from d.ended_at)::float8 as ended_s,
-        who.user_name, who.device_name
+        d.until, who.user_name, who.device_name
     from found d
     cross join lateral (select * from meta.inodes_deleted where space = $1 and ino = d.ino offset 0) i
     {_WHO.format("d.until")}
@@ -217,7 +217,7 @@ class PastFiles:
 def _newest(*lists: list[asyncpg.Record]) -> list[asyncpg.Record]:
     """The newest item of each name, the newest first."""
     found: dict[tuple[int, bytes], asyncpg.Record] = {}
-    for row in sorted(chain(*lists), key=lambda row: -row["ended_s"]):
+    for row in sorted(chain(*lists), key=lambda row: -row["until"]):
         found.setdefault((row["folder"], row["name"]), row)
     return list(found.values())[:TRASH_MAX]
 
