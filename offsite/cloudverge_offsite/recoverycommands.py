@@ -246,7 +246,8 @@ def _report(
     say_some([f"the deleted space {label} is left out: --space exports it" for label in done.left_out])
     told = f"{done.files} files and folders ({size_in_words(done.size_bytes)}) are in {to}"
     if done.faults:
-        advice = ". Other storage disks may have the rest: name all with --chunks" if from_disks else ""
+        may_lack_disks = from_disks and (to / exporting.STAGING).exists()  # it has the files that lack bytes
+        advice = ". Other storage disks may have the rest: name all with --chunks" if may_lack_disks else ""
         faults = count_in_words(len(done.faults), "fault")
         raise Refused(Code.INVALID, f"the export is incomplete, with {faults}: {told}{advice}")
     typer.echo(f"{told}, from the backup of {show_when(int(taken_at_s))}")

@@ -42,6 +42,18 @@ def test_a_guest_restores_deleted_files_folders_and_versions(ann, bob):
         assert bob.read(name).content == ann.read(f"shared/{name}").content == name.encode()
 
 
+def test_a_guest_sees_the_rest_of_a_replaced_folder_only_if_it_was_deleted_since_the_grant(ann, bob):
+    for name in ("docs/secret", "docs/plan"):
+        ann.upload(f"shared/{name}", name.encode())
+    ann.do("delete", "shared/docs/secret")
+    share(ann, bob).do("delete", "docs")
+    bob.upload("docs/new", b"new")
+    assert sorted(ann.trash()) == ["/shared/docs/plan", "/shared/docs/secret"]
+    assert list(bob.trash()) == ["/docs/plan"]
+    bob.post(f"/trash/{bob.space}", data={"item": list(bob.trash().values())})
+    assert bob.read("docs/plan").content == b"docs/plan"
+
+
 def test_a_guest_sees_nothing_from_before_the_grant(ann, bob):
     for name in ("gone", "sub/gone", "sub/stays", "file"):
         ann.upload(f"shared/{name}", b"secret")

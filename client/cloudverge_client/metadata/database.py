@@ -193,11 +193,11 @@ class Replica:
             (json.dumps(list(inos)),),
         ).fetchall()
 
-    def everything(self) -> tuple[set[int], set[tuple[int, bytes]]]:
-        """All stored inodes and names."""
-        inodes = {row[0] for row in self._select("select ino from inode")}
-        names = {(row[0], row[1]) for row in self._select("select parent, name from dentry")}
-        return inodes, names
+    def everything(self, start: int = 0) -> tuple[set[int], set[tuple[int, bytes]]]:
+        """All stored inodes from the number ``start`` on, and the names in them."""
+        inodes = {row[0] for row in self._select("select ino from inode where ino >= ?", (start,))}
+        names = self._select("select parent, name from dentry where parent >= ?", (start,))
+        return inodes, {(row[0], row[1]) for row in names}
 
     # --- writing (worker thread) -------------------------------------------------------------------------
 

@@ -288,7 +288,7 @@ class RemoteChanges(Subscriber):
         """Rows of the past never change, so they are cached for good. A purge is the exception."""
         core = self.core
         await core.writer.write()
-        known, places = core.rows.everything()
+        known, places = core.rows.everything(PRESENT_END)
         inodes = {ino for ino in known if PRESENT_END <= ino < VIRTUAL_START}
         names = {place for place in places if PRESENT_END <= place[0] < VIRTUAL_START}
         core.loader.generation += 1

@@ -110,8 +110,8 @@ class Purging:
         for folder in folders:
             which = f"{_IN} and ino = any($3::bigint[])"
             await self._remove("dentries", which, message.space, [folder], roots, snapshots=snapshots)
-        if snapshots:
-            await self._log(message.space, message.session, [PURGED])
+        # Emptying the trash changes the unnamed moments, too, and mounts have cached their rows.
+        await self._log(message.space, message.session, [PURGED])
         return Empty()
 
     async def _remove(self, table: str, which: str, space: SpaceId, *keys: object, snapshots: bool) -> None:

@@ -22,6 +22,7 @@ from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.keptstates import by_chunk, follow_policy, moments_of, snapshots_size
 from cloudverge_metaserver.database.past import QUOTA_SHARE, size_and_limit
+from cloudverge_metaserver.database.restoring import RunningRestores
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.retention import DAY_S, Retention, expired, gaps, retention_of
 
@@ -106,6 +107,7 @@ class Thinning:
     def __init__(self, database: Database, servers: Servers, policy: str) -> None:
         self._database, self._servers, self._policy = database, servers, policy
         self._done_at_s: dict[SpaceId, float] = {}  # Unix seconds
+        self._restores = RunningRestores()
         self._snapshots_bytes: dict[SpaceId, int] = {}  # counted at most EVERY_S ago
 
     async def run(self) -> bool:
@@ -122,7 +124,9 @@ class Thinning:
                 space, now_s = SpaceId(row["space"]), time.time()
                 before_s = await self._cutoff(row, now_s, is_full=is_full)
                 if before_s or now_s >= self._done_at_s.get(space, 0.0) + EVERY_S:
-                    await self.forget(space, retention_of(row["retention"] or self._policy), now_s, before_s)
+                    kept = retention_of(row["retention"] or self._policy)
+                    if not await self.forget(space, kept, now_s, before_s):
+                        continue
                     self._done_at_s[space] = 0.0 if before_s else now_s  # it may still be too large
                     more |= before_s > 0
             last = rows[-1]["space"]
@@ -176,9 +180,14 @@ class Thinning:
             return 0.0
         return math.inf if size > limit + quota else now_s - DAY_S
 
-    async def forget(self, space: SpaceId, kept: Retention, now_s: float, before_s: float = 0.0) -> None:
-        """Remove what ``kept`` does not keep, and everything from before a time, except moments with a name."""
+    async def forget(self, space: SpaceId, kept: Retention, now_s: float, before_s: float = 0.0) -> bool:
+        """Remove what ``kept`` does not keep, and everything from before a time, except moments with a name.
+
+        Returns False if that must wait for a restore.
+        """
         async with self._database.on_space(space) as connection:
+            if await self._restores.hold(connection, space, is_urgent=before_s > 0):
+                return False
             moments = await moments_of(connection, space)
             gone = expired(moments, now_s, kept)
             gone |= {
@@ -195,6 +204,7 @@ class Thinning:
             found = await connection.fetch(_GAPS, space)
         for low_seq, high_seq in found:
             await self._close(space, low_seq, high_seq)
+        return True
 
     async def _close(self, space: SpaceId, low: int, high: int) -> None:
         """Delete the rows that were true only between these two moments."""

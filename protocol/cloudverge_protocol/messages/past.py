@@ -37,11 +37,15 @@ class MomentsReply(Message, frozen=True):
 
 
 class Versions(Message, frozen=True):
-    """The kept versions of the file or folder ``name`` in ``parent``. It need not exist any more."""
+    """The kept versions of the file or folder ``name`` in ``parent``. It need not exist any more.
+
+    ``restoring``: the caller is restoring, so the server keeps all states of the space for the next minutes.
+    """
 
     space: SpaceId
     parent: InodeId
     name: bytes
+    restoring: bool = False
 
 
 class Version(Message, frozen=True):

@@ -10,6 +10,7 @@ from cloudverge_metaserver.chunks.servers import Heartbeat
 from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.keptstates import cluster_losses
 from cloudverge_metaserver.database.past import enter
+from cloudverge_metaserver.database.restoring import URGENT_WAIT_MAX_S, WAIT_MAX_S, RunningRestores
 from cloudverge_metaserver.namespace.versions import PastFiles
 from cloudverge_metaserver.upkeep.orphans import Reaper
 from cloudverge_metaserver.upkeep.purging import Purging
@@ -114,8 +115,49 @@ async def test_a_restore_near_the_quota_keeps_its_source_and_what_it_replaced(wo
     await commit(
         mount, Truncate(ino, 0, NOW_NS, preserve=True), CloneRange(source.inode.ino, 0, 400, ino, 0, 5)
     )
+    await let_pass(world, "1 hour")
     await thin(world, "all=1y")
     assert await sizes(world, b"a") == [400, 990, 400, 0]
+
+
+@pytest.mark.parametrize("sign", ["announcement", "copy"])
+@pytest.mark.parametrize("quota_bytes", [0, 100])
+async def test_no_state_and_nothing_in_the_trash_ends_while_a_restore_runs(
+    world, mount, save, sign, quota_bytes
+):
+    files = PastFiles(world.database, POLICY)
+    await commit(mount, Unlink(1, b"a", await save(1, 900, 3), False, NOW_NS))
+    await mount.do(mount.create(1, b"later"))
+    await world.sql("update meta.spaces set quota_bytes = $1", quota_bytes)
+    await let_pass(world, "8 days")
+    deleted, _, oldest, _ = (await files.versions(mount.who, Versions(1, 1, b"a"))).versions
+    if sign == "copy":
+        await commit(mount, mount.create(1, b"first", like=oldest.inode.ino))
+    else:
+        await files.versions(mount.who, Versions(1, 1, b"", restoring=True))
+    await thin(world, "all=1d,trash=7d")
+    for name, source in ((b"old", oldest), (b"deleted", deleted)):
+        assert (await mount.do(mount.create(1, name, like=source.inode.ino))).refused_message == ""
+    await let_pass(world, "2 days")
+    await thin(world, "all=1d,trash=7d")
+    assert (await files.versions(mount.who, Versions(1, 1, b"a"))).versions == ()
+
+
+@pytest.mark.parametrize(("is_urgent", "limit_s"), [(False, WAIT_MAX_S), (True, URGENT_WAIT_MAX_S)])
+async def test_endless_restores_and_a_wrong_date_do_not_stop_thinning(world, mount, is_urgent, limit_s):
+    now_s = 0.0
+    restores = RunningRestores(lambda: now_s)
+
+    async def is_held():
+        async with world.database.on_space(1) as connection:
+            return await restores.hold(connection, 1, is_urgent=is_urgent)
+
+    await PastFiles(world.database, POLICY).versions(mount.who, Versions(1, 1, b"", restoring=True))
+    assert await is_held()
+    now_s += limit_s
+    assert [await is_held(), await is_held()] == [False, True]
+    await let_pass(world, "-1 year")
+    assert not await is_held()
 
 
 async def test_large_snapshots_push_no_other_state_out(world, mount, save):
