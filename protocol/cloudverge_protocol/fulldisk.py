@@ -1,0 +1,68 @@
+"""Which changes the servers commit while the disk of their database is almost full.
+
+A mount sends its changes in order, so a deletion can be behind changes that need space. These may use a part of the
+reserve, because otherwise the deletion could never free any.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
+from cloudverge_protocol.operations import (
+    ChunkDone,
+    Create,
+    Operation,
+    PunchHole,
+    Reap,
+    Removexattr,
+    Rmdir,
+    Truncate,
+    Unlink,
+)
+
+FULL: Final = "the disk of the cluster's database is full"
+ADVICE: Final = "delete files, or have the administrator free space (cv backups lists what holds it)"
+
+
+def batch_refusal() -> Unavailable:
+    """The error for a whole batch. With any other class, released mounts would set its changes aside."""
+    return Unavailable(Code.UNAVAILABLE, f"{FULL}. Changes stay on this device and are sent later: {ADVICE}")
+
+
+def is_batch_refusal(error: CloudVergeError) -> bool:
+    """Whether a received error is ``batch_refusal``."""
+    return error.code == Code.UNAVAILABLE and error.message.startswith(FULL)
+
+
+def only_removes(op: Operation) -> bool:
+    """Whether ``op`` adds no name, attribute or contents."""
+    if isinstance(op, Truncate):
+        return op.size == 0
+    return isinstance(op, Unlink | Rmdir | Reap | ChunkDone | Removexattr | PunchHole)
+
+
+def through_last_deletion(ops: Iterable[Operation]) -> int:
+    """The number of operations up to the last one that deletes or empties a stored file; 0: none does.
+
+    Files that these operations create do not count, or a program with temporary files would use up the reserve.
+    """
+    created, count = set[int](), 0
+    for index, op in enumerate(ops, 1):
+        if isinstance(op, Create):
+            created.add(op.ino)
+        elif isinstance(op, Unlink | Truncate | Reap) and only_removes(op) and op.ino not in created:
+            count = index
+    return count
+
+
+def passing(ops: Sequence[Operation], *, may_precede: bool, deletes_later: bool) -> int:
+    """How many of the first operations are committed.
+
+    ``may_precede``: there is room for changes before a deletion. ``deletes_later``: a later batch has one.
+    """
+    if may_precede and deletes_later:
+        return len(ops)
+    count = through_last_deletion(ops) if may_precede else 0
+    while count < len(ops) and only_removes(ops[count]):
+        count += 1
+    return count
