@@ -6,8 +6,8 @@ the changes in the order of the journal. An exception leaves no trace.
 
 The rows are the only local state. Every accepted operation changes them at once, even if it must wait before it
 becomes a journal entry. This is correct, because the order of the entries differs from the order of acceptance only
-for operations without common rows, and for Writes, which change the rows when they become entries. ``writes``
-contains the future attributes of dirty files.
+for operations without common rows, for deletions while the servers are full, and for Writes, which change the rows
+when they become entries. ``writes`` contains the future attributes of dirty files.
 """
 
 import itertools
@@ -36,6 +36,7 @@ from cloudverge_protocol.operations import (
     PunchHole,
     Rename,
     Truncate,
+    Unlink,
     Write,
 )
 from cloudverge_protocol.rules import apply
@@ -80,7 +81,7 @@ class Ledger:
             growth_inodes=1 if newborn else -1 if ended else 0,
         )
         met = self._met(op) if sources or holding.held else ()
-        if sources or (met and holding.blocks(met)):
+        if sources or (met and holding.blocks(met) and not self._makes_room(op)):
             self._hold_back(op, met, sources, item)
         else:
             self.entries.enter(op, item)
@@ -90,6 +91,14 @@ class Ledger:
             self.overtake(op)
         if ended:
             self.writes.ended(InodeId(ended))
+
+    def _makes_room(self, op: Operation) -> bool:
+        """Whether ``op`` deletes a file, and overtakes the operations in its folder that wait for room on the servers.
+
+        Otherwise they would wait for each other for ever. The order matters only for the times of the folder: an
+        operation on the same name would touch the file, too.
+        """
+        return type(op) is Unlink and not self.holding.meets(op.ino) and self.quota.are_servers_full
 
     def _hold_back(self, op: Operation, met: tuple[int, ...], sources: tuple[int, ...], item: Item) -> None:
         if len(self.holding) >= HELD_MAX and self.rights.contact.is_away:

@@ -21,6 +21,7 @@ SPARE_BYTES: Final = 16 << 20  # claimed above the used bytes, for growth until 
 SPARE_INODES: Final = 1000
 AHEAD_BYTES: Final = 256 << 20  # claimed if more is needed
 AHEAD_INODES: Final = 4096
+LAST_BYTES: Final = 16 << 20  # of the chunkservers: they may be too few for another chunk
 
 
 class Spent(Exception):
@@ -104,6 +105,11 @@ class Quota:
         rights = self._rights
         free = max(0, rights.free_bytes - max(0, self.entered_bytes + self.dirty_bytes))
         return min(free, max(0, rights.quota_bytes - self.used_bytes)) if rights.quota_bytes else free
+
+    @property
+    def are_servers_full(self) -> bool:
+        """Whether the chunkservers may have no room for the dirty bytes."""
+        return self._rights.free_bytes < max(0, self.dirty_bytes) + LAST_BYTES and not self._is_away()
 
     @property
     def inodes_max(self) -> int:

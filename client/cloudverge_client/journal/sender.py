@@ -6,6 +6,7 @@
   changed, so the mount sends them less often.
 - If the metaserver is unavailable, or the lease is lost, the same batch is sent again later. Entries have numbers, so
   the metaserver skips those that it has applied.
+- The same holds while the disk of the database is full (see ``fulldisk``). Barriers fail then, with NoRoom.
 - A refused entry is never sent again: ``set_aside`` removes it with all that depend on it. The rest is sent.
 - An incarnation is closed only when the journal file says that all its entries are committed. The metaserver then
   forgets the numbers of its entries, and refuses new ones.
@@ -21,9 +22,11 @@ import structlog
 import trio
 
 from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.fulldisk import FullDisk
 from cloudverge_client.journal.outbox import Item, entry_of
 from cloudverge_client.journal.records import ACKED, AckedRecord, encode
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable, make_error
+from cloudverge_protocol.fulldisk import is_batch_refusal
 from cloudverge_protocol.ids import EntryNumber, Epoch, Incarnation, SessionId
 from cloudverge_protocol.messages import Batch, BatchReply, Empty, IncarnationClose, Message, Receipt
 from cloudverge_protocol.operations import ChunkDone, Reap, Write
@@ -51,6 +54,7 @@ class RawBatch(Message, frozen=True):
     lease_epoch: Epoch
     receipts: tuple[Receipt, ...]
     entries: tuple[msgspec.Raw, ...]
+    deletes_later: bool = False
 
 
 class BatchTarget(Protocol):
@@ -75,6 +79,7 @@ class Shipper:
         self._ledger = ledger
         self._outbox = ledger.outbox
         self._meta = meta
+        self._disk = FullDisk(ledger.outbox)
         self._set_aside = set_aside
         self._work = trio.Event()
         self._urgent = trio.Event()
@@ -101,7 +106,8 @@ class Shipper:
             except CloudVergeError as error:
                 if not self.trouble:
                     _log.warning("changes cannot be sent now", reason=error.message)
-                self.trouble = f"changes are not uploaded yet: {error.message}"
+                reason = self._disk.error() if is_batch_refusal(error) else error
+                self.trouble = f"changes are not uploaded yet: {reason.message}"
                 await trio.sleep(retry_s)
                 retry_s = min(RETRY_MAX_S, retry_s * 2)
 
@@ -154,6 +160,7 @@ class Shipper:
                     shield=True
                 ):  # a refusal that is processed only in part would leave wrong rows
                     await self._note(items, reply)
+            self._disk.accepted()
             await self._close_old()
             self.trouble = ""
         finally:
@@ -179,6 +186,11 @@ class Shipper:
         async with self._busy:
             yield
 
+    def check_room(self) -> None:
+        """Raise NoRoom if a program may add no file or attribute, because the servers refuse those that wait."""
+        if self._disk.is_full and len(self._outbox) and not self._ledger.cover.is_doubtful:
+            raise self._disk.error()
+
     def wake(self) -> None:
         """There is something to do: a new entry, or an incarnation to close."""
         self._work.set()
@@ -191,10 +203,17 @@ class Shipper:
             rights.lease_epoch,
             _receipts_of(items),
             tuple(msgspec.Raw(item.raw) for item in items),
+            self._disk.deletes_after(len(items)),
         )
         try:
             return await self._meta.batch(cast("Batch", batch))
-        except (Unavailable, Denied):
+        except (Unavailable, Denied) as error:
+            if is_batch_refusal(error):
+                self._disk.search()
+                if self._disk.deletes_after(len(items)) and not batch.deletes_later:
+                    return await self._send(items)
+                self._disk.refused()
+                self._wake()
             raise
         except CloudVergeError as error:  # the whole batch was refused: find the entry that caused this
             if len(items) > 1:
@@ -288,9 +307,10 @@ class Shipper:
         """Wait until all current entries are settled.
 
         If no batch is on its way, the caller's task sends one itself, which saves two scheduler turns. If that fails,
-        it waits for ``run`` to try again. Raises Unavailable after ``PATIENCE_S`` without progress.
+        it waits for ``run`` to try again. Raises Unavailable after ``PATIENCE_S`` without progress, and NoRoom
+        as soon as a full disk stops the entries.
         """
-        target = self._outbox.pushed
+        target, refusals = self._outbox.pushed, self._disk.refusals
         try:
             while self._outbox.settled < target and not self._busy.locked() and not self.trouble:
                 before = self._outbox.settled
@@ -300,6 +320,8 @@ class Shipper:
         except (Unavailable, Denied) as error:
             _log.info("a batch for a barrier was not sent", reason=error.message)
         while self._outbox.settled < target:
+            if self._disk.refusals > refusals:
+                raise self._disk.error()
             self.hurry()
             before, moved = self._outbox.settled, self._moved
             with trio.move_on_after(PATIENCE_S):
