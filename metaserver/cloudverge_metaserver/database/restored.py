@@ -6,7 +6,10 @@ lease or ticket of that time is valid, and no change of that time is in the oplo
 Mounts may still have changes that they have not sent. So the inode numbers that were given out after the backup stay
 usable (``lost_ids``), and so do the incarnations that began after it (``ADOPT``).
 
-The row in ``meta.backups`` keeps all contents for a while, so that this backup, or a newer one, can be restored again.
+A row in ``meta.backups`` keeps the contents of files that users delete in the next week, so that this backup, or a newer
+one, can be restored again. It gives way on full disks, like a daily backup, and replaces the rows of backups that were
+running, such as the restored one. What the lost changes have stored never gives way. It is in chunks that this database
+does not list (``lost_chunks``), and at the end of those that were open, which a second row keeps.
 """
 
 from typing import Final
@@ -29,8 +32,13 @@ RAISE_COUNTERS: Final = f"""
     delete from meta.metaservers;
     insert into meta.lost_chunks (first) select last_value + 1 from meta.chunk_ids on conflict do nothing;
     truncate meta.oplog;
-    insert into meta.backups (name, taken_at, finished_at, keeps_until)
-        values ('restored ' || now(), now(), now(), now() + interval '7 days');
+    update meta.backups set keeps_until = now() where finished_at is null;
+    insert into meta.backups (name, taken_at, finished_at, keeps_until, automatic)
+        values ('restored ' || now(), now(), now(), now() + interval '7 days', true);
+    insert into meta.backups (name, taken_at, finished_at, keeps_until, open_chunks, open_lengths)
+        select 'open at ' || now(), now(), now(), now() + interval '7 days',
+            array_agg(chunk order by chunk), array_agg(greatest(durable_length, committed_end) order by chunk)
+        from meta.chunks where state <> 4 and sealed_length is null having count(*) > 0;
 """  # noqa: S608  # our own numbers
 
 ID_RANGES: Final = """

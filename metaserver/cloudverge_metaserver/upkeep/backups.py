@@ -4,7 +4,7 @@ A backup contains names and places of contents, not the contents. ``cv backup`` 
 reads the database, so everything that was in use then is kept from the start.
 
 If the chunkservers get full, the daily backups stop to keep contents, the oldest first. They can still be restored, but
-without the contents of files that were deleted since.
+without the contents of files that were deleted since. So does the hold of a restore (see ``database.restored``).
 
 Complete backups, with contents, are made by ``cv offsite``. This module only reads their state, and tells whether the
 loss of one disk would take all copies.
@@ -64,6 +64,8 @@ def needed_since(unused_at: str) -> str:
     return f"""exists (
         select from meta.backups b where b.keeps_until > clock_timestamp()
             and b.taken_at < {unused_at} + interval '1 min' and c.created_at < coalesce(b.finished_at, 'infinity')
+            and (b.open_chunks is null or coalesce(c.sealed_length, c.limit_bytes)
+                > b.open_lengths[array_position(b.open_chunks, c.chunk)])
     )"""
 
 

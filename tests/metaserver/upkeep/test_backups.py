@@ -3,6 +3,7 @@
 import pytest
 
 from cloudverge_metaserver.access.tickets import TicketDesk
+from cloudverge_metaserver.database.restored import RAISE_COUNTERS
 from cloudverge_metaserver.upkeep.deadchunks import Deletion
 from cloudverge_protocol.messages import Empty
 from cloudverge_protocol.operations import ChunkDone, Unlink
@@ -121,3 +122,22 @@ async def test_servers_that_are_away_are_not_full(world):
     assert not await world.servers.is_full()
     await world.sql("update meta.servers set last_seen = now(), free_bytes = 0 returning 1")
     assert await world.servers.is_full()
+
+
+async def test_the_hold_of_a_restore_gives_way_but_not_for_bytes_that_lost_changes_have_stored(
+    world, mount, delete
+):
+    files = [await chunk_with_a_file(mount, name) for name in (b"sealed", b"open", b"appended to")]
+    chunks = [chunk for chunk, _ in files]
+    await mount.do(*(unlink for _, unlink in files))
+    await world.sql("update meta.chunks set sealed_length = null where chunk > $1 returning 1", chunks[0])
+    await world.sql("insert into meta.backups (name, keeps_until) values ('running', 'infinity') returning 1")
+    async with world.database.transaction() as connection:
+        await connection.execute(RAISE_COUNTERS)
+    for chunk, length in zip(chunks, (100, 100, 200), strict=True):
+        await world.sql("update meta.chunks set sealed_length = $2 where chunk = $1 returning 1", chunk, length)
+    await delete()
+    assert [await is_deleted(world, chunk) for chunk in chunks] == [False, False, False]
+    await world.sql("update meta.servers set free_bytes = $1 returning 1", 5 * GIB)
+    await delete()
+    assert [await is_deleted(world, chunk) for chunk in chunks] == [True, True, False]
