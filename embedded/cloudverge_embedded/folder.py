@@ -145,6 +145,16 @@ class Folder:
         return self.postgres / self.data_name
 
     @property
+    def reserve_file(self) -> Path:
+        """Holds disk space for a start of PostgreSQL after another program has filled the disk."""
+        return self.postgres / "reserve"
+
+    @property
+    def wal_size_file(self) -> Path:
+        """The ``max_wal_size`` that was chosen at the last start."""
+        return self.run / "wal-mb"
+
+    @property
     def postgres_restored(self) -> Path:
         """A completely restored data folder, until it replaces the old one."""
         return self.postgres / "restored"

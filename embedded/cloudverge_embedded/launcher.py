@@ -22,6 +22,7 @@ from cloudverge_embedded.atomicfile import read_optional, write_json
 from cloudverge_embedded.binaries import find_binaries, remember
 from cloudverge_embedded.clusterfile import Report, load_report
 from cloudverge_embedded.database import check_dsn
+from cloudverge_embedded.diskspace import check_room_to_start, choose_wal_size, release_reserve
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.locks import holder_of, wait_for_lock
 from cloudverge_embedded.logs import tail
@@ -52,6 +53,24 @@ def bring_up(root: Path, wish: Wish) -> Report:
     """Start everything that is not running in the cluster in ``root``; returns its endpoints."""
     folder = Folder(root)
     check_free(folder)
+    if holder_of(folder.supervisor_lock) is None:
+        check_room_to_start(folder)
+    try:
+        return _bring_up(folder, wish)
+    except (OSError, Unavailable):
+        check_room_to_start(folder)  # a full disk shows as all kinds of errors
+        raise
+
+
+def use_reserve(root: Path) -> None:
+    """Free the space of the reserve file, and stop the cluster, so that its next start fits the WAL to the disk."""
+    folder = Folder(root)
+    release_reserve(folder)
+    if bring_down(root):
+        release_reserve(folder)  # the supervisor may have created it again
+
+
+def _bring_up(folder: Folder, wish: Wish) -> Report:
     folder.make()
     if holder_of(folder.supervisor_lock) is None and (unit := unit_of(folder)):
         with wait_for_lock(folder.up_lock, _LOCK_LIMIT_S):
@@ -82,6 +101,7 @@ def _prepare(folder: Folder, wish: Wish, reserved: Reserved | None = None) -> in
     settle_folder(folder, wish, is_running=supervisor is not None, reserved=reserved)
     if supervisor is None and not (old.external_database if old else given):
         remember(folder.postgres_data, find_binaries(folder.postgres_data, postgres_account(folder.postgres)))
+        choose_wal_size(folder)
     return supervisor
 
 

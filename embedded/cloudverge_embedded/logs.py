@@ -10,6 +10,8 @@ import shutil
 from pathlib import Path
 
 LIMIT_BYTES = 8 << 20
+TIGHT_BYTES = 256 << 20  # with less free space, logs must not take what the database needs
+TIGHT_LIMIT_BYTES = 256 << 10
 STDERR_FD = 2
 _TAIL_BYTES = 16_384
 
@@ -27,13 +29,25 @@ class Forgiving:
 
 
 def turn_over(path: Path, limit_bytes: int = LIMIT_BYTES) -> bool:
-    """Move the contents of a large log to ``NAME.log.1``; returns whether it was large enough."""
+    """Move the contents of a large log to ``NAME.log.1``; returns whether it was large enough.
+
+    On a disk that is almost full, logs are kept short, and only their end is moved.
+    """
     try:
-        if path.stat().st_size <= limit_bytes:
+        is_tight = shutil.disk_usage(path).free < TIGHT_BYTES
+        size_bytes = path.stat().st_size
+        if size_bytes <= (min(limit_bytes, TIGHT_LIMIT_BYTES) if is_tight else limit_bytes):
             return False
-        shutil.copyfile(path, path.with_name(f"{path.name}.1"))
+        older = path.with_name(f"{path.name}.1")
         with path.open("r+b") as file:
-            file.truncate()
+            if is_tight:
+                file.seek(max(0, size_bytes - TIGHT_LIMIT_BYTES))
+                end = file.read(TIGHT_LIMIT_BYTES)
+                file.truncate(0)  # first, because this makes the room for the copy
+                older.write_bytes(end)
+            else:
+                shutil.copyfile(path, older)
+                file.truncate()
     except OSError:
         return False  # a full disk must not stop the supervisor
     return True

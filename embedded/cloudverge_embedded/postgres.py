@@ -15,6 +15,7 @@ from pathlib import Path
 
 from cloudverge_embedded.atomicfile import read_optional, sync_path
 from cloudverge_embedded.binaries import Binaries
+from cloudverge_embedded.diskspace import wal_mb
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.plan import (
     PASSED_FOLDER,
@@ -34,6 +35,7 @@ _EVICT_GRACE_S = 10.0
 _CONNECTIONS = 100  # a change restarts PostgreSQL, so this lasts for four metaservers
 _OF_METASERVER = 15
 _OF_OTHERS = 40
+_MIN_WAL_MB = 80  # PostgreSQL's default
 
 _CONFIGURATION = {
     "listen_addresses": LOOPBACK,
@@ -41,7 +43,6 @@ _CONFIGURATION = {
     "password_encryption": "scram-sha-256",
     "shared_buffers": "96MB",
     "dynamic_shared_memory_type": "mmap",  # systemd-logind empties a user's part of /dev/shm at the last logout
-    "max_wal_size": "512MB",
     "wal_level": "replica",  # so that pg_basebackup and standbys work
     "max_wal_senders": "4",
     "max_logical_replication_workers": "0",
@@ -67,7 +68,11 @@ def postgres_spec(
     direct = account is None or can_reach(folder.postgres, account)
     data = str(folder.postgres_data) if direct else f"{PASSED_FOLDER}/{folder.postgres_data.name}"
     connections = max(_CONNECTIONS, _OF_OTHERS + _OF_METASERVER * metaservers)
-    configuration = _CONFIGURATION | {"max_connections": str(connections)}
+    configuration = _CONFIGURATION | {
+        "max_connections": str(connections),
+        "max_wal_size": f"{wal_mb(folder)}MB",
+        "min_wal_size": f"{min(_MIN_WAL_MB, wal_mb(folder))}MB",
+    }
     settings = (part for key, value in configuration.items() for part in ("-c", f"{key}={value}"))
     return ChildSpec(
         POSTGRES,

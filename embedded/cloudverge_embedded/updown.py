@@ -12,7 +12,7 @@ from cloudverge_embedded.certificates import fingerprint
 from cloudverge_embedded.clusterfile import Report, reasons_for_root
 from cloudverge_embedded.disks import missing_disks
 from cloudverge_embedded.folder import Folder, default_root
-from cloudverge_embedded.launcher import bring_down, bring_up
+from cloudverge_embedded.launcher import bring_down, bring_up, use_reserve
 from cloudverge_embedded.openmounts import check_unused
 from cloudverge_embedded.operatorclient import ask
 from cloudverge_embedded.retentionchange import confirm_retention, with_all_rules
@@ -112,6 +112,13 @@ _Retention = Annotated[
         show_default=POLICY,
     ),
 ]
+_UseReserve = Annotated[
+    bool,
+    typer.Option(
+        "--use-reserve",
+        help="Start or restart on a full disk, with the space of the reserve file. It comes back when there is room.",
+    ),
+]
 
 
 def up(
@@ -137,6 +144,7 @@ def up(
     web: _Web = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
     metaservers: _Metaservers = None,
+    with_reserve: _UseReserve = False,
 ) -> None:
     """Start the cluster of this machine. The first time, create it.
 
@@ -155,6 +163,8 @@ def up(
         root, with_addresses(wish, certificate, key, links_url, old.public_url if old else "")
     )
     confirm_retention(root, wish)
+    if with_reserve:
+        use_reserve(root)
     report = bring_up(root, wish)
     _warn(Folder(root), old, replicas)
     for reason in reasons_for_root(report):

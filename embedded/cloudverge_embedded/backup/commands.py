@@ -2,6 +2,8 @@
 
 import asyncio
 import os
+import shlex
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -11,6 +13,15 @@ from typing import Annotated, Final
 import typer
 
 from cloudverge_embedded.backup.folders import backups_in, load_info, place_of
+from cloudverge_embedded.backup.holds import (
+    LOST_CHANGES,
+    Hold,
+    folder_holds,
+    holds_in,
+    names_in_folder,
+    other_holds,
+    release_hold,
+)
 from cloudverge_embedded.backup.make import connected, make_backup
 from cloudverge_embedded.backup.restore import check_backup, execute, only_postgres, restore_database
 from cloudverge_embedded.backup.upgrade import move_database
@@ -32,10 +43,6 @@ _SYNC_CLIENTS: Final = (
     "Programs that synchronize a folder (Nextcloud's apps, WebDAV) may delete or replace their newer files after a "
     "restore. Have their users pause them and copy these folders first."
 )
-_RELEASE: Final = """
-    update meta.backups set keeps_until = clock_timestamp()
-    where name = $1 and keeps_until > clock_timestamp() returning true
-"""
 _NEW_HISTORY: Final = """
     update public.cluster set history = md5(history || clock_timestamp()::text)
 """
@@ -73,17 +80,16 @@ def backups(
     release: Annotated[
         str,
         typer.Option(
-            metavar="BACKUP", help="Free the disk space of deleted files that only this backup needs."
+            metavar="BACKUP", help="Free the disk space of deleted files that only this backup or hold keeps."
         ),
     ] = "",
     folder: ClusterFolder = None,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
 ) -> None:
-    """List the backups in the folder of the daily ones."""
+    """List the backups in the folder of the daily ones, and everything that holds the space of deleted files."""
     cluster, settings = existing_cluster(folder)
     if release:
-        if not asyncio.run(_release(cluster, Path(release).name)):
-            raise Refused(Code.NOT_FOUND, f"no backup {Path(release).name} keeps deleted files")
-        typer.echo(f"{release} can still be restored, but without the contents of files deleted since")
+        _release(cluster, Path(release).name, yes=yes)
         return
     place = place_of(cluster, settings)
     found = backups_in(place, settings.cluster)
@@ -92,6 +98,18 @@ def backups(
     for path, info in found.items():
         taken = time.strftime("%Y-%m-%d %H:%M", time.localtime(info.taken_at_s))
         typer.echo(f"{taken}  {'daily ' if info.automatic else 'manual'}  {path}")
+    try:
+        holds, others = asyncio.run(_read_holds(cluster, names_in_folder(cluster, settings)))
+    except Unavailable as error:
+        typer.echo(f"it is not known what holds disk space: {error.message}", err=True)
+        return
+    if holds:
+        typer.echo("\nthese hold the space of deleted files; cv backups --release NAME ends a hold:")
+    for hold in holds:
+        typer.echo(f"  {shlex.quote(hold.name)}  {hold.what}")
+    typer.echo("\nspace is also held by:")
+    for line in (*others, *folder_holds(cluster)):
+        typer.echo(f"  {line}")
 
 
 def restore_backup(
@@ -229,9 +247,29 @@ def new_history(folder: ClusterFolder = None) -> None:
     )
 
 
-async def _release(cluster: Folder, name: str) -> bool:
+def _release(cluster: Folder, name: str, *, yes: bool) -> None:
+    """Say what is lost, and ask. Scripts may release a backup without ``--yes``, as they always could."""
+    holds, _ = asyncio.run(_read_holds(cluster, set()))
+    hold = next((each for each in holds if each.name == name), None)
+    if hold is None:
+        raise Refused(Code.NOT_FOUND, f"no backup {name} keeps deleted files: cv backups lists those that do")
+    typer.echo(f"{hold.loss}.", err=True)
+    if not yes and sys.stdin.isatty():
+        typer.confirm(f"Release {name}?", abort=True, err=True)
+    elif not yes and name == LOST_CHANGES:
+        raise Refused(Code.INVALID, "nothing was changed: use --yes to confirm")
+    asyncio.run(_end_hold(cluster, hold))
+    typer.echo(f"{name} holds no disk space any more")
+
+
+async def _read_holds(cluster: Folder, in_folder: set[str]) -> tuple[list[Hold], list[str]]:
     async with connected(read_dsn(cluster, "owner")) as connection:
-        return bool(await connection.fetchval(_RELEASE, name))
+        return await holds_in(connection, in_folder), await other_holds(connection)
+
+
+async def _end_hold(cluster: Folder, hold: Hold) -> None:
+    async with connected(read_dsn(cluster, "owner")) as connection:
+        await release_hold(connection, hold)
 
 
 async def _begin_history(cluster: Folder, settings: Settings, dsn: str) -> None:

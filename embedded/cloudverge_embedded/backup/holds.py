@@ -1,0 +1,129 @@
+"""Lists what keeps the disk space of deleted files in use, and releases the holds of backups and restores.
+
+The metaserver obeys them: see its ``upkeep.backups`` and ``upkeep.movedcopies``.
+"""
+
+import time
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Final
+
+import asyncpg
+
+from cloudverge_embedded.backup.folders import backups_in, place_of
+from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.settings import Settings
+
+LOST_CHANGES: Final = "lost-changes"
+_RESTORED: Final = "restored "  # the beginning of the name of a restore's row
+_MIB: Final = 1 << 20
+
+# The size is that of whole chunks without a file in use. Other holds may keep the same chunks.
+_HOLDS: Final = """
+    select b.name, b.automatic, b.finished_at is not null, extract(epoch from b.taken_at)::float8,
+        extract(epoch from least(b.keeps_until, '9999-01-01'))::float8, (
+            select coalesce(sum(coalesce(c.kept_bytes, c.sealed_length)), 0)::bigint from meta.chunks c
+            where c.state in (2, 3) and c.live_bytes = 0 and b.taken_at < c.idle_since + interval '1 min'
+                and c.created_at < coalesce(b.finished_at, 'infinity')
+        )
+    from meta.backups b where b.keeps_until > clock_timestamp() and b.open_chunks is null order by b.taken_at
+"""
+_HAS_LOST: Final = "select exists (select from meta.lost_chunks where since > 'epoch')"
+_OTHERS: Final = """
+    select coalesce(sum(c.past_bytes), 0)::bigint as past,
+        coalesce(sum(greatest(0, coalesce(c.sealed_length, c.durable_length) - c.live_bytes)) filter (where exists (
+            select from meta.incarnations i where i.incarnation = c.pinned_by and i.fenced_at is not null
+        )), 0)::bigint as pinned
+    from meta.chunks c where c.state <> 4
+"""
+_RELEASE: Final = "update meta.backups set keeps_until = clock_timestamp() where name = $1"
+_RELEASE_LOST: Final = """
+    update meta.lost_chunks set since = 'epoch';
+    update meta.backups set keeps_until = clock_timestamp() where open_chunks is not null
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Hold:
+    """``name``: for ``--release``. ``what`` it is, and the ``loss`` if it is released, are for people."""
+
+    name: str
+    what: str
+    loss: str
+
+
+async def holds_in(connection: asyncpg.Connection, in_folder: Collection[str] = ()) -> list[Hold]:
+    """The holds that can be released. ``in_folder``: the names of the backups beside the daily ones."""
+    holds = [_hold_of(row, in_folder) for row in await connection.fetch(_HOLDS)]
+    if await connection.fetchval(_HAS_LOST):
+        holds.append(
+            Hold(
+                LOST_CHANGES,
+                "contents that were saved after the state that a restore or cv new-history returned to",
+                "The contents of all changes that the restore has undone are deleted for good, within an hour. If a "
+                "newer metadata backup is restored later, the files with these contents cannot be read",
+            )
+        )
+    return holds
+
+
+def _hold_of(row: asyncpg.Record, in_folder: Collection[str]) -> Hold:
+    name, is_automatic, is_finished, taken_s, until_s, size_bytes = row
+    if name.startswith(_RESTORED):
+        kind, needed_by = "restore or cv new-history", "a metadata backup from before that time"
+    elif not is_finished:
+        kind, needed_by = "backup that is running or has failed", "this backup, should it still finish,"
+    else:
+        manual = "manual backup" if name in in_folder else "manual backup in another folder, or off-site run"
+        kind, needed_by = "daily backup" if is_automatic else manual, "this backup"
+    size = f"at least {size_bytes // _MIB} MiB"
+    end = f"until {_shown(until_s)}{', or until the disks are full' if is_automatic else ''}"
+    return Hold(
+        name,
+        f"{kind}: {size}, {end}",
+        f"The contents of files that were deleted or changed since {_shown(taken_s)} ({size} now) are deleted for "
+        f"good, unless something else holds them. If {needed_by} is restored, these files cannot be read. An "
+        "off-site run that still needs them ends as incomplete",
+    )
+
+
+async def other_holds(connection: asyncpg.Connection) -> list[str]:
+    """The holds that end in other ways."""
+    row = await connection.fetchrow(_OTHERS)
+    assert row is not None
+    return [
+        f"trash, earlier states and snapshots: {row['past'] // _MIB} MiB. In a mount, cv purge, cv snapshot and "
+        "cv retention remove them",
+        f"uploads of devices that went away before they committed: {row['pinned'] // _MIB} MiB, until the device "
+        "mounts again, or for a year",
+        "deleted spaces and users: for 7 days after their deletion",
+    ]
+
+
+def folder_holds(folder: Folder) -> list[str]:
+    """The files in the cluster's folder that only the operator deletes."""
+    found = [
+        f"{path}: a replaced database. Delete it when you do not need it"
+        for path in sorted(folder.postgres.glob("before-*"))
+    ]
+    if folder.reserve_file.exists():
+        size_mib = folder.reserve_file.stat().st_size // _MIB
+        found.append(f"{folder.reserve_file}: {size_mib} MiB for a start on a full disk (cv up --use-reserve)")
+    return found
+
+
+def names_in_folder(folder: Folder, settings: Settings) -> set[str]:
+    """The names of the backups in the folder of the daily ones."""
+    return {path.name for path in backups_in(place_of(folder, settings), settings.cluster)}
+
+
+async def release_hold(connection: asyncpg.Connection, hold: Hold) -> None:
+    """Let the metaserver free what only this hold keeps."""
+    if hold.name == LOST_CHANGES:
+        await connection.execute(_RELEASE_LOST)
+    else:
+        await connection.execute(_RELEASE, hold.name)
+
+
+def _shown(at_s: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M", time.localtime(at_s))

@@ -1,0 +1,15 @@
+"""Refuses a backup that would fill the disk of the database."""
+
+from pathlib import Path
+
+from cloudverge_embedded.backup.folders import DUMP, backups_in, place_of
+from cloudverge_embedded.diskspace import check_room_for_backup
+from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.settings import Settings
+
+
+def check_room(folder: Folder, settings: Settings, place: Path) -> None:
+    """Raise NoRoom. The new dump is expected to be a quarter larger than the largest one that is kept."""
+    dumps = (path / DUMP for path in backups_in(place_of(folder, settings), settings.cluster))
+    largest_bytes = max((dump.stat().st_size for dump in dumps if dump.exists()), default=0)
+    check_room_for_backup(folder, place, largest_bytes * 5 // 4)
