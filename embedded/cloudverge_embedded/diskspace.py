@@ -1,4 +1,4 @@
-"""Keeps room for the cluster's own PostgreSQL on its disk (the limits: ``cloudverge_wire.databasedisk``).
+"""Keeps room for the cluster's own PostgreSQL on its disk (the limits: ``cloudverge_protocol.fulldisk``).
 
 The size of the WAL is chosen at each start, so that it fits the disk. The servers get their limits from it. Other
 programs obey no limit, so a reserve file holds enough space for one more start.
@@ -7,6 +7,7 @@ programs obey no limit, so a reserve file holds enough space for one more start.
 import contextlib
 import os
 import shlex
+import shutil
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -16,7 +17,7 @@ from cloudverge_embedded.atomicfile import read_optional, sync_path, write_atomi
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.plan import AUTH, ChildSpec
 from cloudverge_protocol.errors import Code, NoRoom
-from cloudverge_wire.databasedisk import MIB, Limits, free_bytes
+from cloudverge_protocol.fulldisk import MIB, Limits
 
 WAL_SIZES_MB: Final = (32, 64, 128, 256, 512)  # PostgreSQL needs two segments of 16 MB
 RESERVE_BYTES: Final = 96 * MIB
@@ -124,6 +125,11 @@ def check_room_to_start(folder: Folder) -> None:
         f"the cluster cannot start, because the disk of {folder.root} is full ({left_bytes // MIB} MiB are free). "
         f"{advice}",
     )
+
+
+def free_bytes(path: Path) -> int:
+    """The space that users other than root may take, such as that of PostgreSQL."""
+    return shutil.disk_usage(path).free
 
 
 def _limits(folder: Folder) -> Limits:

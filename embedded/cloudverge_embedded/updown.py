@@ -64,6 +64,9 @@ _Listen = Annotated[
         show_default="127.0.0.1",
     ),
 ]
+_Port = Annotated[
+    int | None, typer.Option(min=1, max=65_000, help="First port number.", show_default="7420, with --listen")
+]
 _Certificate = Annotated[
     Path | None,
     typer.Option(help="Certificate that browsers trust, for the page and links: the whole chain, in PEM."),
@@ -130,10 +133,7 @@ def up(
     ] = None,
     tls: _Tls = False,
     listen: _Listen = None,
-    port: Annotated[
-        int | None,
-        typer.Option(min=1, max=65_000, help="First port number.", show_default="7420, with --listen"),
-    ] = None,
+    port: _Port = None,
     certificate: _Certificate = None,
     key: Annotated[Path | None, typer.Option(help="The certificate's private key, in PEM.")] = None,
     url: _Url = None,

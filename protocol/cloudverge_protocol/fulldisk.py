@@ -1,10 +1,14 @@
 """Which changes the servers commit while the disk of their database is almost full.
 
+PostgreSQL stops when it cannot write its WAL, and the WAL may grow to ``max_wal_size`` at any time. So all limits
+follow that setting. As the disk fills, file contents are refused first, and then all other growth.
+
 A mount sends its changes in order, so a deletion can be behind changes that need space. These may use a part of the
 reserve, because otherwise the deletion could never free any.
 """
 
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
@@ -20,8 +24,32 @@ from cloudverge_protocol.operations import (
     Unlink,
 )
 
+MIB: Final = 1 << 20
+_OVERSHOOT_BYTES: Final = 32 * MIB  # max_wal_size is a soft limit: two more segments
 FULL: Final = "the disk of the cluster's database is full"
 ADVICE: Final = "delete files, or have the administrator free space (cv backups lists what holds it)"
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """The free bytes that each kind of change needs."""
+
+    wal_bytes: int
+
+    @property
+    def before_deletion(self) -> int:
+        """For changes that a mount must commit before a deletion."""
+        return self.wal_bytes + _OVERSHOOT_BYTES
+
+    @property
+    def growth(self) -> int:
+        """For names, attributes, snapshots, accounts and backups."""
+        return self.before_deletion + self.wal_bytes
+
+    @property
+    def contents(self) -> int:
+        """For the chunks of a chunkserver on the same disk."""
+        return self.growth + 2 * self.wal_bytes
 
 
 def batch_refusal() -> Unavailable:

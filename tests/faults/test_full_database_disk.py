@@ -12,7 +12,7 @@ import pytest
 
 from cloudverge_embedded.diskspace import wal_mb
 from cloudverge_embedded.folder import Folder
-from cloudverge_wire.databasedisk import MIB, Limits
+from cloudverge_protocol.fulldisk import MIB, Limits
 from tests.fixtures.cluster import Cluster, Mount, assert_consistent, program, try_program, wait_until
 
 PIECE = os.urandom(MIB)

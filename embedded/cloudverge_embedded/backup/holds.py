@@ -60,7 +60,7 @@ async def holds_in(connection: asyncpg.Connection, in_folder: Collection[str] = 
             Hold(
                 LOST_CHANGES,
                 "contents that were saved after the state that a restore or cv new-history returned to",
-                "The contents of all changes that the restore has undone are deleted for good, within an hour. If a "
+                "The contents of all changes that the restore has undone are deleted for good. If a "
                 "newer metadata backup is restored later, the files with these contents cannot be read",
             )
         )
@@ -108,7 +108,9 @@ def folder_holds(folder: Folder) -> list[str]:
     ]
     if folder.reserve_file.exists():
         size_mib = folder.reserve_file.stat().st_size // _MIB
-        found.append(f"{folder.reserve_file}: {size_mib} MiB for a start on a full disk (cv up --use-reserve)")
+        found.append(
+            f"{folder.reserve_file}: {size_mib} MiB for a start on a full disk (cv up --use-reserve)"
+        )
     return found
 
 

@@ -135,7 +135,9 @@ async def test_the_hold_of_a_restore_gives_way_but_not_for_bytes_that_lost_chang
     async with world.database.transaction() as connection:
         await connection.execute(RAISE_COUNTERS)
     for chunk, length in zip(chunks, (100, 100, 200), strict=True):
-        await world.sql("update meta.chunks set sealed_length = $2 where chunk = $1 returning 1", chunk, length)
+        await world.sql(
+            "update meta.chunks set sealed_length = $2 where chunk = $1 returning 1", chunk, length
+        )
     await delete()
     assert [await is_deleted(world, chunk) for chunk in chunks] == [False, False, False]
     await world.sql("update meta.servers set free_bytes = $1 returning 1", 5 * GIB)
