@@ -14,5 +14,5 @@ Reading order:
 5. Rights: ``spaces``, ``members``, ``groups``, ``userlookup``, ``grants``, ``links``, ``tickets``; their end:
    ``expiry``, ``epochs``; the log: ``audit``; storage nodes: ``enrolment``
 6. ``routes/`` and ``bodies/`` (one module per subject), ``app`` (token checks), ``services`` (start and stop),
-   ``settings``, ``__main__``
+   ``growth`` (a full disk), ``settings``, ``__main__``
 """

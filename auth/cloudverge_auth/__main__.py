@@ -10,6 +10,7 @@ from cloudverge_auth.services import open_services
 from cloudverge_auth.settings import AuthSettings
 from cloudverge_wire.arguments import parse
 from cloudverge_wire.clusterid import end_with_history
+from cloudverge_wire.databasedisk import DatabaseDisk
 from cloudverge_wire.httpserve import serve_http
 from cloudverge_wire.listen import check_listener
 from cloudverge_wire.process import Endpoints, run
@@ -21,7 +22,7 @@ async def serve(settings: AuthSettings) -> AsyncIterator[Endpoints]:
     check_listener(settings.host, tls=settings.tls is not None, insecure=settings.insecure)
     async with open_services(settings, Passwords(settings.hashing_threads)) as services:
         server = await serve_http(
-            make_app(services),
+            make_app(services, DatabaseDisk(settings.database_dir, settings.database_wal_mb)),
             settings.host,
             settings.port,
             tls=settings.tls,

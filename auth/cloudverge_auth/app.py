@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from fastapi import FastAPI
 
 from cloudverge_auth.admin import FOR_ADMINISTRATORS
+from cloudverge_auth.growth import RefuseGrowth
 from cloudverge_auth.routes import ADMIN, PUBLIC, is_for_servers
 from cloudverge_auth.routes.admin import make_admin_routes
 from cloudverge_auth.routes.devices import make_device_routes
@@ -27,6 +28,7 @@ from cloudverge_auth.signins import Caller, caller_of
 from cloudverge_auth.tokens import INVALID_MESSAGE, verify_access
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_wire.bodylimit import LimitBody
+from cloudverge_wire.databasedisk import DatabaseDisk
 from cloudverge_wire.httperrors import answer_errors, send_error
 from cloudverge_wire.jointoken import is_join_token
 from cloudverge_wire.metrics import MeasureHttp
@@ -88,7 +90,7 @@ def make_api(services: Services) -> FastAPI:
     return api
 
 
-def make_app(services: Services) -> "ASGIApp":
+def make_app(services: Services, disk: DatabaseDisk | None = None) -> "ASGIApp":
     """The application with all checks."""
 
     async def verify(token: str) -> object:
@@ -97,8 +99,9 @@ def make_app(services: Services) -> "ASGIApp":
         access = verify_access(services.keys.ring, token, services.ids.cluster, services.now_s())
         return await caller_of(services.pool, access)
 
+    api = RefuseGrowth(MeasureHttp(make_api(services), services.meter), disk or DatabaseDisk())
     return RequireToken(
-        Doors(LimitBody(MeasureHttp(make_api(services), services.meter))),
+        Doors(LimitBody(api)),
         public=PUBLIC,
         verify=verify,
         caller_of=lambda claims: claims.user if isinstance(claims, Caller) else None,

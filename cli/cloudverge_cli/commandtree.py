@@ -34,6 +34,7 @@ SETTINGS: Final = {
     "cloudverge-web": "cloudverge_web.__main__:WebSettings",
 }
 ENVIRONMENT: Final = {
+    "CLOUDVERGE_CHUNKSERVER_RESERVE_BYTES": "The bytes that storage servers leave free, instead of what cv up chooses.",
     "CLOUDVERGE_DATA_DIR": "The folder of this machine's cluster. Default: /var/lib/cloudverge for root, else in "
     "XDG_DATA_HOME. A sign-in has priority; --cluster DIR overrides both.",
     "CLOUDVERGE_DSN": "An external PostgreSQL database, for the first cv up or for cv restore-backup.",

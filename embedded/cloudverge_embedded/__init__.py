@@ -9,7 +9,7 @@ Reading order:
 2. ``plan`` (which processes shall run, as values), ``restarts`` (when to start one, pure)
 3. ``processes``, ``child``, ``children``, ``supervisor`` (the loop that keeps them running),
    ``privileges`` and ``givenfiles`` (the users of root's servers, and their secrets)
-4. ``postgres``, with ``binaries``, ``postgresuser``, ``database`` and ``owndatabase``
+4. ``postgres``, with ``binaries``, ``postgresuser``, ``diskspace``, ``database`` and ``owndatabase``
 5. ``updown`` (``cv up``, ``cv down``), ``launcher``, ``openmounts``, ``ports``, ``certificates``,
    ``browsercertificate``, ``systemd``, ``retentionchange``
 6. Storage nodes: ``addnode``, ``disks``, ``nodes``, ``copies``, ``storagenode``, ``operatorclient``;

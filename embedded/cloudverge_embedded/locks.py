@@ -19,8 +19,8 @@ def try_lock(path: Path) -> Iterator[bool]:
     try:
         mine = _acquire(descriptor)
         if mine:
-            os.ftruncate(descriptor, 0)
-            os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
+            # In place, with a fixed width: a full disk has no new block, and cv down must work there.
+            os.pwrite(descriptor, f"{os.getpid():<10}\n".encode(), 0)
         yield mine
     finally:
         os.close(descriptor)

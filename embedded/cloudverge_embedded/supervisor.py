@@ -22,6 +22,7 @@ from cloudverge_embedded.binaries import find_binaries
 from cloudverge_embedded.certificates import ensure_certificates
 from cloudverge_embedded.children import Fleet
 from cloudverge_embedded.clusterfile import Report, build_report, keep_endpoints, load_report, save_report
+from cloudverge_embedded.diskspace import keep_reserve, with_limits
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.locks import wait_for_lock
 from cloudverge_embedded.logs import Forgiving, turn_over
@@ -186,6 +187,7 @@ class Supervisor:
             self._logs_due_s = time.monotonic() + _LOGS_EVERY_S
             for path in self._folder.logs.glob("*.log"):
                 turn_over(path)
+            keep_reserve(self._folder)
 
     def _renew_certificates(self) -> None:
         """A cluster may run for years. Its servers load renewed certificates by themselves."""
@@ -223,7 +225,7 @@ def load_plan(folder: Folder) -> tuple[Settings, list[ChildSpec]]:
     binaries = find_binaries(folder.postgres_data, account)
     create_data_folder(folder, binaries, account)
     postgres = postgres_spec(folder, settings.ports[POSTGRES], binaries, account, settings.metaservers)
-    return settings, [postgres, *specs]
+    return settings, [postgres, *with_limits(folder, specs)]
 
 
 def save_survivors(folder: Folder, fleet: Fleet) -> None:

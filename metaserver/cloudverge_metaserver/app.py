@@ -90,6 +90,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault
 from cloudverge_protocol.ids import PROTOCOL_VERSION, ServerId
 from cloudverge_protocol.messages import FrameType, Hello, HelloReply, Message
 from cloudverge_wire.clusterid import ClusterIds
+from cloudverge_wire.databasedisk import DatabaseDisk
 from cloudverge_wire.frameserver import serve_frames
 from cloudverge_wire.httpserve import serve_http
 from cloudverge_wire.jointoken import read_join_token
@@ -315,7 +316,10 @@ def _frame_routes(
     leasing = Leasing(database, settings.lease_s, barring.check)
     cluster.lease_metrics = leasing.meter.text
     sessions = Sessions(database, settings.lease_s, settings.replicas, marks)
-    routes = FrameRoutes(database, sessions, chunks, Reading(database), leasing, barring.check, cluster.meter)
+    disk = DatabaseDisk(settings.database_dir, settings.database_wal_mb)
+    routes = FrameRoutes(
+        database, sessions, chunks, Reading(database), leasing, barring.check, cluster.meter, disk
+    )
     routes.add(FrameType.PURGE, Purging(database, leasing.logged).purge)
     return leasing, routes
 

@@ -65,6 +65,10 @@ class DatabaseSettings(ServerSettings):
         default_factory=lambda: Path(os.environ.get("CLOUDVERGE_DSN_FILE", "")),
         description="file (0600) that holds the DSN; also CLOUDVERGE_DSN_FILE",
     )
+    database_dir: Path | None = Field(
+        None, description="a folder on the disk of PostgreSQL; growth is refused when that is almost full"
+    )
+    database_wal_mb: int = Field(1024, ge=32, description="max_wal_size of PostgreSQL, for --database-dir")
 
     @model_validator(mode="after")
     def _check_dsn_file(self) -> Self:

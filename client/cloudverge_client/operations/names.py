@@ -107,6 +107,7 @@ class Names:
     def _make(self, parent: int, name: bytes, mode: int, ctx: Caller, rdev: int, target: bytes) -> Inode:
         core = self.core
         core.check_writable(parent)
+        core.shipper.check_room()
         core.ledger.quota.check_inode()
         if name and self._entry_or_none(parent, name) is not None:
             raise Refused(Code.EXISTS, "the name exists")

@@ -78,6 +78,8 @@ class Xattrs:
         before, after = weight_of(values), weight_of({**values, name: value})
         if len(value) <= XATTR_VALUE_MAX:  # else the rule has the better error
             quota.check_attributes(before, after)
+        if after > before:
+            core.shipper.check_room()
         if name in LISTS:
             set_list(core, ino, name, value, flags, kill_sgid)
         else:

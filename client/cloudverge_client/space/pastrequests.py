@@ -16,6 +16,7 @@ from msgspec.structs import asdict
 from cloudverge_client.history.pastfiles import PastFiles, Source, shown
 from cloudverge_client.history.restore import PLAIN, Job, Manner, Restoring, may_be_database
 from cloudverge_client.history.undo import Undo
+from cloudverge_client.journal.fulldisk import is_unsent
 from cloudverge_client.journal.merging.programfiles import LOGS
 from cloudverge_client.metadata.momentnames import exact_time, just_before
 from cloudverge_client.metadata.virtualfolders import path_of, snapshots_in
@@ -23,7 +24,7 @@ from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.operations.keeping import keep_state
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.space.vfs import Vfs
-from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused, make_error
+from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, ProtocolFault, Refused, make_error
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import ChangedBy, Moment, Purge, Retention, Snapshot, Trash
@@ -94,6 +95,16 @@ class PastRequests:
         await self._core.change(keep_state, self._core, folder)
         await self._vfs.sync()
 
+    async def _sync_what_fits(self) -> NoRoom | None:
+        """For requests that free space: they must work while full disks refuse some changes. Returns that refusal."""
+        try:
+            await self._vfs.sync()
+        except NoRoom as refusal:
+            with suppress(NoRoom):
+                await self._core.shipper.barrier()
+            return refusal
+        return None
+
     async def _history(self, request: Answer) -> Answer:
         """With ``keep``, the current version can be restored later, too, even if it lasts only for seconds."""
         await self._vfs.sync()
@@ -120,7 +131,7 @@ class PastRequests:
         }
 
     async def _trash(self, request: Answer) -> Answer:
-        await self._vfs.sync()
+        await self._sync_what_fits()
         names, reply = _names(request["path"]), await self._meta.trash(Trash(self._space))
         folders, below = dict(reply.folders), shown(names)
         deleted, found = dict.fromkeys(reply.deleted), []
@@ -358,9 +369,9 @@ class PastRequests:
 
     async def _snapshot(self, request: Answer) -> Answer:
         """Without a name, list the snapshots."""
-        await self._vfs.sync()
         remove = bool(request.get("remove"))
         name = os.fsencode(request.get("name", ""))
+        await (self._vfs.sync() if name and not remove else self._sync_what_fits())
         if name:
             check_name(name)
         path = _names(request["path"]) if name else ()
@@ -405,7 +416,7 @@ class PastRequests:
         return asdict(reply)
 
     async def _purge(self, request: Answer) -> Answer:
-        await self._vfs.sync()
+        refusal = await self._sync_what_fits()
         path = _names(request["path"])
         if items := request.get("items"):
             found = set(map(present, items))
@@ -413,6 +424,8 @@ class PastRequests:
             now = await self._files.now(path)
             found = {present(version.inode.ino) for version in await self._files.versions(path)}
             found |= {now.ino} if now is not None else set()
+            if refusal and (now is not None or is_unsent(self._core.ledger, found)):
+                raise refusal  # unsent changes would add states after the purge
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no history of {shown(path)}")
         inos = tuple(found)

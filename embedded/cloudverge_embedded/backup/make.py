@@ -26,6 +26,7 @@ import asyncpg
 
 from cloudverge_embedded.atomicfile import read_foreign, sync_path, write_json
 from cloudverge_embedded.backup.folders import DUMP, INFO, MAKING_LIMIT_S, Info, drop_old_backups, place_of
+from cloudverge_embedded.backup.room import check_room
 from cloudverge_embedded.binaries import Binaries, find_binaries, how_to_install, installed, remember
 from cloudverge_embedded.folder import CA_NAME, Folder
 from cloudverge_embedded.processes import leash
@@ -63,6 +64,7 @@ def make_backup(
 ) -> Path:
     """Back up a running cluster into a new folder in ``place``; returns it."""
     try:
+        check_room(folder, settings, place)
         created = [path for path in (place, *place.parents) if not path.exists()]
         place.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:

@@ -1,7 +1,7 @@
 """Rights and limits: sessions, leases, quotas, sub-trees, tickets, keys, revocations.
 
 Reading order: ``leases``, ``opensession`` and ``sessions``; ``admission`` (may this session change the space now?);
-``quotas`` and ``freespace``; ``subtree``, ``subtreenumbers`` and ``guestpast`` (sessions that are confined to one
-folder); ``keys``,
+``quotas``, ``freespace`` and ``growth``; ``subtree``, ``subtreenumbers`` and ``guestpast`` (sessions that are confined
+to one folder); ``keys``,
 ``ownkeys``, ``tickets``; ``authserver``, ``revocations``.
 """

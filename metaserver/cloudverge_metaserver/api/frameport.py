@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any, Final
 
 from cloudverge_auth.tokens import Identity
+from cloudverge_metaserver.access.growth import within_disk
 from cloudverge_metaserver.access.sessions import Sessions
 from cloudverge_metaserver.chunks.allocate import Chunks
 from cloudverge_metaserver.commit.batch import commit_batch, is_small
@@ -31,6 +32,7 @@ from cloudverge_protocol.messages import (
     SessionRef,
     SessionReply,
 )
+from cloudverge_wire.databasedisk import DatabaseDisk
 from cloudverge_wire.limits import Turns, group_of
 from cloudverge_wire.metrics import RequestMeter
 from cloudverge_wire.peer import Answer, Peer
@@ -69,7 +71,9 @@ class FrameRoutes:
         leasing: Leasing,
         check: Callable[[Identity], None] = lambda identity: None,
         meter: RequestMeter | None = None,
+        disk: DatabaseDisk | None = None,
     ) -> None:
+        self._disk = disk or DatabaseDisk()
         self._meter = meter or RequestMeter()
         self._database, self._sessions, self._leasing, self._check = database, sessions, leasing, check
         self._kept = KeptSpaces()
@@ -121,6 +125,7 @@ class FrameRoutes:
         if handler is None and kind is not FrameType.BATCH:
             raise ProtocolFault(Code.BAD_REQUEST, f"a metaserver does not answer {kind.name}")
         self._check(identity)
+        message = within_disk(self._disk, message)
         if handler is None:
             assert isinstance(message, Batch)
             return self._meter.measured(kind.name, self._commit(identity, message))

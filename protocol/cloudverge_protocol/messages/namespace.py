@@ -41,6 +41,7 @@ class Batch(Message, frozen=True):
     lease_epoch: Epoch
     receipts: Annotated[tuple[Receipt, ...], Meta(max_length=BATCH_RECEIPTS_MAX)]
     entries: Annotated[tuple[Entry, ...], Meta(max_length=BATCH_ENTRIES_MAX)]
+    deletes_later: bool = False  # a deletion waits behind these entries, see ``fulldisk``
 
 
 class BatchReply(Message, frozen=True):
