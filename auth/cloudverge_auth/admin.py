@@ -129,12 +129,12 @@ async def change_space(
 
 _USERS = """
 select u.name as user, u.id as user_id, u.admin, u.disabled_at is not null as disabled,
-    u.quota_bytes, u.quota_inodes, u.created_at, u.purge_from as restorable_until,
+    u.quota_bytes, u.quota_inodes, u.created_at, date_of(u.purge_from) as restorable_until,
     u.suspended_at is not null as suspended,
     (select count(*) from spaces s where s.owner_id = u.id and s.deleted_at is null) as spaces
 from users u
 """
-_LISTED = "where u.purge_from is null or u.purge_from > clock_timestamp() order by u.name"
+_LISTED = "where u.purge_from is null or u.purge_from > cluster_time() order by u.name"
 _LOCK = """
 select id, name, admin and disabled_at is null as able, deleted_at is not null as is_deleted,
     password_hash <> '' as has_password

@@ -52,6 +52,7 @@ async def preview(pool: asyncpg.Pool, caller: Caller, name: str) -> Plan:
 
 async def delete(pool: asyncpg.Pool, caller: Caller, name: str) -> User:
     """End all access of a user at once; raises Refused(NOT_FOUND, NOT_PERMITTED)."""
+    await spaces.update_clock(pool)
     async with transaction(pool) as connected:
         user = await _lock_deletable(connected, caller, name)
         await epochs.raise_spaces_of(connected, user)  # locks them, so that no other owner leaves meanwhile
@@ -138,8 +139,8 @@ select (select count(*) from members where space_id = $2 and user_id <> $1) as g
     (select count(*) from open_invites join invites i using (id) where i.made_by = $1) as invitations
 """
 _DELETE = """
-update users set deleted_at = t, disabled_at = coalesce(disabled_at, t), purge_from = t + $2::interval,
-    deleted_name = name
+update users set deleted_at = t, disabled_at = coalesce(disabled_at, t),
+    purge_from = cluster_time() + $2::interval, deleted_name = name
 from clock_timestamp() t where id = $1 returning purge_from
 """
 _HAND_OVER = (
@@ -150,7 +151,7 @@ _LOCK_SPACES = "select from spaces where $1 in (owner_id, former_owner_id) order
 _RESTORE = """
 update users set disabled_at = nullif(disabled_at, deleted_at), deleted_at = null, purge_from = null,
     deleted_name = null
-where id = $1 and purge_from > clock_timestamp() + interval '1 min' returning id
+where id = $1 and purge_from > cluster_time() + interval '1 min' returning id
 """
 _HAND_BACK = """
 update spaces s set owner_id = $1 where former_owner_id = $1 and purged_at is null and exists (

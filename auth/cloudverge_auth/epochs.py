@@ -104,8 +104,9 @@ where g.kind = 'link' and g.ended_at is null and u.disabled_at > since
 order by id
 """
 _DELETED = """
-select id from spaces where purge_from <= clock_timestamp() and purged_at is null order by purge_from limit $1
+select id from spaces where purge_from <= cluster_time() and purged_at is null order by purge_from limit $1
 """
 _PURGED = """
-update spaces set purged_at = coalesce(purged_at, now()) where id = $1 and purge_from <= clock_timestamp() returning id
+update spaces set purged_at = coalesce(purged_at, now())
+where id = $1 and purge_from <= cluster_time() returning id
 """

@@ -134,10 +134,11 @@ async def _charge_all(connection: "PoolConnectionProxy", charges: Sequence[Charg
 
 async def _charge_one(connection: "PoolConnectionProxy", each: Charge) -> float:
     await connection.execute(
-        "insert into login_rate (subject, free_at) values ($1, now()) on conflict do nothing", each.subject
+        "insert into login_rate (subject, free_at) values ($1, cluster_time()) on conflict do nothing",
+        each.subject,
     )
     row = await connection.fetchrow(
-        "select free_at, now() as now from login_rate where subject = $1 for update", each.subject
+        "select free_at, cluster_time() as now from login_rate where subject = $1 for update", each.subject
     )
     assert row is not None
     free_at: datetime = max(row["free_at"], row["now"])

@@ -50,12 +50,12 @@ async def _purge(connected: "PoolConnectionProxy", user: UserId) -> None:
 _DUE = """
 select id from users
 where deleted_name is not null and ($1::text is null or deleted_name = $1)
-    and purge_from <= clock_timestamp() and purged_at is null
+    and purge_from <= cluster_time() and purged_at is null
 """
 _PURGE = """
 update users set name = name || ' (deleted, ' || id || ')', password_hash = '', admin = false,
     purged_at = clock_timestamp()
-where id = $1 and purge_from <= clock_timestamp() and purged_at is null returning deleted_name
+where id = $1 and purge_from <= cluster_time() and purged_at is null returning deleted_name
 """
 _LOCK_SPACES = """
 select from spaces

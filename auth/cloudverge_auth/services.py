@@ -25,6 +25,7 @@ from cloudverge_auth.signins import sweep_tokens
 from cloudverge_auth.sso import Sso
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_wire.certificatenames import general_name, names_in
+from cloudverge_wire.clusterclock import CHECK_EVERY_S, ClusterClock
 from cloudverge_wire.clusterid import ClusterIds, ensure_cluster, enter_history, raised
 from cloudverge_wire.database import close_pool, connection, database_errors, open_pool, read_dsn
 from cloudverge_wire.jointoken import read_join_token
@@ -37,7 +38,7 @@ SWEEP_S = 600.0
 # After a restore: servers may know higher epochs than the backup contains, and the provider may have refused users.
 _RAISE_EPOCHS = f"""
 update spaces set membership_epoch = {raised("membership_epoch")}, epoch_raised_at = clock_timestamp();
-update sso_accounts set due_at = now()
+update sso_accounts set due_at = cluster_time()
 """  # noqa: S608  # our own number
 
 log = structlog.get_logger("cloudverge.auth")
@@ -87,10 +88,8 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
     pool = await open_pool(read_dsn(settings.dsn_file), schema=SCHEMA, application="cloudverge-auth")
     tasks: list[asyncio.Task[None]] = []
     try:
-        with database_errors():
-            ids = await ensure_cluster(pool, settings.cluster_id)
-            await migrate(pool, PACKAGE, SCHEMA)
-            ids = await enter_history(pool, SCHEMA, ids, _RAISE_EPOCHS)
+        clock = ClusterClock(SCHEMA)
+        ids = await _prepare(pool, settings.cluster_id, clock)
         keys = SigningKeys(pool)
         await keys.load()
         if admin_invite and await invites.take_in(pool, admin_invite):
@@ -98,6 +97,7 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
         await passwords.prepare()
         tasks = [
             asyncio.ensure_future(keys.keep_fresh(settings.key_days)),
+            asyncio.ensure_future(_keep_time(pool, clock)),
             asyncio.ensure_future(_sweep(pool)),
             asyncio.ensure_future(ssorefresh.keep_fresh(pool)),
         ]
@@ -125,6 +125,28 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
                 await task
         passwords.close()
         await close_pool(pool)
+
+
+async def _prepare(pool: asyncpg.Pool, cluster_id: str, clock: ClusterClock) -> ClusterIds:
+    with database_errors():
+        ids = await ensure_cluster(pool, cluster_id)
+        await migrate(pool, PACKAGE, SCHEMA)
+        ids = await enter_history(pool, SCHEMA, ids, _RAISE_EPOCHS)
+    async with connection(pool) as connected:
+        await clock.check(connected)
+    return ids
+
+
+async def _keep_time(pool: asyncpg.Pool, clock: ClusterClock) -> None:
+    while True:
+        await asyncio.sleep(CHECK_EVERY_S)
+        try:
+            async with connection(pool) as connected:
+                await clock.check(connected)
+        except Unavailable:
+            continue
+        except asyncpg.PostgresError as error:  # if this task ended, the clock would stop
+            log.error("the cluster clock was not moved on", why=str(error))
 
 
 def _accounts(
@@ -195,9 +217,11 @@ async def sweep(pool: asyncpg.Pool) -> None:
     async with connection(pool) as connected:
         await sweep_tokens(connected)
         await connected.execute(
-            "delete from families f where created_at < now() - interval '1 day'"
+            "delete from families f where created_at < date_of(cluster_time() - interval '1 day')"
             " and not exists (select from refresh_tokens t where t.family_id = f.id and not t.spare)"
         )
-        await connected.execute("delete from login_rate where free_at < now()")
+        await connected.execute("delete from login_rate where free_at < cluster_time()")
         await connected.execute("delete from steps where until < now()")
-        await connected.execute("delete from enrolments where until < now() - interval '30 days'")
+        await connected.execute(
+            "delete from enrolments where until < date_of(cluster_time() - interval '30 days')"
+        )

@@ -74,7 +74,7 @@ class SigningKeys:
             await self._load()
             return
         keys = [(SigningKey.from_bytes(row["private"]), row["signs"]) for row in rows]
-        self._signer = next((key for key, signs in keys if signs), self._signer)
+        self._signer = next((key for key, signs in keys if signs), self._signer or keys[-1][0])
         self._ring = KeyRing({key.kid: key.private.public_key() for key, _ in keys})
 
     async def _make_first(self) -> None:
@@ -92,7 +92,7 @@ class SigningKeys:
         fresh = SigningKey.generate()
         async with locked(self._pool) as connected:
             if await connected.fetchval(
-                "select exists (select from auth.signing_keys where signs_from > now())"
+                "select exists (select from auth.signing_keys where signs_from > auth.cluster_time())"
             ):
                 raise Refused(
                     Code.BUSY, "another new key takes over within three minutes: try again after that"
@@ -148,7 +148,7 @@ class SigningKeys:
         """Replace the keys if the newest one has this age."""
         async with connection(self._pool) as connected:
             is_due = await connected.fetchval(
-                "select max(created_at) < now() - $1::interval from signing_keys", age
+                "select max(created_at) < auth.cluster_time() - $1::interval from signing_keys", age
             )
         if is_due:
             try:
@@ -163,18 +163,20 @@ def _row(key: SigningKey) -> tuple[str, bytes]:
 
 # Newest first; ``signs``: may sign now.
 _PUBLISHED = """
-select private, signs_from <= now() and (retired_at is null or retired_at > now()) as signs
+select private, signs_from <= auth.cluster_time() and (retired_at is null or retired_at > auth.cluster_time()) as signs
 from signing_keys
-where retired_at is null or retired_at > now() - $1::interval
+where retired_at is null or retired_at > auth.cluster_time() - $1::interval
 order by signs_from desc, kid
 """
 _IDS = """
-select kid, retired_at is null or retired_at > now() - $1::interval as is_published
+select kid, retired_at is null or retired_at > auth.cluster_time() - $1::interval as is_published
 from signing_keys order by created_at, kid
 """
-_DROP_WAITING = "delete from auth.signing_keys where signs_from > clock_timestamp() + $1::interval"
+_DROP_WAITING = "delete from auth.signing_keys where signs_from > auth.cluster_time() + $1::interval"
 _DROP_OLDER = """
 delete from auth.signing_keys where created_at < (select created_at from auth.signing_keys where kid = $1)
 """
-_INSERT = "insert into auth.signing_keys (kid, private, signs_from) values ($1, $2, now() + $3::interval)"
-_RETIRE = "update auth.signing_keys set retired_at = now() + $1::interval where retired_at is null"
+_INSERT = "insert into auth.signing_keys (kid, private, signs_from) values ($1, $2, auth.cluster_time() + $3::interval)"
+_RETIRE = (
+    "update auth.signing_keys set retired_at = auth.cluster_time() + $1::interval where retired_at is null"
+)

@@ -233,9 +233,14 @@ async def end_others(connected: "PoolConnectionProxy", user: UserId, spared: int
 
 
 async def sweep_tokens(connected: "PoolConnectionProxy") -> None:
-    """Delete expired tokens, but remember the last one of each sign-in."""
+    """Delete expired tokens, but remember the last one of each sign-in.
+
+    Their age counts by the cluster clock, so they work again when a wrong date is corrected.
+    """
     await connected.execute(_SWEEP)
-    await connected.execute("delete from expired_tokens where expired_at < now() - $1::interval", SPARE_LIFE)
+    await connected.execute(
+        "delete from expired_tokens where expired_at < date_of(cluster_time() - $1::interval)", SPARE_LIFE
+    )
 
 
 async def caller_of(pool: asyncpg.Pool, access: Access) -> Caller:
@@ -313,7 +318,8 @@ where t.hash = $1 and t.used_at is not null
 
 _END = """
 select k.end_reason, d.revoked_at is not null as is_revoked, u.disabled_at is not null as is_disabled,
-    u.suspended_at is not null as is_suspended, u.purge_from, u.purge_from > clock_timestamp() as may_return
+    u.suspended_at is not null as is_suspended, date_of(u.purge_from) as purge_from,
+    u.purge_from > cluster_time() as may_return
 from (
     select f.device_id, f.end_reason from refresh_tokens t join families f on f.id = t.family_id
     where t.hash = any($1)
@@ -322,7 +328,7 @@ from (
 """
 
 _SWEEP = """
-with gone as (delete from refresh_tokens where expires_at < now() - interval '1 day' returning *)
+with gone as (delete from refresh_tokens where expires_at < date_of(cluster_time() - interval '1 day') returning *)
 insert into expired_tokens (hash, device_id, expired_at, end_reason)
 select t.hash, f.device_id, t.expires_at, f.end_reason from gone t join families f on f.id = t.family_id
 where t.used_at is null and not t.spare
@@ -342,7 +348,8 @@ where ended_at is null and id <> $2 and device_id in (select id from devices whe
 # The user and the device of the family $1, if none of them has ended.
 ALIVE = """
 select u.id as user_id, u.name as user_name, u.name || u.suffix as account, u.admin,
-    d.id as device, d.name as device_name, f.proved_at, f.proved_at > now() - interval '5 min' as is_proved
+    d.id as device, d.name as device_name, f.proved_at,
+    f.proved_at between now() - interval '5 min' and now() + interval '5 min' as is_proved
 from families f
 join devices d on d.id = f.device_id and d.revoked_at is null
 join users u on u.id = d.user_id and u.disabled_at is null and u.suspended_at is null

@@ -18,6 +18,7 @@ from cloudverge_auth.tokens import INVALID_MESSAGE, Role
 from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
 from cloudverge_protocol.ids import ID_MAX, SpaceId, UserId
 from cloudverge_protocol.typed import folded
+from cloudverge_wire.clusterclock import ClusterClock
 from cloudverge_wire.database import connection, transaction
 
 if TYPE_CHECKING:
@@ -160,17 +161,24 @@ async def delete_team(pool: asyncpg.Pool, caller: Caller, space: SpaceId, *, now
     Its data is removed after KEPT_DAYS, or ``now``. This also works with a space that is deleted already.
     """
     kept = timedelta(days=0 if now else KEPT_DAYS)
+    await update_clock(pool)
     async with transaction(pool) as connected:
         if now and await _lock_deleted(connected, caller, space):
-            await connected.execute("update spaces set purge_from = clock_timestamp() where id = $1", space)
+            await connected.execute("update spaces set purge_from = cluster_time() where id = $1", space)
             await audit.record(connected, caller, space, "space.purge", "")
             return
         seen = await enter(connected, caller, space, "owner")
         if seen.kind == "personal":
             raise Refused(Code.NOT_PERMITTED, "a personal space cannot be deleted while its user exists")
         await epochs.raise_space(connected, space)
-        until = await connected.fetchval("select clock_timestamp() + $1::interval", kept)
+        until = await connected.fetchval("select cluster_time() + $1::interval", kept)
         await mark_deleted(connected, caller, space, seen.name, until)
+
+
+async def update_clock(pool: asyncpg.Pool) -> None:
+    """Before a deadline is stored: the cluster clock is behind for a moment after the database was away."""
+    async with connection(pool) as connected:
+        await ClusterClock("auth").check(connected)
 
 
 async def mark_deleted(
@@ -255,7 +263,7 @@ where s.id = $1 and s.deleted_at is null
 """
 _OWNED_NAMES = "select name from spaces where owner_id = $1 and deleted_at is null"
 _COUNT_OWNED = """
-select count(*) from spaces where owner_id = $1 and (deleted_at is null or purge_from > clock_timestamp())
+select count(*) from spaces where owner_id = $1 and (deleted_at is null or purge_from > cluster_time())
 """
 _RESTORE = "update spaces set deleted_at = null, purge_from = null, name = $2 where id = $1"
 _CREATE = """
@@ -274,9 +282,9 @@ update members set accepted = true where space_id in (select id from taken) and 
 """
 _DELETE = "update spaces set deleted_at = clock_timestamp(), purge_from = $2 where id = $1"
 _DELETED = """
-select s.id, s.name, s.purge_from
+select s.id, s.name, date_of(s.purge_from) as purge_from
 from spaces s join members m on m.space_id = s.id and m.user_id = $1 and m.role = 'owner'
-where s.kind = 'team' and s.purge_from > clock_timestamp() + interval '1 min' and ($2::bigint is null or s.id = $2)
+where s.kind = 'team' and s.purge_from > cluster_time() + interval '1 min' and ($2::bigint is null or s.id = $2)
 order by s.deleted_at desc
 """
 _RESUME_GRANTS = """

@@ -63,7 +63,7 @@ class Sso:
         async with transaction(self._pool) as connected:
             await connected.execute(_SET, msgspec.json.encode(settings).decode())
             await connected.execute(
-                "update sso_accounts set due_at = now()"
+                "update sso_accounts set due_at = cluster_time()"
             )  # other groups may be allowed now
             allowed = ", ".join(settings.allowed) or "all its users"
             await audit.record(connected, caller, ACCOUNTS, "sso.set", f"{settings.issuer}, for {allowed}")
@@ -196,7 +196,7 @@ async def _free_name(connected: "PoolConnectionProxy", flow: Flow, wanted: str) 
 
 
 _SET = "insert into sso_provider (settings) values ($1) on conflict (one) do update set settings = excluded.settings"
-_DUE_NOW = "update sso_accounts set due_at = now() where issuer = $1 and subject = $2"
+_DUE_NOW = "update sso_accounts set due_at = cluster_time() where issuer = $1 and subject = $2"
 _LOCK_ACCOUNT = """
 select u.id, u.name, u.disabled_at is not null as is_disabled from users u join sso_accounts a on a.user_id = u.id
 where a.issuer = $1 and a.subject = $2 and u.password_hash = '' for no key update of u
@@ -210,7 +210,7 @@ _HOLDER = "select a.issuer from users u left join sso_accounts a on a.user_id = 
 _CONFIRM = """
 with resumed as (update users set suspended_at = null where id = $1)
 insert into sso_accounts as a (user_id, issuer, subject, groups, refresh_token, due_at)
-values ($1, $2, $3, $4, $5, now() + $6::interval)
-on conflict (user_id) do update set groups = excluded.groups, due_at = excluded.due_at, confirmed_at = now(),
+values ($1, $2, $3, $4, $5, cluster_time() + $6::interval)
+on conflict (user_id) do update set groups = excluded.groups, due_at = excluded.due_at, confirmed_at = cluster_time(),
     refresh_token = coalesce(nullif(excluded.refresh_token, ''), a.refresh_token), trouble = ''
 """

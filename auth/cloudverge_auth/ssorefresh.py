@@ -74,7 +74,7 @@ async def keep_fresh(pool: asyncpg.Pool) -> None:
 async def refresh_soon(pool: asyncpg.Pool) -> None:
     """Make all accounts due."""
     async with connection(pool) as connected:
-        await connected.execute("update sso_accounts set due_at = now()")
+        await connected.execute("update sso_accounts set due_at = cluster_time()")
 
 
 async def refresh_now(pool: asyncpg.Pool, name: str) -> None:
@@ -157,28 +157,30 @@ async def _failed(pool: asyncpg.Pool, account: _Claimed, error: BaseException) -
 
 
 _LINKED = """
-select u.name as user, a.groups, a.confirmed_at, u.suspended_at is not null as suspended, a.trouble
+select u.name as user, a.groups, date_of(a.confirmed_at) as confirmed_at,
+    u.suspended_at is not null as suspended, a.trouble
 from sso_accounts a join users u on u.id = a.user_id where $1::text is null or u.name = $1 order by u.name
 """
 # Disabled users are asked for, too: they must not come back with the groups of the past.
 _CLAIM = """
 with due as (
     select a.user_id, u.name from sso_accounts a join users u on u.id = a.user_id
-    where u.suspended_at is null and a.busy_until <= now()
-        and (u.name = $1 or $1::text is null and a.due_at <= now())
+    where u.suspended_at is null and a.busy_until <= cluster_time()
+        and (u.name = $1 or $1::text is null and a.due_at <= cluster_time())
     order by a.due_at limit $2 for update of a skip locked
 )
-update sso_accounts a set due_at = now() + $3::interval, busy_until = now() + interval '1 min'
+update sso_accounts a set due_at = cluster_time() + $3::interval, busy_until = cluster_time() + interval '1 min'
 from due where a.user_id = due.user_id
 returning a.user_id, due.name, issuer, subject, refresh_token, confirmed_at,
-    confirmed_at < now() - $4::interval as is_stale
+    confirmed_at < cluster_time() - $4::interval as is_stale
 """
 _KEEP = "update sso_accounts set refresh_token = $3 where user_id = $1 and refresh_token = $2"
 _FOLLOW = """
-update sso_accounts set groups = $3, confirmed_at = case when $4 then now() else confirmed_at end, trouble = '',
-    busy_until = now()
+update sso_accounts set groups = $3, confirmed_at = case when $4 then cluster_time() else confirmed_at end,
+    trouble = '', busy_until = cluster_time()
 where user_id = $1 and confirmed_at = $2 returning true
 """
 _TROUBLE = """
-update sso_accounts set trouble = $3, busy_until = now() where user_id = $1 and confirmed_at = $2 returning true
+update sso_accounts set trouble = $3, busy_until = cluster_time()
+where user_id = $1 and confirmed_at = $2 returning true
 """

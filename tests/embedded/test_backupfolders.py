@@ -14,6 +14,7 @@ from cloudverge_embedded.backup.folders import (
     backups_in,
     drop_old_backups,
     load_info,
+    next_number,
     restore_files,
 )
 from cloudverge_embedded.backup.make import client_access
@@ -47,6 +48,19 @@ def test_a_daily_backup_is_due_when_the_newest_one_is_a_day_old(tmp_path):
     add(tmp_path, "daily", 2 * EVERY_S)
     assert not is_due(tmp_path, CLUSTER, 2.9 * EVERY_S)
     assert is_due(tmp_path, CLUSTER, 3.1 * EVERY_S)
+
+
+def test_a_backup_with_a_wrong_date_keeps_its_place_and_delays_no_other(tmp_path):
+    made = []
+    for day in (*range(10, 10 + DAILY_KEPT), 400, 1):
+        made.append(tmp_path / str(day))
+        made[-1].mkdir()
+        info = Info(CLUSTER, day * EVERY_S, "1.0", True, number=next_number(tmp_path, CLUSTER))
+        write_json(made[-1] / INFO, info)
+        drop_old_backups(tmp_path, CLUSTER)
+        assert is_due(tmp_path, CLUSTER, 20 * EVERY_S)
+        assert not is_due(tmp_path, CLUSTER, (day + 0.5) * EVERY_S)
+    assert list(backups_in(tmp_path, CLUSTER)) == made[2:]
 
 
 def test_other_clusters_and_damaged_backups_in_the_same_folder_do_not_count(tmp_path):

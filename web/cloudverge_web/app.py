@@ -1,6 +1,7 @@
 """The application: all routes behind ``Doors``, and errors as pages or plain text."""
 
 import re
+import time
 from collections.abc import Awaitable, Callable
 from importlib import resources
 from typing import NamedTuple
@@ -15,6 +16,7 @@ from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Scope
 
+from cloudverge_protocol.clocks import SteadyDate
 from cloudverge_protocol.errors import NEEDS_PROOF, CloudVergeError, Code, Refused, Unavailable
 from cloudverge_protocol.jsontext import readable
 from cloudverge_web.dav.server import Dav
@@ -117,12 +119,15 @@ def make_app(
     api.mount("/static", Static(directory=str(resources.files(PACKAGE).joinpath("static"))))
     answer_errors(api, pages)
 
+    date = SteadyDate()
+
     async def expire() -> None:
         locks.sweep()
         await uploads.expire()
         await chunks.expire()
-        await devices.sweep()
-        await spaces.sweep()
+        if date.holds(time.time(), time.monotonic()):
+            await devices.sweep()
+            await spaces.sweep()
 
     return App(Doors(api, devices, spaces, share_names, remembered, locks), expire)
 

@@ -17,6 +17,7 @@ import msgspec
 import structlog
 import trio
 
+from cloudverge_protocol.clocks import SteadyDate
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_web import statefile
 
@@ -44,7 +45,7 @@ class UploadCopies:
     """All copies, in one folder. Only one call at a time may be about one key."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder = folder
+        self._folder, self._date = folder, SteadyDate()
 
     async def find(self, key: str) -> Begun | None:
         """The upload with this key, if it has a copy."""
@@ -96,8 +97,11 @@ class UploadCopies:
 
     async def sweep(self) -> None:
         """Delete the copies that nobody has continued."""
+        now_s = time.time()
+        if not self._date.holds(now_s, time.monotonic()):
+            return
         for path, status in await trio.to_thread.run_sync(self._files):
-            if status.st_mtime < time.time() - KEPT_S:
+            if abs(now_s - status.st_mtime) > KEPT_S:
                 await self.drop(path.name.removesuffix(".json"))
 
     def _files(self) -> list[tuple[Path, os.stat_result]]:

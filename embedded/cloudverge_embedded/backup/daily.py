@@ -96,9 +96,10 @@ def _metadata_is_due(folder: Folder, settings: Settings, now_s: float) -> bool:
 
 
 def is_due(place: Path, cluster: str, now_s: float) -> bool:
-    """Whether the newest daily backup of a cluster is older than a day."""
+    """Whether the newest daily backup of a cluster is older than a day, or has a date in the future."""
     try:
         found = backups_in(place, cluster).values()
     except OSError:
         return True  # its process will report the error
-    return now_s > max((info.taken_at_s for info in found if info.automatic), default=0.0) + EVERY_S
+    times_s = [info.taken_at_s for info in found if info.automatic]
+    return not times_s or not -AGAIN_AFTER_S < now_s - times_s[-1] <= EVERY_S

@@ -28,6 +28,9 @@ class Info(msgspec.Struct, frozen=True):
     software: str
     automatic: bool = False
     disks: tuple[str, ...] = ()  # the data folders on added disks, for messages
+    number: int = (
+        0  # higher than those of all earlier backups in its folder, whatever the date; 0: not recorded
+    )
 
 
 class OffsiteFiles:
@@ -61,7 +64,12 @@ def backups_in(place: Path, cluster: str) -> dict[Path, Info]:
             info = load_info(path.parent)
             if info.cluster == cluster:
                 found[path.parent] = info
-    return dict(sorted(found.items(), key=lambda item: item[1].taken_at_s))
+    return dict(sorted(found.items(), key=lambda item: (item[1].number, item[1].taken_at_s)))
+
+
+def next_number(place: Path, cluster: str) -> int:
+    """The number for a new backup in a folder."""
+    return 1 + max((info.number for info in backups_in(place, cluster).values()), default=0)
 
 
 def place_of(folder: Folder, settings: Settings) -> Path:
@@ -72,7 +80,7 @@ def place_of(folder: Folder, settings: Settings) -> Path:
 def drop_old_backups(place: Path, cluster: str) -> None:
     """Delete a cluster's daily backups, except the newest ones, and what interrupted backups have left."""
     for path in place.glob(".[0-9]*_[0-9]*"):
-        if path.stat().st_mtime < time.time() - MAKING_LIMIT_S:
+        if abs(time.time() - path.stat().st_mtime) > MAKING_LIMIT_S:
             shutil.rmtree(path, ignore_errors=True)
     daily = [path for path, info in backups_in(place, cluster).items() if info.automatic]
     for path in daily[:-DAILY_KEPT]:

@@ -42,9 +42,10 @@ SCANNED_MAX: Final = 50_000  # lines that one request looks through
 CHECK_PAGE: Final = 5_000
 
 _ROW: Final = ", ".join(f'"{column}"' for column in COLUMNS)
-_ALL: Final = f"select {_ROW} from meta.audit where space = $1 and n < $2 order by n desc limit $3"  # noqa: S608
+_DATED: Final = f"{_ROW}, meta.date_of(at) as date"
+_ALL: Final = f"select {_DATED} from meta.audit where space = $1 and n < $2 order by n desc limit $3"  # noqa: S608
 _OF_ONE: Final = f"""
-    select {_ROW} from meta.audit where space = $1 and ino = $4 and n < $2 order by n desc limit $3
+    select {_DATED} from meta.audit where space = $1 and ino = $4 and n < $2 order by n desc limit $3
 """  # noqa: S608
 _LINKS: Final = "select n, prev, hash from meta.audit where space = $1 and n = any($2::bigint[])"
 _HEAD: Final = "select n, hash, first_n, first_prev from meta.audited where space = $1"
@@ -236,7 +237,7 @@ class _Reading:
             path = b"(inode %d)" % row["ino"]
         return LogLine(
             seq=row["n"],
-            at=row["at"].timestamp(),
+            at=row["date"].timestamp(),
             user=row["user_name"] or (f"user {row['user_id']}" if row["user_id"] else ""),
             device=row["device_name"],
             action=row["action"],
@@ -276,7 +277,7 @@ class _Reading:
             head["n"] not in links or links[head["n"]]["hash"] != head["hash"]
         ):
             return False
-        return all(is_true(row) and self._is_linked(row, links, head) for row in rows)
+        return all(is_true(row[: len(COLUMNS)]) and self._is_linked(row, links, head) for row in rows)
 
     def _is_linked(self, row: asyncpg.Record, links: dict[int, asyncpg.Record], head: asyncpg.Record) -> bool:
         n, before, after = row["n"], links.get(row["n"] - 1), links.get(row["n"] + 1)

@@ -69,12 +69,16 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
     """The rows that stay, if the changes in ``ws`` are committed now. Pure."""
     if last.seq < 0:
         return NOTHING
-    youngest_ns = now_ns - int(last.every_s * 1e9)
+
+    def is_old(born_ns: int) -> bool:
+        """A birth in the future tells nothing about the age, because one of the two dates is wrong."""
+        return abs(now_ns - born_ns) >= last.every_s * 1e9
+
     ended = {
         ino
         for ino, born_ns in ws.ended.items()
         if ino not in ws.nameless
-        and (born_ns <= youngest_ns or ino in ws.trashed)
+        and (is_old(born_ns) or ino in ws.trashed)
         and (ino not in ws.inodes or not ws.inodes[ino].nlink)
     }
     ws.in_trash |= ended
@@ -83,7 +87,7 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
 
     def is_name_deleted(key: Name) -> bool:
         if key in ws.unlinked and key in left and (inode := ws.inodes.get(left[key])):
-            return inode.btime_ns <= youngest_ns or inode.ino in ws.trashed
+            return is_old(inode.btime_ns) or inode.ino in ws.trashed
         return left.get(key) in ended
 
     def is_in_trash(ino: InodeId, version: Seq) -> bool:

@@ -1,12 +1,17 @@
 """SNAPSHOT: moments with a name, which stay until a user removes the name. RETENTION: how long all others stay."""
 
-import time
 from typing import Final
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.keptstates import Losses, follow_policy, losses, snapshots_size
+from cloudverge_metaserver.database.keptstates import (
+    Losses,
+    cluster_time_s,
+    follow_policy,
+    losses,
+    snapshots_size,
+)
 from cloudverge_metaserver.database.past import moment_now, size_and_limit
 from cloudverge_metaserver.database.places import deleted_with_snapshots, places_of
 from cloudverge_metaserver.database.rows import Connection
@@ -36,7 +41,8 @@ _REMOVE: Final = "delete from meta.snapshots where space = $1 and folder = $2 an
 _SET_POLICY: Final = "update meta.spaces set retention = $2 where space = $1"
 _POLICY: Final = "select retention from meta.spaces where space = $1"
 _ALL: Final = """
-    select s.folder, s.name, extract(epoch from s.made_at)::float8 as at_s, s.made_by from meta.snapshots s
+    select s.folder, s.name, extract(epoch from meta.date_of(s.made_at))::float8 as at_s, s.made_by
+    from meta.snapshots s
     where s.space = $1 order by s.made_at desc
 """
 
@@ -60,7 +66,8 @@ class Snapshots:
             if message.policy:
                 old = own or self._policy
                 own = None if message.policy == DEFAULT else merged(old, message.policy)
-                lost = await losses(connection, space, old, own or self._policy, time.time())
+                now_s = await cluster_time_s(connection)
+                lost = await losses(connection, space, old, own or self._policy, now_s)
                 if not message.dry_run:
                     await connection.execute(_SET_POLICY, space, own)
                     await follow_policy(connection, space, self._policy)

@@ -59,6 +59,11 @@ class Losses(NamedTuple):
     trash: int = 0
 
 
+async def cluster_time_s(connection: Connection) -> float:
+    """The time with which the stored ones are compared. It is not the date."""
+    return float(await connection.fetchval("select extract(epoch from now())"))
+
+
 async def moments_of(connection: Connection, space: SpaceId) -> list[Moment]:
     """All moments, the oldest first."""
     return [Moment(*row) for row in await connection.fetch(_MOMENTS, space)]

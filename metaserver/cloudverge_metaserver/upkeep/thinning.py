@@ -12,7 +12,6 @@ may take two more. Full disks take the last day only if that frees a noticeable 
 
 import asyncio
 import math
-import time
 from typing import Final
 
 import asyncpg
@@ -20,7 +19,13 @@ import structlog
 
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.keptstates import by_chunk, follow_policy, moments_of, snapshots_size
+from cloudverge_metaserver.database.keptstates import (
+    by_chunk,
+    cluster_time_s,
+    follow_policy,
+    moments_of,
+    snapshots_size,
+)
 from cloudverge_metaserver.database.past import QUOTA_SHARE, size_and_limit
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.retention import DAY_S, Retention, expired, gaps, retention_of
@@ -105,7 +110,7 @@ class Thinning:
 
     def __init__(self, database: Database, servers: Servers, policy: str) -> None:
         self._database, self._servers, self._policy = database, servers, policy
-        self._done_at_s: dict[SpaceId, float] = {}  # Unix seconds
+        self._done_at_s: dict[SpaceId, float] = {}  # on the cluster clock, like all times here
         self._snapshots_bytes: dict[SpaceId, int] = {}  # counted at most EVERY_S ago
 
     async def run(self) -> bool:
@@ -119,7 +124,7 @@ class Thinning:
         last, more = 0, False
         while rows := await self._spaces(last):
             for row in rows:
-                space, now_s = SpaceId(row["space"]), time.time()
+                space, now_s = SpaceId(row["space"]), await self._now_s()
                 before_s = await self._cutoff(row, now_s, is_full=is_full)
                 if before_s or now_s >= self._done_at_s.get(space, 0.0) + EVERY_S:
                     await self.forget(space, retention_of(row["retention"] or self._policy), now_s, before_s)
@@ -127,6 +132,10 @@ class Thinning:
                     more |= before_s > 0
             last = rows[-1]["space"]
         return more and is_full
+
+    async def _now_s(self) -> float:
+        async with self._database.connection() as connection:
+            return await cluster_time_s(connection)
 
     async def _spaces(self, last: int) -> list[asyncpg.Record]:
         async with self._database.connection() as connection:

@@ -1,0 +1,153 @@
+"""The cluster clock: a time in the database that advances only as far as a monotonic clock has seen time pass.
+
+Retention, holds and schedules count by it, so a wrong date deletes nothing and stops nothing
+(docs/decisions/0034-cluster-clock.md). The schemas ``auth`` and ``meta`` each have one, because they may be in two
+databases.
+
+PostgreSQL has no monotonic clock. So SQL computes the cluster time from the date, but keeps it within a window of
+half a minute, which servers move on. A leap that no server has noticed yet can only reach an end of this window.
+"""
+
+import asyncio
+import math
+import time
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import asyncpg
+import structlog
+
+from cloudverge_wire.clockleaps import RENEW_AFTER_S, WINDOW_S, Period, believed, snapped, true_time
+
+if TYPE_CHECKING:
+    from asyncpg.pool import PoolConnectionProxy
+
+_log = structlog.get_logger("cloudverge.wire")
+
+CHECK_EVERY_S: Final = 1.0
+ANSWER_WITHIN_S: Final = 1.0  # a later answer does not tell when the database has read its date
+TRIES: Final = 3
+PERIODS_MAX: Final = 1000  # the dates of older ones are not judged again
+
+_READ: Final = """
+    select extract(epoch from pg_catalog.clock_timestamp())::float8 as date_s, h.history, c.*,
+        extract(epoch from c.valid_from)::float8 as from_s, extract(epoch from c.valid_until)::float8 as until_s,
+        extract(epoch from c.shift)::float8 as shift_s
+    from public.cluster h left join {schema}.clock c on true
+"""
+_PERIODS: Final = """
+    select extract(epoch from since)::float8, extract(epoch from seen_shift)::float8 from {schema}.clock_periods
+    order by since desc limit $1
+"""
+# One statement, so that a server that freezes holds no lock. Of two servers that have read one row, the first wins.
+_WRITE: Final = """
+    with moved as (
+        insert into {schema}.clock as c (valid_from, valid_until, shift, boot, uptime_s)
+        values (to_timestamp($2), to_timestamp($3), make_interval(secs => $4), $5, $6)
+        on conflict (one) do update set valid_from = excluded.valid_from, valid_until = excluded.valid_until,
+            shift = excluded.shift, boot = $5, uptime_s = $6, revision = c.revision + 1
+        where c.revision = $1 returning revision
+    ), periods as (
+        insert into {schema}.clock_periods as p (since, seen_shift, shift)
+        select to_timestamp(k.since), make_interval(secs => k.seen), make_interval(secs => k.shift)
+        from moved, unnest($7::float8[], $8::float8[], $9::float8[]) k(since, seen, shift)
+        on conflict (since) do update set seen_shift = excluded.seen_shift, shift = excluded.shift
+        where (p.seen_shift, p.shift) <> (excluded.seen_shift, excluded.shift)
+    )
+    select revision from moved
+"""
+
+
+def uptime_s() -> float:
+    """The monotonic clock of this machine. It also runs while the machine sleeps."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+@cache
+def _boot_id() -> str:
+    """The same for all processes whose ``uptime_s`` can be compared; "": not known."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return ""
+
+
+class ClusterClock:
+    """Moves the clock of ``schema`` on. Any number of servers may do so, once they have entered the history."""
+
+    def __init__(self, schema: str) -> None:
+        assert schema.isidentifier()
+        self._read, self._periods, self._write = (
+            text.format(schema=schema) for text in (_READ, _PERIODS, _WRITE)
+        )
+        self._checking = asyncio.Lock()
+        self._checked_s = self._booted_s = -math.inf
+        self._seen: tuple[int, float] | None = (
+            None  # a revision of the row, and the uptime when it was new to us
+        )
+
+    @property
+    def _is_due(self) -> bool:
+        now_s = uptime_s()
+        has_leapt = abs(time.time() - now_s - self._booted_s) > CHECK_EVERY_S
+        return has_leapt or now_s >= self._checked_s + CHECK_EVERY_S
+
+    async def check(self, connection: "asyncpg.Connection | PoolConnectionProxy") -> None:
+        """Bring the clock up to date. It reads once a second at most, and writes three times a minute."""
+        if not self._is_due:
+            return
+        async with self._checking:
+            if not self._is_due:
+                return
+            for tries_left in reversed(range(TRIES)):
+                asked_s = uptime_s()
+                booted_s = time.time() - asked_s
+                (row,) = await connection.fetch(self._read)
+                if uptime_s() <= asked_s + ANSWER_WITHIN_S or not tries_left:
+                    await self._move(connection, row, asked_s)
+                    self._checked_s, self._booted_s = asked_s, booted_s
+                    return
+
+    def _elapsed_s(self, row: asyncpg.Record, boot: str, now_s: float) -> float | None:
+        """Since the row was written; None: not known, as after a boot or a restore."""
+        seen = self._seen
+        if seen is None or seen[0] != row["revision"]:
+            self._seen = row["revision"], now_s
+        if boot and row["boot"] == boot and now_s >= row["uptime_s"]:
+            return float(now_s - row["uptime_s"])
+        if seen is None:
+            return None
+        return now_s - seen[1] if seen[0] == row["revision"] else 0.0
+
+    async def _move(
+        self, connection: "asyncpg.Connection | PoolConnectionProxy", row: asyncpg.Record, now_s: float
+    ) -> None:
+        # With the history in it, the time between a backup and its restore does not count.
+        boot = _boot_id() and f"{_boot_id()} {row['history']}"
+        date_s, periods = row["date_s"], list[Period]()
+        if row["revision"] is None:
+            from_s, shift_s, periods = date_s, 0.0, [Period(date_s, 0.0)]
+        else:
+            shift_s = row["shift_s"]
+            from_s = true_time(
+                row["from_s"], row["until_s"], date_s - shift_s, self._elapsed_s(row, boot, now_s)
+            )
+            if from_s is None:
+                from_s = date_s - shift_s
+                if from_s < min(row["from_s"] + RENEW_AFTER_S, row["until_s"]):
+                    return
+            else:
+                found = await connection.fetch(self._periods, PERIODS_MAX)
+                periods = [Period(*each) for each in reversed(found) if each[0] < from_s]
+                shift_s = snapped(date_s - from_s, periods)
+                periods.append(Period(from_s, shift_s))
+                _log.info(
+                    "the date has leapt, or the cluster was stopped", by_s=round(shift_s - row["shift_s"])
+                )
+        revision = await connection.fetchval(
+            self._write, row["revision"], from_s, from_s + WINDOW_S, shift_s, boot, now_s,
+            [each.since_s for each in periods], [each.shift_s for each in periods], believed(periods),
+        )  # fmt: skip
+        if revision is not None:
+            self._seen = revision, now_s
