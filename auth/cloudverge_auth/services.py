@@ -25,7 +25,7 @@ from cloudverge_auth.signins import sweep_tokens
 from cloudverge_auth.sso import Sso
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_wire.certificatenames import general_name, names_in
-from cloudverge_wire.clusterclock import CHECK_EVERY_S, ClusterClock
+from cloudverge_wire.clusterclock import CHECK_EVERY_S, ClockKeeper
 from cloudverge_wire.clusterid import ClusterIds, ensure_cluster, enter_history, raised
 from cloudverge_wire.database import close_pool, connection, database_errors, open_pool, read_dsn
 from cloudverge_wire.jointoken import read_join_token
@@ -88,7 +88,7 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
     pool = await open_pool(read_dsn(settings.dsn_file), schema=SCHEMA, application="cloudverge-auth")
     tasks: list[asyncio.Task[None]] = []
     try:
-        clock = ClusterClock(SCHEMA)
+        clock = ClockKeeper(SCHEMA)
         ids = await _prepare(pool, settings.cluster_id, clock)
         keys = SigningKeys(pool)
         await keys.load()
@@ -127,7 +127,7 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
         await close_pool(pool)
 
 
-async def _prepare(pool: asyncpg.Pool, cluster_id: str, clock: ClusterClock) -> ClusterIds:
+async def _prepare(pool: asyncpg.Pool, cluster_id: str, clock: ClockKeeper) -> ClusterIds:
     with database_errors():
         ids = await ensure_cluster(pool, cluster_id)
         await migrate(pool, PACKAGE, SCHEMA)
@@ -137,7 +137,7 @@ async def _prepare(pool: asyncpg.Pool, cluster_id: str, clock: ClusterClock) -> 
     return ids
 
 
-async def _keep_time(pool: asyncpg.Pool, clock: ClusterClock) -> None:
+async def _keep_time(pool: asyncpg.Pool, clock: ClockKeeper) -> None:
     while True:
         await asyncio.sleep(CHECK_EVERY_S)
         try:

@@ -18,7 +18,7 @@ from cloudverge_auth.tokens import INVALID_MESSAGE, Role
 from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
 from cloudverge_protocol.ids import ID_MAX, SpaceId, UserId
 from cloudverge_protocol.typed import folded
-from cloudverge_wire.clusterclock import ClusterClock
+from cloudverge_wire.clusterclock import ClockKeeper
 from cloudverge_wire.database import connection, transaction
 
 if TYPE_CHECKING:
@@ -178,7 +178,7 @@ async def delete_team(pool: asyncpg.Pool, caller: Caller, space: SpaceId, *, now
 async def update_clock(pool: asyncpg.Pool) -> None:
     """Before a deadline is stored: the cluster clock is behind for a moment after the database was away."""
     async with connection(pool) as connected:
-        await ClusterClock("auth").check(connected)
+        await ClockKeeper("auth").check(connected)
 
 
 async def mark_deleted(

@@ -73,7 +73,7 @@ def _boot_id() -> str:
         return ""
 
 
-class ClusterClock:
+class ClockKeeper:
     """Moves the clock of ``schema`` on. Any number of servers may do so, once they have entered the history."""
 
     def __init__(self, schema: str) -> None:

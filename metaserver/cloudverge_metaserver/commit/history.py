@@ -27,18 +27,18 @@ PIECES_PER_S: Final = 800  # about one MiB in a minute
 Key = TypeVar("Key", InodeId, Name, Region, Attribute)
 Ended = dict[Key, tuple[Seq, bool]]  # the seq that ends a row, and whether its file was deleted
 
-_INODES: Final = """insert into meta.past_inodes select i.*, k.until, k.deleted
+_INODES: Final = """insert into meta.past_inodes select i.*, k.until, k.deleted, (select now())
     from unnest({0}::bigint[], {1}::bigint[], {2}::boolean[]) k(ino, until, deleted)
     cross join lateral (select * from meta.inodes where space = $1 and ino = k.ino offset 0) i"""
-_DENTRIES: Final = """insert into meta.past_dentries select d.*, k.until, k.deleted
+_DENTRIES: Final = """insert into meta.past_dentries select d.*, k.until, k.deleted, (select now())
     from unnest({0}::bigint[], {1}::bytea[], {2}::bigint[], {3}::boolean[]) k(parent, name, until, deleted)
     cross join lateral (
         select * from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0) d"""
-_REGIONS: Final = """insert into meta.past_extents select e.*, k.until, k.deleted
+_REGIONS: Final = """insert into meta.past_extents select e.*, k.until, k.deleted, (select now())
     from unnest({0}::bigint[], {1}::bigint[], {2}::bigint[], {3}::boolean[]) k(ino, region, until, deleted)
     cross join lateral (
         select * from meta.extents where space = $1 and ino = k.ino and region = k.region offset 0) e"""
-_XATTRS: Final = """insert into meta.past_xattrs select x.*, k.until, k.deleted
+_XATTRS: Final = """insert into meta.past_xattrs select x.*, k.until, k.deleted, (select now())
     from unnest({0}::bigint[], {1}::bytea[], {2}::bigint[], {3}::boolean[]) k(ino, name, until, deleted)
     cross join lateral (
         select * from meta.xattrs where space = $1 and ino = k.ino and name = k.name offset 0) x"""

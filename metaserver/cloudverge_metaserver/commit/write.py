@@ -68,8 +68,9 @@ _CHUNKS: Final = """update meta.chunks c set live_bytes = c.live_bytes + k.live,
     from unnest({0}::bigint[], {1}::bigint[], {2}::bigint[], {3}::bigint[], {4}::bigint[], {5}::boolean[])
         k(chunk, live, past, ending, durable, done)
     where c.space = $1 and c.chunk = k.chunk"""
-_OPLOG: Final = """insert into meta.oplog (space, seq, session, incarnation, number, op)
-    select $1::bigint, k.seq, {0}::bigint, k.incarnation, k.number, k.op
+# The subquery reads the cluster clock once. The default of the column would do so for each row.
+_OPLOG: Final = """insert into meta.oplog (space, seq, session, incarnation, number, op, at)
+    select $1::bigint, k.seq, {0}::bigint, k.incarnation, k.number, k.op, (select now())
     from unnest({1}::bigint[], {2}::bigint[], {3}::bigint[], {4}::bytea[]) k(seq, incarnation, number, op)"""
 _HIGH_WATER: Final = """update meta.incarnations i set high_water = k.number
     from unnest({1}::bigint[], {2}::bigint[]) k(incarnation, number)

@@ -8,7 +8,7 @@ import pytest
 from cloudverge_auth.services import PACKAGE
 from cloudverge_metaserver.app import prepare_database
 from cloudverge_wire import clusterclock, migrate
-from cloudverge_wire.clusterclock import ClusterClock
+from cloudverge_wire.clusterclock import ClockKeeper
 from cloudverge_wire.clusterid import ensure_cluster
 
 pytestmark = pytest.mark.anyio
@@ -31,7 +31,7 @@ async def connection(database, anyio_backend):
 @pytest.fixture
 async def running(database, connection):
     await prepare_database(database)
-    await ClusterClock("meta").check(connection)
+    await ClockKeeper("meta").check(connection)
     return connection
 
 
@@ -43,14 +43,14 @@ async def behind(connection, clock="meta.now()") -> timedelta:
 async def test_a_leap_does_not_move_the_cluster_clock_also_before_a_server_has_noticed_it(running, leap):
     await running.execute(LEAP, leap)
     assert abs(await behind(running)) < MINUTES
-    await ClusterClock("meta").check(running)
+    await ClockKeeper("meta").check(running)
     assert abs(await behind(running)) < MINUTES
     assert abs(await behind(running, "meta.date_of(meta.now())")) < MINUTES
 
 
 async def test_servers_on_two_machines_count_a_leap_once(running, monkeypatch):
     monkeypatch.setattr(clusterclock, "CHECK_EVERY_S", 0.0)
-    servers = {"one": ClusterClock("meta"), "other": ClusterClock("meta")}
+    servers = {"one": ClockKeeper("meta"), "other": ClockKeeper("meta")}
     for leap in (timedelta(0), YEAR, timedelta(0)):
         await running.execute(LEAP, leap)
         for machine, clock in servers.items():
@@ -92,7 +92,7 @@ async def test_time_has_stood_still_for_a_backup_of_a_release(connection, monkey
         (PACKAGE, "auth", "cluster_time"),
     ):
         await migrate.migrate(connection, package, schema)
-        await ClusterClock(schema).check(connection)
+        await ClockKeeper(schema).check(connection)
         assert abs(await behind(connection, f"{schema}.{clock}()") - timedelta(days=9)) < MINUTES
         assert abs(await behind(connection, f"{schema}.date_of({schema}.{clock}())")) < MINUTES
     assert await connection.fetchval("select max(taken_at) <= meta.now() from meta.backups")
