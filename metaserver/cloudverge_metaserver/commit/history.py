@@ -27,18 +27,18 @@ PIECES_PER_S: Final = 800  # about one MiB in a minute
 Key = TypeVar("Key", InodeId, Name, Region, Attribute)
 Ended = dict[Key, tuple[Seq, bool]]  # the seq that ends a row, and whether its file was deleted
 
-_INODES: Final = """insert into meta.past_inodes select i.*, k.until, k.deleted
+_INODES: Final = """insert into meta.past_inodes select i.*, k.until, k.deleted, (select now())
     from unnest({0}::bigint[], {1}::bigint[], {2}::boolean[]) k(ino, until, deleted)
     cross join lateral (select * from meta.inodes where space = $1 and ino = k.ino offset 0) i"""
-_DENTRIES: Final = """insert into meta.past_dentries select d.*, k.until, k.deleted
+_DENTRIES: Final = """insert into meta.past_dentries select d.*, k.until, k.deleted, (select now())
     from unnest({0}::bigint[], {1}::bytea[], {2}::bigint[], {3}::boolean[]) k(parent, name, until, deleted)
     cross join lateral (
         select * from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0) d"""
-_REGIONS: Final = """insert into meta.past_extents select e.*, k.until, k.deleted
+_REGIONS: Final = """insert into meta.past_extents select e.*, k.until, k.deleted, (select now())
     from unnest({0}::bigint[], {1}::bigint[], {2}::bigint[], {3}::boolean[]) k(ino, region, until, deleted)
     cross join lateral (
         select * from meta.extents where space = $1 and ino = k.ino and region = k.region offset 0) e"""
-_XATTRS: Final = """insert into meta.past_xattrs select x.*, k.until, k.deleted
+_XATTRS: Final = """insert into meta.past_xattrs select x.*, k.until, k.deleted, (select now())
     from unnest({0}::bigint[], {1}::bytea[], {2}::bigint[], {3}::boolean[]) k(ino, name, until, deleted)
     cross join lateral (
         select * from meta.xattrs where space = $1 and ino = k.ino and name = k.name offset 0) x"""
@@ -69,12 +69,16 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
     """The rows that stay, if the changes in ``ws`` are committed now. Pure."""
     if last.seq < 0:
         return NOTHING
-    youngest_ns = now_ns - int(last.every_s * 1e9)
+
+    def is_old(born_ns: int) -> bool:
+        """A birth in the future tells nothing about the age, because one of the two dates is wrong."""
+        return abs(now_ns - born_ns) >= last.every_s * 1e9
+
     ended = {
         ino
         for ino, born_ns in ws.ended.items()
         if ino not in ws.nameless
-        and (born_ns <= youngest_ns or ino in ws.trashed)
+        and (is_old(born_ns) or ino in ws.trashed)
         and (ino not in ws.inodes or not ws.inodes[ino].nlink)
     }
     ws.in_trash |= ended
@@ -83,7 +87,7 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
 
     def is_name_deleted(key: Name) -> bool:
         if key in ws.unlinked and key in left and (inode := ws.inodes.get(left[key])):
-            return inode.btime_ns <= youngest_ns or inode.ino in ws.trashed
+            return is_old(inode.btime_ns) or inode.ino in ws.trashed
         return left.get(key) in ended
 
     def is_in_trash(ino: InodeId, version: Seq) -> bool:
