@@ -37,6 +37,7 @@ class PosixDisk:
     def __init__(self, folder: Path, descriptors: int = 1024) -> None:
         self._chunks = folder / "chunks"
         self._lost = folder / "lost"
+        self._aged_at_s = int(time.monotonic())
         self._files: Descriptors[tuple[int, Part]] = Descriptors(descriptors)
         self._make_folders()
         self.in_memory = _filesystem_of(self._chunks) in _MEMORY_FILESYSTEMS
@@ -189,12 +190,19 @@ class PosixDisk:
         os.rename(self._path(chunk, part), self._lost / f"{chunk:016x}.{part}.{time.time_ns()}")
 
     def forget_aside(self, older_than_s: float) -> int:
-        removed = 0
-        for path in self._lost.iterdir():
-            moved_ns = path.name.rpartition(".")[2]
-            if moved_ns.isdigit() and time.time_ns() - int(moved_ns) > older_than_s * 1e9:
+        # The date may be wrong. So a name ends with the seconds for which a server has seen the file: NAME+600.
+        removed, now_s = 0, int(time.monotonic())
+        passed_s, self._aged_at_s = now_s - self._aged_at_s, now_s
+        for path in list(self._lost.iterdir()):
+            name, _, seen_s = path.name.partition("+")
+            if not name.rpartition(".")[2].isdigit():
+                continue
+            age_s = int(seen_s) + passed_s if seen_s.isdigit() else 0
+            if age_s >= older_than_s:
                 path.unlink()
                 removed += 1
+            else:
+                path.rename(path.with_name(f"{name}+{age_s}"))
         return removed
 
     def room(self) -> Room:

@@ -7,18 +7,17 @@ folders in the trash. It changes nothing.
 import argparse
 import asyncio
 import sys
-import time
 from pathlib import Path
 
 import asyncpg
 
-from cloudverge_metaserver.database.keptstates import Losses, cluster_losses
+from cloudverge_metaserver.database.keptstates import Losses, cluster_losses, cluster_time_s
 
 
 async def _count(dsn: str, old: str, new: str) -> Losses:
-    connection = await asyncpg.connect(dsn)
+    connection = await asyncpg.connect(dsn, server_settings={"search_path": "meta, pg_catalog"})
     try:
-        return await cluster_losses(connection, old, new, time.time())
+        return await cluster_losses(connection, old, new, await cluster_time_s(connection))
     finally:
         await connection.close()
 

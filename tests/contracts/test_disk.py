@@ -1,6 +1,7 @@
 """What every disk promises (cloudverge_chunkserver.disk.Disk), on files and in memory."""
 
 import os
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -132,6 +133,17 @@ def test_a_file_set_aside_is_out_of_the_way_until_it_is_forgotten(disk):
     assert list(disk.stored()) == []
     assert disk.forget_aside(3600.0) == 0
     assert disk.forget_aside(0.0) == 1
+
+
+def test_a_file_set_aside_ages_by_the_time_that_servers_have_run(tmp_path, monkeypatch):
+    disk, uptime_s = PosixDisk(tmp_path), time.monotonic()
+    (tmp_path / "lost" / "0000000000000001.data.1000").touch()  # set aside in 1970, by its name
+    counts = []
+    for passed_s in (0, 2000, 4000):
+        monkeypatch.setattr(time, "monotonic", lambda passed_s=passed_s: uptime_s + passed_s)
+        counts.append(disk.forget_aside(3600.0))
+        disk = PosixDisk(tmp_path)
+    assert counts == [0, 0, 1]
 
 
 def test_room_shrinks_by_what_is_written(disk):

@@ -52,7 +52,7 @@ def raised(counter: str, per_s: int = IDS_PER_S) -> str:
 
     ``per_s``: the counter never grows faster than this for long.
     """
-    by_clock = f"((extract(epoch from now()) - {_BEGAN_S}) * {per_s})::bigint"
+    by_clock = f"((extract(epoch from pg_catalog.now()) - {_BEGAN_S}) * {per_s})::bigint"
     return f"greatest({counter} + {_JUMP}, {by_clock})"
 
 

@@ -44,7 +44,7 @@ _SYNC_CLIENTS: Final = (
     "restore. Have their users pause them and copy these folders first."
 )
 _NEW_HISTORY: Final = """
-    update public.cluster set history = md5(history || clock_timestamp()::text)
+    update public.cluster set history = md5(history || pg_catalog.clock_timestamp()::text)
 """
 
 

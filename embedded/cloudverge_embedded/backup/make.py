@@ -25,7 +25,15 @@ from urllib.parse import unquote, urlsplit, urlunsplit
 import asyncpg
 
 from cloudverge_embedded.atomicfile import read_foreign, sync_path, write_json
-from cloudverge_embedded.backup.folders import DUMP, INFO, MAKING_LIMIT_S, Info, drop_old_backups, place_of
+from cloudverge_embedded.backup.folders import (
+    DUMP,
+    INFO,
+    MAKING_LIMIT_S,
+    Info,
+    drop_old_backups,
+    next_number,
+    place_of,
+)
 from cloudverge_embedded.backup.room import check_room
 from cloudverge_embedded.binaries import Binaries, find_binaries, how_to_install, installed, remember
 from cloudverge_embedded.folder import CA_NAME, Folder
@@ -83,7 +91,9 @@ def make_backup(
         disks = tuple(
             readable(str(each.resolve())) for each in folder.root.glob("chunkserver-*") if each.is_symlink()
         )
-        write_json(unfinished / INFO, Info(settings.cluster, now_s, version("cloudverge"), automatic, disks))
+        number = next_number(place, settings.cluster)
+        info = Info(settings.cluster, now_s, version("cloudverge"), automatic, disks, number)
+        write_json(unfinished / INFO, info)
         size_bytes = sum(path.stat().st_size for path in unfinished.rglob("*") if path.is_file())
         for path in (*unfinished.rglob("*"), unfinished):
             sync_path(path)
@@ -209,9 +219,10 @@ def _slow_down(process: "subprocess.Popen[bytes]") -> None:
 
 @asynccontextmanager
 async def connected(dsn: str) -> AsyncIterator[asyncpg.Connection]:
-    """A connection to the database; raises Unavailable."""
+    """A connection to the database, on which ``now()`` is the metaserver's cluster clock; raises Unavailable."""
     try:
-        connection = await asyncpg.connect(dsn, timeout=_CONNECT_LIMIT_S)
+        settings = {"search_path": "meta, pg_catalog, public"}
+        connection = await asyncpg.connect(dsn, timeout=_CONNECT_LIMIT_S, server_settings=settings)
     except (OSError, TimeoutError, asyncpg.PostgresError) as error:
         raise Unavailable(
             Code.UNAVAILABLE, f"the cluster's database does not answer, is the cluster up? ({error})"

@@ -17,8 +17,8 @@ MOMENTS_MAX: Final = 200  # in one request; each takes a few statements
 
 # The state began after the grant, or it was the present one then.
 _IS_SINCE: Final = """
-    select m.at >= to_timestamp($3) or m.seq = (select seq from meta.spaces where space = $1) or exists (
-        select from meta.oplog where space = $1 and seq = m.seq + 1 and at >= to_timestamp($3)
+    select meta.date_of(m.at) >= to_timestamp($3) or m.seq = (select seq from meta.spaces where space = $1) or exists (
+        select from meta.oplog where space = $1 and seq = m.seq + 1 and meta.date_of(at) >= to_timestamp($3)
     ) from meta.moments m where space = $1 and number = $2
 """
 # The name with which a file was deleted, and then the folders above it as they were just before. A name that is older
@@ -31,7 +31,7 @@ _DELETED_INSIDE: Final = """
             order by until desc limit 1
         ) i
         cross join lateral (select * from meta.past_dentries where space + 0 = $1 and ino + 0 = k.ino offset 0) d
-        where d.deleted and d.until > i.version and d.ended_at >= to_timestamp($4)
+        where d.deleted and d.until > i.version and meta.date_of(d.ended_at) >= to_timestamp($4)
         union
         select u.ino, u.folder, d.parent, u.seq from up u cross join lateral (
             (select parent, version, u.seq + 1 as until from meta.dentries

@@ -59,7 +59,7 @@ _NEW_SPACE: Final = """
     select space, $9, $10, 0, 0, 2, 0, $11, $11, $11, $11, $9, 0 from made
 """
 _STATE: Final = """
-    select membership_epoch, extract(epoch from clock_timestamp() - pg_postmaster_start_time())::float8 as up_s
+    select membership_epoch, abs(extract(epoch from pg_catalog.now() - pg_postmaster_start_time()))::float8 as up_s
     from meta.spaces where space = $1
 """
 _LEASES: Final = """

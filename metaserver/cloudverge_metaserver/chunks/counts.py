@@ -15,7 +15,7 @@ SEALED_WITHIN_S: Final = (
     20.0  # after a start, a chunk is DAMAGED until its servers answer and it is tried again
 )
 
-_RUNS: Final = "($3 or s.last_seen > clock_timestamp() - $4::float8 * interval '1 s')"
+_RUNS: Final = "($3 or s.last_seen > (select clock_timestamp()) - $4::float8 * interval '1 s')"
 _STEP: Final = f"""
     select max(chunk) as last, state, count(*) as chunks, sum(live_bytes)::bigint as live_bytes,
         count(*) filter (where readable = 0) as unavailable,

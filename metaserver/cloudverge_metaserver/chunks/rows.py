@@ -48,7 +48,7 @@ _PLACES: Final = f"""
         select g.server, g.host, g.frame_port, g.last_seen, g.bucket_trouble <> '', 32767 from {GATEWAYS}
         where o.chunk = c.chunk
     ) p
-    order by c.chunk, p.is_bad, p.last_seen < now() - interval '10 s', p.position
+    order by c.chunk, p.is_bad, p.last_seen < (select now()) - interval '10 s', p.position
 """  # noqa: S608  # our own numbers
 
 

@@ -7,6 +7,9 @@ database itself become Unavailable, so that the caller can try again. Other erro
 Query plans are fixed: every statement finds its rows by index (nested loops). A planner that sees an empty table
 would choose to scan it. That is right once, and slow as soon as the table grows. So all other plans are switched off
 for these connections, and so is JIT.
+
+On these connections, ``now()`` and ``clock_timestamp()`` are the cluster clock (``schema/0033_clock.sql``), and so are
+the stored times. ``meta.date_of`` turns such a time into a date for users, and ``pg_catalog.now()`` is the date.
 """
 
 import asyncio
@@ -23,6 +26,7 @@ from cloudverge_metaserver.database.grouping import Grouping
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import SpaceId, UserId
+from cloudverge_wire.clusterclock import ClockKeeper
 from cloudverge_wire.database import connect
 
 _log = structlog.get_logger()
@@ -34,7 +38,7 @@ ROLLBACK_WITHIN_S: Final = 2.0
 NOBODY: Final = UserId(0)
 _SETTINGS: Final = {
     "application_name": "cloudverge-metaserver",
-    "search_path": "meta",
+    "search_path": "meta, pg_catalog",
     "timezone": "UTC",
     "jit": "off",
     "plan_cache_mode": "force_generic_plan",
@@ -109,6 +113,7 @@ class Database:
         )
         self._turns: WeakValueDictionary[tuple[SpaceId | None, UserId], asyncio.Lock] = WeakValueDictionary()
         self.grouping = Grouping(self.connection)
+        self._clock = ClockKeeper("meta")
 
     async def open(self) -> None:
         """Connect for the first time; raises Unavailable."""
@@ -161,6 +166,7 @@ class Database:
         try:
             async with self._pool.acquire(timeout=ACQUIRE_TIMEOUT_S) as connection:
                 is_waiting = False
+                await self._clock.check(connection)
                 yield connection  # type: ignore[misc]  # a proxy of one
             self._answered_s = time.monotonic()
         except asyncpg.DataError as error:

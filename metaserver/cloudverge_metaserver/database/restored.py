@@ -27,17 +27,17 @@ RAISE_COUNTERS: Final = f"""
         revision = {raised("revision")}, lease_epoch = {raised("lease_epoch")}, home_epoch = {_TERM},
         moment_number = (moment_number + 16384) % {MOMENT_MAX};
     update meta.audited a set seq = s.seq from meta.spaces s where s.space = a.space;
-    update meta.incarnations set fenced_at = clock_timestamp() where fenced_at is null;
+    update meta.incarnations set fenced_at = meta.now() where fenced_at is null;
     delete from meta.leases;
     update meta.chunks set needs_digest = true where not needs_digest;
     delete from meta.metaservers;
     insert into meta.lost_chunks (first) select last_value + 1 from meta.chunk_ids on conflict do nothing;
     truncate meta.oplog;
-    update meta.backups set keeps_until = now() where finished_at is null;
+    update meta.backups set keeps_until = meta.now() where finished_at is null;
     insert into meta.backups (name, taken_at, finished_at, keeps_until, automatic)
-        values ('restored ' || now(), now(), now(), now() + interval '7 days', true);
+        values ('restored ' || pg_catalog.now(), meta.now(), meta.now(), meta.now() + interval '7 days', true);
     insert into meta.backups (name, taken_at, finished_at, keeps_until, open_chunks, open_lengths)
-        select 'open at ' || now(), now(), now(), now() + interval '7 days',
+        select 'open at ' || pg_catalog.now(), meta.now(), meta.now(), meta.now() + interval '7 days',
             array_agg(chunk order by chunk), array_agg(greatest(durable_length, committed_end) order by chunk)
         from meta.chunks where state <> 4 and sealed_length is null having count(*) > 0;
 """  # noqa: S608  # our own numbers

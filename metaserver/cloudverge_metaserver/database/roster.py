@@ -51,12 +51,12 @@ _ANNOUNCE: Final = "update meta.metaservers set http_url = $2, frames = $3 where
 _FORMER: Final = "select run from meta.metaservers where name = $2 and run <> $1"
 _BEAT: Final = f"""
     with beaten as (
-        update meta.metaservers set last_seen = clock_timestamp()
+        update meta.metaservers set last_seen = meta.clock_timestamp()
         where run = $1 and exists (select from meta.metaservers where run <> $1)
     )
     select m.run, m.name, m.rank, m.http_url, m.frames, m.is_expelled,
         m.run <> $1 and (not exists (select from pg_stat_activity where {_OF_RUN.format("m.run")})
-            or extract(epoch from clock_timestamp() - m.last_seen)
+            or extract(epoch from meta.clock_timestamp() - m.last_seen)
                 > case when m.rank is null or m.frames = '' then $3::float8 else $2::float8 end
         ) as is_silent,
         m.timeline = {TIMELINE} as has_vouched, (select settings from meta.shared_settings) as settings

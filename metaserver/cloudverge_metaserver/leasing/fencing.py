@@ -21,8 +21,8 @@ REVOKED_S: Final = 3.0  # after a revocation, a session has this time to show a 
 
 _HOLD: Final = "select from meta.leases where space = $1 for update"
 _ALIVE: Final = """
-    select session from meta.leases where space = $1 and session = any($2::bigint[]) and greatest(expires_at,
-        pg_postmaster_start_time() + $3::float8 * interval '1 s') > clock_timestamp()
+    select session from meta.leases where space = $1 and session = any($2::bigint[]) and (expires_at > clock_timestamp()
+        or abs(extract(epoch from pg_catalog.now() - pg_postmaster_start_time())) < $3::float8)
 """
 _GUESTS: Final = """
     select l.session, ss.user_id, ss.grant_id from meta.leases l join meta.sessions ss on ss.session = l.session

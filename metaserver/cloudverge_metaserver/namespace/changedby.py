@@ -28,20 +28,22 @@ NAMES_BYTES_MAX: Final = 4 * 1024 * 1024  # so that the reply fits a frame
 PLACES_MAX: Final = 5_000
 
 _MOMENTS: Final = """
-    select seq, number, extract(epoch from at)::float8 as at_s from meta.moments
+    select seq, number, extract(epoch from meta.date_of(at))::float8 as at_s from meta.moments
     where space = $1 and seq >= $3 and seq >= coalesce((
-        select max(seq) from meta.moments where space = $1 and at <= to_timestamp($2::float8)
+        select max(seq) from meta.moments where space = $1 and meta.date_of(at) <= to_timestamp($2::float8)
     ), 0) order by seq
 """
 _OPLOG: Final = """
-    select o.seq, o.op, o.at > to_timestamp($4::float8), a.user_name, a.device, a.device_name, a.is_former
+    select o.seq, o.op, meta.date_of(o.at) > to_timestamp($4::float8),
+        a.user_name, a.device, a.device_name, a.is_former
     from meta.oplog o
     left join lateral (select * from meta.authors where incarnation = o.incarnation offset 0) a on true
     where o.space = $1 and o.seq > $2 order by o.seq limit $3
 """
 _FEED: Final = """
-    select feed_from - 1, extract(epoch from clock_timestamp())::float8, exists (
-        select from meta.oplog where space = $1 and seq = s.feed_from and at <= to_timestamp($2::float8)
+    select feed_from - 1, extract(epoch from meta.date_of(clock_timestamp()))::float8, exists (
+        select from meta.oplog
+        where space = $1 and seq = s.feed_from and meta.date_of(at) <= to_timestamp($2::float8)
     ) from meta.spaces s where space = $1
 """
 

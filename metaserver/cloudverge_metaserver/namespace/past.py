@@ -35,7 +35,8 @@ MOMENTS_MAX: Final = 20_000  # in one reply
 
 # A row was true from its version to its end, so the first one that ends after a moment is the only candidate.
 _MOMENTS: Final = f"""
-    select {INODE}, m.number, m.seq, extract(epoch from m.at)::float8 as at_s, coalesce(s.name, '') as snapshot
+    select {INODE}, m.number, m.seq, extract(epoch from meta.date_of(m.at))::float8 as at_s,
+        coalesce(s.name, '') as snapshot
     from meta.moments m
     cross join lateral (
         (select space, ino, mode, uid, gid, nlink, size, atime_ns, mtime_ns, ctime_ns, btime_ns, rdev, parent, entries,

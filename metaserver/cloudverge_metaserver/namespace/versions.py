@@ -36,7 +36,7 @@ LINKS_MAX: Final = 25_000  # with the longest names, they fit a frame
 _COLUMNS: Final = len(INODE_FIELDS)
 _WHO: Final = """
     left join lateral (
-        select extract(epoch from o.at)::float8 as at_s, coalesce(ss.user_name, '') as user_name,
+        select extract(epoch from meta.date_of(o.at))::float8 as at_s, coalesce(ss.user_name, '') as user_name,
             coalesce(ss.device_name, '') as device_name
         from meta.oplog o left join meta.authors ss on ss.incarnation = o.incarnation
         where o.space = $1 and o.seq = {} offset 0
@@ -57,7 +57,8 @@ _VERSIONS: Final = f"""
         cross join lateral (select * from meta.past_inodes where space = $1 and ino = n.ino offset 0) i
         where i.version < n.until and i.version >= n.version
     )
-    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, extract(epoch from i.ended_at)::float8 as ended_s,
+    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted,
+        extract(epoch from meta.date_of(i.ended_at))::float8 as ended_s,
         who.at_s, who.user_name, who.device_name, (
             select m.number from meta.moments m where m.space = $1 and m.seq >= i.version and m.seq < i.until
             order by m.seq desc limit 1
@@ -101,7 +102,9 @@ _BELOW: Final = (
     "cross join lateral (select * from meta.past_dentries where space = $1 and parent = p.earlier offset 0) d"
 )
 _ITEMS: Final = f"""
-    select {INODE}, d.folder, d.parent as deleted_from, d.name, extract(epoch from d.ended_at)::float8 as ended_s,
+    select {INODE}, d.folder, d.parent as deleted_from, d.name,
+        extract(epoch from meta.date_of(d.ended_at))::float8 as ended_s,
+        extract(epoch from meta.date_of(now()) - (now() - d.ended_at))::float8 as kept_from_s,
         d.until, who.user_name, who.device_name
     from found d
     cross join lateral (select * from meta.inodes_deleted where space = $1 and ino = d.ino offset 0) i
@@ -202,7 +205,7 @@ class PastFiles:
                 row["name"],
                 inode_then(Inode(*row[:_COLUMNS]), DELETED),
                 row["ended_s"],
-                row["ended_s"] + kept_s,
+                row["kept_from_s"] + kept_s,
                 row["user_name"] or "",
                 ""
                 if identity.is_confined

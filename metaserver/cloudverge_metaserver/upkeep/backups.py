@@ -23,7 +23,8 @@ _GIVE_WAY: Final = """
     )
 """
 _NEWEST: Final = """
-    select coalesce(extract(epoch from max(taken_at)), 0)::float8 from meta.backups where finished_at > taken_at
+    select coalesce(extract(epoch from meta.date_of(max(taken_at))), 0)::float8 from meta.backups
+    where finished_at > taken_at
 """
 # The target and the text of the trouble may contain paths, and a ticket does not say who is an administrator. So they
 # are not even read. A run that was killed leaves no trouble, only a ``running_at`` that it does not renew.
@@ -31,7 +32,7 @@ _COMPLETE: Final = """
     select true as is_set_up,
         extract(epoch from now() - o.set_at)::float8 as set_up_for_s,
         extract(epoch from o.complete_at)::float8 as complete_at_s,
-        extract(epoch from now() - o.complete_at)::float8 as age_s,
+        abs(extract(epoch from pg_catalog.now() - o.complete_at))::float8 as age_s,
         o.history <> c.history as is_paused,
         o.trouble <> '' or coalesce(o.running_at < now() - interval '1 min', false) as is_failing,
         coalesce(o.running_at >= now() - interval '1 min', false) as is_running,

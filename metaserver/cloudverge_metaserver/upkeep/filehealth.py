@@ -65,7 +65,7 @@ _DOUBTFUL: Final = f"""
     select c.chunk from meta.chunks c cross join lateral (
         select count(*) as copies from meta.replicas r join meta.servers s on s.server = r.server
         where r.chunk = c.chunk and r.state in (1, 2, 3) and s.removed_at is null
-            and s.last_seen > clock_timestamp() - interval '1 min'
+            and s.last_seen > (select clock_timestamp()) - interval '1 min'
     ) good where c.space + 0 = $1 and c.state <> 4 and c.live_bytes > c.past_bytes
     order by good.copies + c.wanted_replicas * {HAS_ALL_COPIES}::integer, c.chunk limit $2
 """  # noqa: S608  # our own text
@@ -82,7 +82,7 @@ _COPIES: Final = """
 """
 _OBJECTS: Final = f"""
     select c.chunk, c.sealed_length as length, g.server, g.host, g.frame_port, g.bucket, o.state = 4 as is_bad,
-        coalesce(extract(epoch from o.verified_at), 0)::float8 as verified_at_s
+        coalesce(extract(epoch from meta.date_of(o.verified_at)), 0)::float8 as verified_at_s
     from unnest($1::bigint[]) k(chunk) join meta.chunks c on c.chunk = k.chunk
     cross join {GATEWAYS} where o.chunk = c.chunk
 """  # noqa: S608  # our own text

@@ -45,7 +45,7 @@ DAMAGED_AGAIN_S: Final = 24 * 3600.0  # this costs a download
 _CANDIDATES: Final = f"""
     select k.chunk, c.space, c.epoch, c.sealed_length, c.wanted_replicas,
         exists (select from meta.objects o where o.chunk = c.chunk offset 0) as has_object,
-        c.sealed_at < clock_timestamp() - $4::float8 * interval '1 s' as is_old, k.is_tight
+        c.sealed_at < (select clock_timestamp()) - $4::float8 * interval '1 s' as is_old, k.is_tight
     from (
         select chunk, bool_or(server = any($5::bigint[])) as is_tight
         from (select chunk, server from meta.replicas where chunk > $1 and state + 0 = 2 order by chunk limit $2) r
