@@ -61,7 +61,7 @@ _PLACES: Final = """
 _SEALED: Final = """
     update meta.chunks set state = 2, sealed_length = $2, sealing = false,
         durable_length = case when $3 >= wanted_replicas then $2 else greatest(durable_length, committed_end) end,
-        sealed_at = clock_timestamp(), idle_since = clock_timestamp()
+        sealed_at = clock_timestamp(), idle_since = clock_timestamp(), tried_at = null
     where chunk = $1 returning durable_length
 """
 _DAMAGED: Final = "update meta.chunks set state = 3 where chunk = $1"

@@ -32,7 +32,7 @@ VERIFY_WITHIN_S: Final = 60.0
 Suspect = tuple[SpaceId | None, ServerId, ChunkId]
 
 _REPLICA: Final = """
-    select c.space, c.state, c.sealed_length, r.state as replica, s.host, s.frame_port
+    select c.space, c.state, c.sealed_length, c.durable_length, r.state as replica, s.host, s.frame_port
     from meta.chunks c join meta.replicas r on r.chunk = c.chunk and r.server = $2
     join meta.servers s on s.server = r.server
     where c.chunk = $1 and c.state in (1, 2) and r.state in (1, 2, 3)
@@ -112,7 +112,7 @@ class Suspicions:
             ReplicaVerified,
             timeout_s=VERIFY_WITHIN_S,
         )
-        if not verified.bad and verified.length >= (row["sealed_length"] or 0):
+        if not verified.bad and verified.length >= (row["sealed_length"] or row["durable_length"]):
             return
         _log.warning("replica is damaged", server=server, chunk=chunk, bad_blocks=len(verified.bad))
         if row["sealed_length"] is None:

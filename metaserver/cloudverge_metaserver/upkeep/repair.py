@@ -3,9 +3,10 @@
 Each chunkserver makes one copy at a time, so repair becomes faster with their number. A chunkserver that does not
 answer gets no more work in the same pass.
 
-Replicas that were not told the final length are told now. Then the job carries out the decisions of ``repairplan``. A
-replica is removed only after R others have been verified completely (REPLICA_VERIFY). With nothing else to do, it
-takes the chunks that ``spreading`` finds. A chunk in a bucket needs no replicas, unless it is to come back.
+Replicas that were not told the final length are told now, and ``openchunks`` seals those that have lost a server. Then
+the job carries out the decisions of ``repairplan``. A replica is removed only after R others have been verified
+completely (REPLICA_VERIFY). With nothing else to do, it takes the chunks that ``spreading`` finds. A chunk in a bucket
+needs no replicas, unless it is to come back.
 """
 
 import asyncio
@@ -13,6 +14,7 @@ import random
 import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Final, TypeVar
 
@@ -24,9 +26,10 @@ from cloudverge_metaserver.chunks.durability import ReplicaState
 from cloudverge_metaserver.chunks.objects import GATEWAYS, NEEDS_NO_REPLICAS, VERIFY_AGAIN
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.seal import Sealer, confirms
-from cloudverge_metaserver.chunks.servers import Servers
+from cloudverge_metaserver.chunks.servers import Servers, is_lost
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.movedcopies import MovedCopies
+from cloudverge_metaserver.upkeep.openchunks import OpenChunks
 from cloudverge_metaserver.upkeep.repairplan import (
     WELL,
     RepairPlan,
@@ -64,15 +67,18 @@ _UNTOLD: Final = """
     select r.chunk, c.epoch, c.sealed_length, r.server, s.host, s.frame_port
     from meta.replicas r join meta.chunks c on c.chunk = r.chunk and c.state = 2
     join meta.servers s on s.server = r.server
-    where r.state = 3 and r.server = any($1::bigint[]) and r.changed_at < clock_timestamp() - interval '2 s'
+    where r.state = 3 and r.server = any($1::bigint[])
+        and r.changed_at not between clock_timestamp() - interval '2 s' and clock_timestamp()
     limit $2
 """
 # A lost server can have had hundreds of thousands of chunks, so the query stops at the first ones. In each round, every
-# chunk is tried once: those that cannot be repaired keep no others waiting.
+# chunk is tried once: those that cannot be repaired keep no others waiting. A stale replica has time to come back,
+# unless its server has been gone for that long ($5). Times in the future come from a wrong clock, and delay nothing.
 _UNWELL: Final = f"""
     select c.chunk from (
         select chunk from meta.replicas where state in (4, 5)
-            and (state = 4 or changed_at < clock_timestamp() - $2::float8 * interval '1 s')
+            and (state = 4 or server = any($5::bigint[])
+                or changed_at not between clock_timestamp() - $2::float8 * interval '1 s' and clock_timestamp())
         union all
         select k.chunk from (
             select unnest($1::bigint[]) union select server from meta.servers where removed_at is not null
@@ -82,7 +88,7 @@ _UNWELL: Final = f"""
         union all
         select chunk from meta.objects where state = 5
     ) unwell join meta.chunks c on c.chunk = unwell.chunk and c.state = 2 and not {NEEDS_NO_REPLICAS}
-        and (c.tried_at is null
+        and (c.tried_at is null or c.tried_at > clock_timestamp() + interval '{COMPLETE_AGAIN_S} s'
             or c.tried_at < least($4::timestamptz, clock_timestamp() - $2::float8 * interval '1 s'))
     limit $3
 """  # noqa: S608  # our own text
@@ -139,6 +145,7 @@ class Repairer:
         self._alone_with: defaultdict[ServerId, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._failures: Counter[ServerId] = Counter()  # in this pass; a time-out may be the fault of a source
         self._moved = MovedCopies(database, servers, links, desk)
+        self._open = OpenChunks(database, sealer)
         self.spreading = Spreading(database, sealer)
         self._writing = asyncio.Semaphore(WRITES_AT_ONCE)
         self._round_began_at: datetime | None = None  # by the clock of the database; None: now
@@ -155,11 +162,18 @@ class Repairer:
         servers = {row.state.server: row.state for row in rows}
         leaving = {row.state.server for row in rows if row.lost or row.state.draining}
         await self._tell_untold([s.server for s in servers.values() if not s.silent])
+        steady_s = time.monotonic() - self._database.steady_since_s
+        gone = [
+            row.state.server
+            for row in rows
+            if row.lost or (row.state.silent and is_lost(row.unheard_s, steady_s, self._settle_s))
+        ]
+        seals_more = await self._open.seal_due(servers.values(), gone)
         async with self._database.connection() as connection:
             damaged = [row["chunk"] for row in await connection.fetch(_DAMAGED, DAMAGED_MAX)]
         if await self._moved.find(damaged):
             self.spreading.retry()  # when they are sealed
-        unwell = await self._plans(await self._unwell(leaving), servers, leaving)
+        unwell = await self._plans(await self._unwell(leaving, gone), servers, leaving)
         idle = [plan for plan in unwell if is_idle(plan)]
         await self._note_tried([plan.chunk for plan in idle if plan.copies < plan.chunk.wanted])
         complete = [plan.chunk for plan in idle if plan.copies >= plan.chunk.wanted]
@@ -173,7 +187,7 @@ class Repairer:
         lacks_room = any(is_idle(p) and p.sources and p.copies < p.chunk.wanted for p in misplaced)
         if not await self._carry_out(misplaced) or lacks_room:
             self.spreading.retry()
-        return bool(unwell) or self.spreading.goes_on
+        return bool(unwell) or seals_more or self.spreading.goes_on
 
     async def _plans(
         self, chunks: Sequence[SealedChunk], servers: Mapping[ServerId, ServerState], leaving: set[ServerId]
@@ -209,10 +223,10 @@ class Repairer:
         for chunk, epoch, length, server, host, port in rows:
             await self._sealer.tell(chunk, epoch, length, [Place(ServerId(server), host, port)])
 
-    async def _unwell(self, leaving: set[ServerId]) -> list[SealedChunk]:
+    async def _unwell(self, leaving: set[ServerId], gone: list[ServerId]) -> list[SealedChunk]:
         async with self._database.connection() as connection:
             began_at = self._round_began_at or await connection.fetchval("select clock_timestamp()")
-            found = await connection.fetch(_UNWELL, list(leaving), self._settle_s, AT_ONCE, began_at)
+            found = await connection.fetch(_UNWELL, list(leaving), self._settle_s, AT_ONCE, began_at, gone)
             self._round_began_at = began_at if len(found) == AT_ONCE else None
         return await self._chunks({row[0] for row in found})
 
@@ -279,7 +293,8 @@ class Repairer:
             missing -= await self._fetch(chunk, server, plan.sources)
         for server in plan.take_back:
             if missing > 0:
-                missing -= await self._take_back(chunk, server)
+                with suppress(CloudVergeError):  # a failing disk must not keep others from getting the copy
+                    missing -= await self._take_back(chunk, server)
         for server in plan.copy_to[: max(0, missing)]:
             missing -= await self._fetch(chunk, server, plan.sources)
         return missing < before
