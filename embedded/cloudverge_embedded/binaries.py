@@ -89,6 +89,11 @@ def choose(candidates: Iterable[Binaries], major: int | None) -> Binaries | None
     return next((found for found in candidates if major in (None, found.version[0])), None)
 
 
+def oldest_first(candidates: Iterable[Binaries]) -> list[Binaries]:
+    """By major version, and those of one version by preference."""
+    return sorted(candidates, key=lambda found: found.version[0])
+
+
 def major_of(data_folder: Path) -> int | None:
     """The major version that created a data folder, or None if there is none yet."""
     try:

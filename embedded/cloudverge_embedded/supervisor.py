@@ -25,7 +25,7 @@ from cloudverge_embedded.clusterfile import Report, build_report, keep_endpoints
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.locks import wait_for_lock
 from cloudverge_embedded.logs import Forgiving, turn_over
-from cloudverge_embedded.plan import POSTGRES, ChildSpec, server_plan
+from cloudverge_embedded.plan import DATABASE, POSTGRES, ChildSpec, server_plan
 from cloudverge_embedded.ports import Reserved
 from cloudverge_embedded.postgres import create_data_folder, evict_leftovers, postgres_spec
 from cloudverge_embedded.postgresuser import postgres_account
@@ -107,10 +107,17 @@ class Supervisor:
                 self._answer()
             self._turn_logs_over()
             self._renew_certificates()
-            if self._settings is not None and self._fleet.is_ready:
+            if self._settings is not None and self._has_database():
                 for backup in self._backups:
                     backup.tick(self._settings, time.monotonic())
         self._stop()
+
+    def _has_database(self) -> bool:
+        """Whether the database runs, and is known to be this cluster's. Backups wait for no other child."""
+        children = self._fleet.children
+        return DATABASE in children and all(
+            children[name].is_ready for name in (POSTGRES, DATABASE) if name in children
+        )
 
     def _tick_s(self) -> float:
         if self._pending or self._fleet.is_starting:
@@ -174,6 +181,7 @@ class Supervisor:
         specs = [child.spec for child in self._fleet.children.values()]
         report = build_report(self._settings, read_dsn(self._folder, "owner"), specs, pids, supervisor)
         report["as_root"] = self._privileges.as_root
+        report["not_ready"] = [name for name, child in self._fleet.children.items() if not child.is_ready]
         if report == self._report:
             return
         save_survivors(self._folder, self._fleet)

@@ -1,5 +1,6 @@
 """A cluster moves to a newer PostgreSQL, and finds the programs that its data needs."""
 
+import asyncio
 import os
 import shutil
 from pathlib import Path
@@ -7,17 +8,24 @@ from pathlib import Path
 import pytest
 
 from cloudverge_embedded import binaries
-from cloudverge_embedded.binaries import find_binaries, major_of
-from tests.operating.test_wrong_database import CONTENTS, cv, expect_files, refusal
+from cloudverge_embedded.backup import make
+from cloudverge_embedded.backup.folders import DUMP
+from cloudverge_embedded.backup.olderserver import restore_through_psql
+from cloudverge_embedded.binaries import Binaries, find_binaries, major_of
+from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.settings import Settings
+from cloudverge_protocol.errors import Unavailable
+from tests.operating.test_wrong_database import CONTENTS, cv, expect_files, refusal, store
 
 NEWER = Path(os.environ.get("CLOUDVERGE_TEST_POSTGRES_18", "/opt/pg18/bin"))
-
-
-@pytest.mark.timeout(600)
-@pytest.mark.skipif(
+needs_newer = pytest.mark.skipif(
     not (NEWER / "postgres").exists() and not os.environ.get("CI"),
     reason="needs PostgreSQL 18: micromamba create -y -p /opt/pg18 -c conda-forge postgresql=18",
 )
+
+
+@pytest.mark.timeout(600)
+@needs_newer
 def test_a_cluster_moves_to_a_newer_postgresql_while_it_is_mounted(make_cluster):
     if find_binaries(None, None).version[0] >= 18:
         pytest.skip("needs a system whose own PostgreSQL is older than 18")
@@ -43,6 +51,59 @@ def test_a_cluster_moves_to_a_newer_postgresql_while_it_is_mounted(make_cluster)
     assert major_of(cluster.home / "postgres" / "data") == 18
     cluster.up()
     expect_files(cluster, "before", "after")
+
+
+@pytest.mark.timeout(600)
+@needs_newer
+def test_an_external_database_is_restored_from_a_dump_of_newer_programs(make_cluster, postgres, monkeypatch):
+    own, newer = find_binaries(None, None), Binaries(NEWER, (18, 0))
+    if own.version[0] >= 17:
+        pytest.skip("needs a system whose own PostgreSQL is older than 17")
+    with postgres.database() as first, postgres.database() as second:
+        cluster = make_cluster(1, 1, environment={"CLOUDVERGE_DSN": first})
+        cluster.up()
+        store(cluster, "SET transaction_timeout = 0;")
+        folder = Folder(cluster.home)
+        monkeypatch.setattr(make, "installed", lambda *_: iter([newer, own]))
+        assert make.client_binaries(folder, Settings.load(folder)) == own
+
+        backup = Path(cv(cluster, "backup").stdout.split()[-1])
+        make.run_client(newer, "pg_dump", ("--format=custom",), first, backup / DUMP, yields=False)
+        path = f"{os.environ['PATH']}:{NEWER}"
+        done = cv(cluster, "restore-backup", backup, "--yes", PATH=path, CLOUDVERGE_DSN=second)
+        assert done.returncode == 0, done.stderr
+        expect_files(cluster, "SET transaction_timeout = 0;")
+        cluster.down()
+
+
+@needs_newer
+@pytest.mark.parametrize("fault", ["the dump ends early", "the server refuses a statement"])
+def test_a_restore_through_psql_that_fails_leaves_nothing(postgres, tmp_path, fault):
+    async def sql(dsn, text):
+        async with make.connected(dsn) as connection:
+            return await connection.fetchval(text)
+
+    newer, dump = Binaries(NEWER, (18, 0)), tmp_path / DUMP
+    with postgres.database() as first, postgres.database() as second:
+        asyncio.run(sql(first, "create table a as select 1 as n"))
+        asyncio.run(sql(first, "create table b as select md5(n::text) from generate_series(1, 50000) n"))
+        make.run_client(newer, "pg_dump", ("--format=custom",), first, dump, yields=False)
+        if fault == "the dump ends early":
+            os.truncate(dump, dump.stat().st_size // 2)
+        else:
+            asyncio.run(sql(second, "create table b ()"))
+        with pytest.raises(Unavailable, match=r"end of file|already exists"):
+            restore_through_psql(newer, ("--no-owner",), second, dump)
+        assert asyncio.run(sql(second, "select to_regclass('a')")) is None
+
+
+def test_a_backup_that_fails_keeps_no_deleted_contents(cluster, tmp_path, monkeypatch):
+    folder, holds = Folder(cluster.home), "select name from meta.backups"
+    before = cluster.sql(holds)
+    monkeypatch.setattr(make, "client_binaries", lambda *_: Binaries(tmp_path, (15, 0)))
+    with pytest.raises(Unavailable, match="pg_dump could not be started"):
+        make.make_backup(folder, Settings.load(folder), tmp_path, 7, automatic=False)
+    assert cluster.sql(holds) == before
 
 
 @pytest.mark.parametrize("place", ["site", "root/binaries/postgresql-9.4"])

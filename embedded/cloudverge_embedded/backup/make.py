@@ -23,10 +23,18 @@ from typing import Final
 from urllib.parse import unquote, urlsplit, urlunsplit
 
 import asyncpg
+import msgspec
 
 from cloudverge_embedded.atomicfile import read_foreign, sync_path, write_json
 from cloudverge_embedded.backup.folders import DUMP, INFO, MAKING_LIMIT_S, Info, drop_old_backups, place_of
-from cloudverge_embedded.binaries import Binaries, find_binaries, how_to_install, installed, remember
+from cloudverge_embedded.binaries import (
+    Binaries,
+    find_binaries,
+    how_to_install,
+    installed,
+    oldest_first,
+    remember,
+)
 from cloudverge_embedded.folder import CA_NAME, Folder
 from cloudverge_embedded.processes import leash
 from cloudverge_embedded.secretfiles import read_dsn
@@ -36,6 +44,7 @@ from cloudverge_protocol.jsontext import readable
 
 NAME_FORMAT: Final = "%Y-%m-%d_%H%M%S"
 KEEP_DAYS: Final = 7.0  # the contents that a daily backup needs
+RESULT: Final = "daily-backup.json"  # in the folder ``run``, for ``cv status``
 _DAY_S: Final = 24 * 3600.0
 _CONNECT_LIMIT_S: Final = 10
 _NAME_TRIES: Final = 10
@@ -56,6 +65,14 @@ _FINISH: Final = """
     update meta.backups set finished_at = clock_timestamp(), size_bytes = $2,
         keeps_until = clock_timestamp() + $3::float8 * interval '1 s' where name = $1
 """
+_ABANDON: Final = "delete from meta.backups where name = $1"
+
+
+class Result(msgspec.Struct):
+    """How the last daily backup ended. Without ``trouble``, it was made."""
+
+    at_s: float
+    trouble: str = ""
 
 
 def make_backup(
@@ -72,6 +89,7 @@ def make_backup(
     try:
         unfinished.mkdir(mode=0o700)
     except OSError as error:
+        _abandon(folder, name)
         raise file_error(error, f"no backup can be written to {place}") from error
     try:
         dsn = read_dsn(folder, "owner")
@@ -93,7 +111,22 @@ def make_backup(
         raise file_error(error, f"the backup {finished} cannot be written") from error
     finally:
         shutil.rmtree(unfinished, ignore_errors=True)
+        if not os.path.exists(finished):
+            _abandon(folder, name)
+    if automatic:
+        _note_result(folder)
     return finished
+
+
+def _abandon(folder: Folder, name: str) -> None:
+    """A backup that was not made must not keep deleted contents. Without the database, its hold ends by itself."""
+    with suppress(CloudVergeError, OSError, asyncpg.PostgresError, asyncpg.InterfaceError):
+        asyncio.run(_tell(folder, _ABANDON, name))
+
+
+def _note_result(folder: Folder, trouble: str = "") -> None:
+    with suppress(OSError):  # on a full disk, the old result stays, and soon counts as late
+        write_json(folder.run / RESULT, Result(time.time(), readable(trouble)))
 
 
 def _copy_files(folder: Folder, backup: Path) -> None:
@@ -134,11 +167,14 @@ def _copy(source: str, target: str) -> None:
 
 
 def client_binaries(folder: Folder, settings: Settings) -> Binaries:
-    """Those of the cluster's own PostgreSQL, or some that are new enough for an external database."""
+    """Those of the cluster's own PostgreSQL, or the oldest that are new enough for an external database.
+
+    A dump can be read only by programs that are at least as new as those that made it.
+    """
     if not settings.external_database:
         return find_binaries(folder.postgres_data, None)
     major = asyncio.run(server_major(read_dsn(folder, "owner")))
-    for binaries in installed(folder.postgres_data, None):
+    for binaries in oldest_first(installed(folder.postgres_data, None)):
         if binaries.version[0] >= major:
             remember(folder.postgres_data, binaries)
             return binaries
@@ -247,7 +283,11 @@ def main(arguments: list[str]) -> None:
         made = make_backup(folder, settings, place, KEEP_DAYS, automatic=True)
         drop_old_backups(place, settings.cluster)
     except CloudVergeError as error:
+        _note_result(folder, error.message)
         sys.exit(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {error.message}")
+    except Exception as error:
+        _note_result(folder, f"{type(error).__name__}: {error}")
+        raise
     print(f"{time.strftime('%Y-%m-%d %H:%M:%S')} the backup is in {made}")
 
 

@@ -20,8 +20,9 @@ from msgspec.structs import replace
 from cloudverge_embedded.atomicfile import write_atomically
 from cloudverge_embedded.backup.dumps import check_dump, reader_of
 from cloudverge_embedded.backup.folders import DUMP, load_info, restore_files
-from cloudverge_embedded.backup.make import connected, run_client
-from cloudverge_embedded.binaries import Binaries, installed, major_of, remember
+from cloudverge_embedded.backup.make import connected, run_client, server_major
+from cloudverge_embedded.backup.olderserver import SETTING_SINCE, restore_through_psql
+from cloudverge_embedded.binaries import Binaries, installed, major_of, oldest_first, remember
 from cloudverge_embedded.children import Fleet
 from cloudverge_embedded.database import create_schemas, prepare_server
 from cloudverge_embedded.folder import Folder
@@ -63,7 +64,9 @@ def check_backup(folder: Folder, backup: Path) -> None:
 
 
 def _reader(folder: Folder, backup: Path, *, is_external: bool) -> Binaries:
-    account = None if is_external else postgres_account(folder.postgres)
+    if is_external:  # the SQL of older programs suits newer servers, but not always the reverse
+        return reader_of(backup / DUMP, oldest_first(installed(folder.postgres_data, None)), None)
+    account = postgres_account(folder.postgres)
     return reader_of(backup / DUMP, installed(folder.postgres_data, account), major_of(folder.postgres_data))
 
 
@@ -175,8 +178,12 @@ def _check_empty(dsn: str) -> None:
 
 def _restore_external(folder: Folder, dsn: str, backup: Path) -> None:
     _check_empty(dsn)
-    options = ("--exit-on-error", "--single-transaction", "--no-owner", "--no-privileges")
-    run_client(_reader(folder, backup, is_external=True), "pg_restore", options, dsn, backup / DUMP)
+    binaries, dump = _reader(folder, backup, is_external=True), backup / DUMP
+    options = ("--exit-on-error", "--no-owner", "--no-privileges")
+    if asyncio.run(server_major(dsn)) < SETTING_SINCE <= binaries.version[0]:
+        restore_through_psql(binaries, options, dsn, dump)
+    else:
+        run_client(binaries, "pg_restore", (*options, "--single-transaction"), dsn, dump)
 
 
 async def _is_used(dsn: str) -> bool:
