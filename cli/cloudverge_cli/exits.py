@@ -5,6 +5,7 @@
 | 0 | success |
 | 1 | refused: impossible, or not permitted; or an extra is not installed |
 | 2 | wrong usage: an unknown command or flag, or a missing argument |
+| 3 | cv status --check has found a problem |
 | 4 | no space: a quota or the disks are full |
 | 5 | stored data is damaged or missing |
 | 6 | protocol error: another version or another cluster |
@@ -31,6 +32,7 @@ from cloudverge_protocol.errors import (
     Unavailable,
 )
 
+PROBLEM_FOUND = 3
 INTERRUPTED = 130
 _EXITS: tuple[tuple[type[CloudVergeError], int], ...] = (
     (Refused, 1),

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,8 +12,10 @@ import typer
 
 from cloudverge_cli.commands.cvumount import synced
 from cloudverge_cli.commands.inmount import located, through_link
+from cloudverge_cli.commands.localcluster import look_at
 from cloudverge_cli.commands.terminal import clean
 from cloudverge_cli.commands.verdict import name_of, problems_of, verdict
+from cloudverge_cli.exits import PROBLEM_FOUND
 from cloudverge_client.account.clusteraddress import REPORT, default_cluster_folder, supervisor_runs
 from cloudverge_client.words.pendingwork import pending_in_words, pinned_in_words, size_in_words
 from cloudverge_client.words.protection import backup_state, disk_warning
@@ -25,7 +28,7 @@ WATCH_EVERY_S: Final = 1.0
 CLEAR_SCREEN: Final = "\033[2J\033[H"
 STATUS_TIMEOUT_S: Final = 5.0
 CONFLICTS_MAX: Final = 10  # shown; ``cv conflicts`` lists all
-OF_CLUSTER: Final = ("backup", "is_on_one_disk")  # keys of a status
+OF_CLUSTER: Final = ("backup", "is_on_one_disk", "problems")  # keys of a status
 
 
 def status(
@@ -37,34 +40,56 @@ def status(
     path: Annotated[
         Path | None, typer.Argument(metavar="PATH", readable=False, help="Only the mount with this path.")
     ] = None,
+    check: Annotated[
+        bool, typer.Option("--check", help=f"Exit with {PROBLEM_FOUND} if there is any problem.")
+    ] = False,
 ) -> None:
-    """Show whether all is well, and your mounts."""
+    """Show whether all is well, your mounts, and the cluster on this machine."""
+    if check and watch:
+        raise typer.BadParameter("--check ends after one look, so it cannot be used with --watch")
     while True:
         records = [located(path)[0]] if path else all_mounts()
         mounts = [each for record in records for each in _with_its_shares(status_of(record))]
         left = [] if path else unmounted()
         lines = [each.in_words() for each in left]
-        found = verdict(mounts, lines)
-        as_root = _reasons_for_root(records, has_default=not path)
+        folders = _cluster_folders(records, has_default=not path)
+        clusters = [cluster._asdict() for folder in folders if (cluster := look_at(folder))]
+        found = verdict(mounts, lines, clusters)
+        as_root = _reasons_for_root(folders)
         if watch and not as_json:
             typer.echo(CLEAR_SCREEN, nl=False)
         if as_json:
             told = {"well": found.well, "verdict": found.text, "mounts": mounts, "as_root": as_root}
-            typer.echo(json.dumps(told | {"unmounted": [each._asdict() for each in left]}))
+            told |= {"unmounted": [each._asdict() for each in left], "clusters": clusters}
+            typer.echo(json.dumps(told))
         else:
             rest = [clean(line) for line in lines if line != found.text]
             shown = [_in_words(mount, verbose) for mount in mounts if verbose or _is_worth_showing(mount)]
+            shown += map(_cluster_in_words, clusters)
             typer.echo("\n\n".join([clean(found.text), *shown, *rest, *map(clean, as_root)]))
+        if check and not found.well:
+            raise typer.Exit(PROBLEM_FOUND)
         if not watch:
             return
         time.sleep(WATCH_EVERY_S)
 
 
-def _reasons_for_root(records: list[MountRecord], *, has_default: bool) -> list[str]:
-    """Why servers of the clusters on this machine run as root. The files are well, so this is not in the verdict."""
+def _cluster_folders(records: list[MountRecord], *, has_default: bool) -> list[Path]:
+    """Those of the mounts, and the one that ``cv up`` uses without --dir. Each is named once."""
     folders = [Path(record.cluster_folder) for record in records if record and record.cluster_folder]
+    folders += [default_cluster_folder()] if has_default else []
+    return list({os.path.realpath(folder): folder for folder in folders}.values())
+
+
+def _cluster_in_words(cluster: dict[str, Any]) -> str:
+    lines = [f"the cluster in {cluster['folder']}", f"state      {cluster['state']}"]
+    return "\n  ".join(map(clean, [*lines, *(f"problem    {each}" for each in cluster["problems"])]))
+
+
+def _reasons_for_root(folders: list[Path]) -> list[str]:
+    """Why servers of the clusters on this machine run as root. The files are well, so this is not in the verdict."""
     reasons: list[str] = []
-    for folder in filter(supervisor_runs, [*folders, *([default_cluster_folder()] if has_default else [])]):
+    for folder in filter(supervisor_runs, folders):
         with contextlib.suppress(OSError, ValueError):
             reasons += json.loads((folder / REPORT).read_bytes()).get("as_root", [])
     return list(dict.fromkeys(reasons))

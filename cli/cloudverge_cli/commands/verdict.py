@@ -1,6 +1,7 @@
 """The first line of ``cv status``: all is well, or the most important problem and what to do about it. Pure.
 
-It reads only the status that the mounts report (``process/statusreport.py``, and servers from ``mountprocess.py``).
+It reads only the status that the mounts report (``process/statusreport.py``), and the problems that ``localcluster``
+finds. Whatever it calls a problem makes ``cv status --check`` fail.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,10 +23,20 @@ class Verdict(NamedTuple):
     text: str
 
 
-def verdict(mounts: Sequence[Status], unmounted: Sequence[str] = ()) -> Verdict:
-    """The state of all mounts of a user. ``unmounted``: the problems of those that do not run."""
+def verdict(
+    mounts: Sequence[Status], unmounted: Sequence[str] = (), clusters: Sequence[Status] = ()
+) -> Verdict:
+    """The state of all mounts of a user, and of the clusters on this machine.
+
+    ``unmounted``: the problems of mounts that do not run.
+    """
+    told = {problem for mount in mounts for problem in problems_of(mount)}
     troubles = [f"{mount['mountpoint']}: {found[0]}" for mount in mounts if (found := problems_of(mount))]
     troubles += unmounted
+    for cluster in clusters:
+        if news := [problem for problem in cluster["problems"] if problem not in told]:
+            place = 0 if cluster["state"] == "stopped" else len(troubles)  # it is the cause of the others
+            troubles.insert(place, f"the cluster in {cluster['folder']}: {news[0]}")
     if troubles:
         others = f" (and {len(troubles) - 1} more, see below)" if len(troubles) > 1 else ""
         return Verdict(False, troubles[0] + others)
@@ -45,6 +56,7 @@ def problems_of(mount: Status) -> list[str]:
     """The problems of one mount, the most important first."""
     rules = () if mount.get("is_away") else _RULES  # the rules judge servers, whose state is unknown now
     found = [mount.get("right_ended", ""), *(rule(mount) for rule in rules), *mount["degraded"]]
+    found += mount.get("problems", ())  # in the metaserver's words
     if mount.get("right_ended"):  # the mount has stopped asking, so its last failure says nothing about now
         found = [
             each for each in found if not each.startswith("offline since") and "servers are away" not in each
@@ -64,6 +76,8 @@ def name_of(server: Status) -> str:
 def _files_unreadable(mount: Status) -> str:
     if not mount.get("has_unreadable_files"):
         return ""
+    if "mountpoint" not in mount:  # the answer to the operator is about all spaces
+        return "some files cannot be read: cv fsck counts them, and cv doctor lists those of a space"
     return f"some files cannot be read: cv doctor {mount['mountpoint']} lists them"
 
 

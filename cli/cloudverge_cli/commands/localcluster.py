@@ -1,0 +1,114 @@
+"""The state of a cluster on this machine, for ``cv status``. It needs no mount.
+
+It comes from the files that the supervisor and the daily backup write, and from auth and the metaserver, which are
+asked with the cluster's join token.
+"""
+
+import http.client
+import json
+import shlex
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+from urllib.parse import urlsplit
+
+from cloudverge_cli.commands.verdict import problems_of
+from cloudverge_client.account.clusteraddress import (
+    REPORT,
+    SUPERVISOR_LOCK,
+    Endpoints,
+    default_cluster_folder,
+    load_cluster,
+    supervisor_runs,
+)
+from cloudverge_client.words.pendingwork import count_in_words
+from cloudverge_client.words.protection import DAY_S, TOO_OLD_S
+from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
+
+TIMEOUT_S: Final = 4.0
+JOIN_TOKEN: Final = "secrets/join-token"  # noqa: S105  # a path
+DAILY_BACKUP: Final = "run/daily-backup.json"  # written by ``cloudverge_embedded.backup.make``
+
+
+class LocalCluster(NamedTuple):
+    """``state``: "running" or "stopped". ``problems``: the most important first."""
+
+    folder: str
+    state: str
+    problems: list[str]
+
+
+def look_at(folder: Path) -> LocalCluster | None:
+    """None if the folder has no cluster, or that of another user."""
+    try:
+        (folder / SUPERVISOR_LOCK).open("rb").close()  # a copy of the addresses alone is no cluster
+        report = json.loads((folder / REPORT).read_bytes())
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return None
+    except (OSError, ValueError):
+        report = {}  # ``load_cluster`` says what is wrong
+    if not supervisor_runs(folder):
+        option = "" if folder == default_cluster_folder() else f" --dir {shlex.quote(str(folder))}"
+        return LocalCluster(str(folder), "stopped", [f"it is stopped: start it with cv up{option}"])
+    try:
+        endpoints = load_cluster(folder)
+    except CloudVergeError as error:
+        return LocalCluster(str(folder), "running", [error.message])
+    problems = [*_servers_down(folder, report), *_health(folder, endpoints), *_daily_backup(folder)]
+    return LocalCluster(str(folder), "running", problems)
+
+
+def _servers_down(folder: Path, report: dict[str, Any]) -> Iterator[str]:
+    """A server that fails at each start has a pid for a part of the time."""
+    without_pid = [each["name"] for each in report.get("servers", []) if each["pid"] is None]
+    for name in dict.fromkeys([*without_pid, *report.get("not_ready", [])]):
+        yield f"{name} is not running: see {folder / 'logs' / name}.log, and run cv up"
+
+
+def _health(folder: Path, endpoints: Endpoints) -> Iterator[str]:
+    try:
+        _get(endpoints, endpoints.auth_url, "/healthz")
+    except CloudVergeError as error:
+        yield f"auth does not answer ({error.message}): see its log in {folder / 'logs'}"
+    try:
+        token = (folder / JOIN_TOKEN).read_text().strip()
+        told = _get(endpoints, endpoints.metaserver_url, "/v1/servers", token)
+    except (CloudVergeError, OSError) as error:
+        yield f"the metaserver cannot tell its state ({error}): see its log in {folder / 'logs'}"
+        return
+    unknown = "" if told.get("is_known", True) else "not all storage servers have reported yet"
+    yield from problems_of(told | {"degraded": [], "unknown": unknown})
+
+
+def _get(endpoints: Endpoints, url: str, path: str, token: str = "") -> dict[str, Any]:
+    """The JSON object that a server answers. Raises Unavailable."""
+    address, tls = urlsplit(url).netloc, endpoints.tls()
+    try:
+        connection = (
+            http.client.HTTPSConnection(address, timeout=TIMEOUT_S, context=tls)
+            if tls
+            else http.client.HTTPConnection(address, timeout=TIMEOUT_S)
+        )
+        with closing(connection):
+            connection.request("GET", path, headers={"Authorization": f"Bearer {token}"} if token else {})
+            answer = connection.getresponse()
+            if answer.status != http.client.OK:
+                raise Unavailable(Code.UNAVAILABLE, f"HTTP {answer.status}")
+            return dict(json.loads(answer.read()))
+    except (OSError, ValueError, TypeError, http.client.HTTPException) as error:
+        raise Unavailable(Code.UNREACHABLE, str(error)) from None
+
+
+def _daily_backup(folder: Path) -> Iterator[str]:
+    try:
+        result = json.loads((folder / DAILY_BACKUP).read_bytes())
+    except (OSError, ValueError):
+        return  # none has been tried yet
+    if trouble := result["trouble"]:
+        reason = " ".join(trouble.split())
+        yield f"the daily backup of the metadata failed, and is tried again every hour: {reason}"
+    elif (age_s := time.time() - result["at_s"]) > TOO_OLD_S:
+        age = count_in_words(int(age_s // DAY_S), "day")
+        yield f"the last daily backup of the metadata is {age} old: see {folder / 'logs' / 'backup.log'}"
