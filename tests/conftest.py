@@ -120,6 +120,7 @@ def own_sign_ins(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("config")))
         patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
+        patch.setenv("CLOUDVERGE_DATA_DIR", str(tmp_path_factory.mktemp("data")))  # cv status looks there
         patch.setenv("DBUS_SESSION_BUS_ADDRESS", "disabled:")  # nor notify that user's desktop
         patch.setenv("XDG_CACHE_HOME", str(tmp_path_factory.mktemp("cache")))  # mounts move folders out of it
         yield

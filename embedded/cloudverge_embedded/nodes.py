@@ -66,6 +66,16 @@ class _Left(msgspec.Struct):
         return f"{self.chunks} chunks ({in_gigabytes(self.size_bytes)}{writing})"
 
 
+class Wait(msgspec.Struct):
+    """The readable chunks that lack copies for one reason."""
+
+    reason: str
+    chunks: int
+    missing_bytes: int
+    servers: list[str] = []
+    begins_in_s: float | None = None
+
+
 class Repairs(msgspec.Struct):
     """The copies that are missing now."""
 
@@ -74,6 +84,7 @@ class Repairs(msgspec.Struct):
     missing_bytes: int
     bytes_per_s: float
     is_known: bool = True
+    waits: list[Wait] | None = None  # the metaserver of an earlier version does not say
 
 
 NodeName = Annotated[str, typer.Argument(metavar="NODE", help="Number, name or address of the node.")]
@@ -164,7 +175,7 @@ def nodes(watch: Watch = False, as_json: AsJson = False, folder: ClusterFolder =
 
 
 def repairs(watch: Watch = False, as_json: AsJson = False, folder: ClusterFolder = None) -> None:
-    """Show how many copies of chunks are missing, and how long it will take to make them."""
+    """Show how many copies of chunks are missing, and when they will be made, or why not."""
     _show(_Cluster(folder).repairs, in_words, watch=watch, as_json=as_json)
 
 
@@ -310,23 +321,49 @@ def in_words(found: Repairs) -> str:
         )
     if not found.incomplete_chunks:
         return "all chunks have all their copies"
-    told = [
-        f"{found.incomplete_chunks} chunks have too few copies; {in_gigabytes(found.missing_bytes)} are to be copied"
-    ]
-    if found.unavailable_chunks:
+    lack = "1 chunk has" if found.incomplete_chunks == 1 else f"{found.incomplete_chunks} chunks have"
+    told = [f"{lack} too few copies; {in_gigabytes(found.missing_bytes)} are to be copied"]
+    if count := found.unavailable_chunks:
         told.append(
-            f"{found.unavailable_chunks} of them have no copy on a running server: start the servers that have them"
+            f"{count} of them {'has' if count == 1 else 'have'} no copy on a running server: "
+            "start the servers that have them"
         )
-    if found.bytes_per_s:
-        minutes = found.missing_bytes / found.bytes_per_s / 60
-        told.append(
-            f"{found.bytes_per_s / 1e6:.0f} MB/s in the last minute: about {max(1, round(minutes))} minutes left"
-        )
-    else:
-        told.append(
-            "nothing was copied in the last minute; repair begins five minutes after a server has gone"
-        )
+    if found.waits is None:
+        return "\n".join([*told, _progress(found.missing_bytes, found.bytes_per_s)])
+    for wait in found.waits:
+        told.append(f"{wait.chunks} of them ({in_gigabytes(wait.missing_bytes)}): {_why(wait, found)}")
     return "\n".join(told)
+
+
+def _why(wait: Wait, found: Repairs) -> str:
+    away = ", ".join(wait.servers)
+    if wait.reason == "server_away":
+        return (
+            f"repair waits for the return of {away}, and begins in {_about(wait.begins_in_s or 0)}. "
+            "For a server that will not return, cv remove-node NODE --dead begins it now"
+        )
+    if wait.reason == "no_target":
+        start = f"start {away}, " if away else ""
+        return f"no other storage server runs and has space: {start}delete files, or run cv add-disk or cv add-node"
+    if wait.reason == "bucket_away":
+        return "their bucket cannot be reached: cv nodes tells why"
+    return _progress(wait.missing_bytes, found.bytes_per_s)
+
+
+def _progress(missing_bytes: int, bytes_per_s: float) -> str:
+    if not bytes_per_s:
+        return (
+            "nothing was copied in the last minute. If this lasts, the log of the metaserver has the reason"
+        )
+    speed = f"{bytes_per_s / 1e6:.0f} MB/s" if bytes_per_s >= 1e6 else "less than 1 MB/s"
+    return f"{speed} in the last minute: {_about(missing_bytes / bytes_per_s)} left"
+
+
+def _about(seconds: float) -> str:
+    if seconds < 60:
+        return "less than a minute"
+    minutes = round(seconds / 60)
+    return "about a minute" if minutes == 1 else f"about {minutes} minutes"
 
 
 def choose(nodes: list[_Server], name: str) -> _Server:

@@ -1,15 +1,19 @@
 """The daily off-site backup, which the supervisor starts: ``python -m cloudverge_offsite.daily FOLDER``."""
 
+import asyncio
 import os
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from cloudverge_cli.commands.terminal import clean
 from cloudverge_embedded.backup.commands import existing_cluster
+from cloudverge_embedded.folder import Folder
 from cloudverge_offsite.backingup import back_up
 from cloudverge_offsite.config import needed_config
-from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_offsite.record import opened
+from cloudverge_protocol.errors import CloudVergeError, file_error
 
 
 def main(arguments: list[str]) -> None:
@@ -20,11 +24,20 @@ def main(arguments: list[str]) -> None:
         outcome = back_up(folder, settings, needed_config(folder), yields=True)
         lines, trouble = [*outcome.faults, *outcome.lacking_files], outcome.trouble
         lines.append(trouble or f"the backup {outcome.head.name} is complete")
-    except CloudVergeError as error:
-        lines, trouble = [error.message], error.message
+    except (CloudVergeError, OSError) as error:
+        trouble = (error if isinstance(error, CloudVergeError) else file_error(error)).message
+        lines = [trouble]
+        with suppress(CloudVergeError, OSError):  # the database is away, or another run has the lock
+            asyncio.run(_record(Folder(Path(arguments[0])), trouble))
     for line in lines:
         print(time.strftime("%Y-%m-%d %H:%M:%S"), clean(line))
     sys.exit(bool(trouble))
+
+
+async def _record(folder: Folder, trouble: str) -> None:
+    """A run that could not even begin, for example without its key, has left no trace for ``cv status``."""
+    async with opened(folder) as record:
+        await record.found_damage(trouble)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from cloudverge_embedded.nodes import Repairs, choose, in_words
+from cloudverge_embedded.nodes import Repairs, Wait, choose, in_words
 from cloudverge_embedded.nodes import _Cluster as RunningNodes
 from cloudverge_embedded.nodes import _Server as Server
 from cloudverge_protocol.errors import Refused
@@ -29,6 +29,19 @@ def test_a_storage_node_is_chosen_by_its_number_or_its_address():
             "9 chunks have too few copies; 6.0 GB .*\n50 MB/s .* about 2 minutes left",
         ),
         (Repairs(2, 9, 6 * 10**9, 0.0), "2 of them have no copy on a running server.*\nnothing was copied"),
+        (
+            Repairs(0, 1, 23 * 10**6, 1e6),
+            "1 chunk has too few copies; .*\n1 MB/s .*: less than a minute left$",
+        ),
+        (Repairs(0, 2, 70 * 10**6, 1e6), "about a minute left$"),
+        (
+            Repairs(0, 2, 10**8, 1e6, waits=[Wait("server_away", 2, 10**8, ["storage node 3"], 250)]),
+            "copied\n2 of them .* return of storage node 3, and begins in about 4 minutes.* now$",
+        ),
+        (
+            Repairs(0, 2, 10**8, 1e6, waits=[Wait("no_target", 2, 10**8)]),
+            "copied\n2 of them .* no other storage server runs and has space: .* cv add-node$",
+        ),
     ],
 )
 def test_missing_copies_are_told_with_the_time_that_is_left(found, said):

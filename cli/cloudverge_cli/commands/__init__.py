@@ -3,7 +3,7 @@
 Reading order:
 
 - mounting: commandline, cvmount, cvumount, occupants, mounthelper, liftedoptions, autostart, systemdunits;
-- status: status, verdict (chooses the first line of ``cv status``), conflicts, doctor, terminal;
+- status: status, verdict (chooses the first line of ``cv status``), localcluster, conflicts, doctor, terminal;
 - what stays on this device: pins; earlier states: past; search; the page in a browser: web, thumbnails;
 - accounts and rights: signin, proving, twofactor, devices, spaces, sharing, explain, admin, adminsignin;
 - their shared parts: flags, inmount, paths, grantedpaths, prompts, trust, tables.

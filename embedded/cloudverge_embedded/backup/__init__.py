@@ -1,7 +1,7 @@
 """Backups of a cluster's metadata, and their restore.
 
 Reading order: ``folders`` (backups on disk); ``room`` and ``make``; ``daily`` (when the supervisor makes one);
-``dumps``; ``restore``; ``upgrade`` (to a newer PostgreSQL); ``holds`` (on the space of deleted files);
+``dumps``; ``olderserver``; ``restore``; ``upgrade`` (to a newer PostgreSQL); ``holds`` (on the space of deleted files);
 ``samebucket`` (a warning about the off-site target);
 ``commands`` (``cv backup``, ``cv backups``, ``cv restore-backup``, ``cv new-history``, ``cv upgrade-database``).
 """

@@ -213,6 +213,16 @@ class StatusOut(ProtectionOut):
     is_known: IsKnown = True
 
 
+class WaitOut(pydantic.BaseModel):
+    """The readable chunks that lack copies for one reason."""
+
+    reason: Literal["due", "server_away", "no_target", "bucket_away"]
+    chunks: int
+    missing_bytes: int
+    servers: list[str] = pydantic.Field(description="those that have copies of them, and do not answer")
+    begins_in_s: float | None = pydantic.Field(description="when repair stops waiting for the first of these")
+
+
 class RepairsOut(pydantic.BaseModel):
     """The copies that are missing, and how fast they are made."""
 
@@ -221,6 +231,7 @@ class RepairsOut(pydantic.BaseModel):
     missing_bytes: int = pydantic.Field(description="the size of the missing copies")
     bytes_per_s: float = pydantic.Field(description="copied in the last minute, on average")
     is_known: IsKnown = True
+    waits: list[WaitOut] = pydantic.Field([], description="why the copies have not been made yet")
 
 
 class CheckBody(pydantic.BaseModel):

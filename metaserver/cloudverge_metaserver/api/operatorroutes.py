@@ -16,6 +16,7 @@ from cloudverge_metaserver.api.bodies import (
     ReadingOut,
     RemoveBody,
     RepairsOut,
+    WaitOut,
 )
 from cloudverge_metaserver.api.bucketroutes import add_bucket_routes
 from cloudverge_metaserver.api.cluster import Cluster
@@ -23,6 +24,7 @@ from cloudverge_metaserver.api.copybodies import AllCopiesOut, CopiesBody, Space
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.consistency import Progress
 from cloudverge_metaserver.upkeep.copycount import list_copies, set_copies
+from cloudverge_metaserver.upkeep.repairwaits import explain
 from cloudverge_metaserver.upkeep.serverremoval import Removal
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ServerId
@@ -70,6 +72,19 @@ def _shown(progress: Progress) -> CheckOut:
     )
 
 
+async def _repairs(cluster: Cluster) -> RepairsOut:
+    counts = await cluster.counts.get()
+    waits = explain(counts.lacks, await cluster.servers.all(), cluster.servers.lost_in_s)
+    return RepairsOut(
+        unavailable_chunks=counts.unavailable,
+        incomplete_chunks=counts.incomplete,
+        missing_bytes=counts.missing_bytes,
+        bytes_per_s=cluster.repaired_bytes_per_s(),
+        is_known=counts.is_known,
+        waits=[WaitOut(**asdict(each)) for each in waits],
+    )
+
+
 def make_operator_routes(cluster: Cluster) -> APIRouter:
     """The routes about the cluster as a whole."""
     removal = Removal(cluster.database, cluster.servers)
@@ -96,14 +111,7 @@ def make_operator_routes(cluster: Cluster) -> APIRouter:
     @router.get(REPAIRS)
     async def repairs() -> RepairsOut:
         """The copies that are missing now."""
-        counts = await cluster.counts.get()
-        return RepairsOut(
-            unavailable_chunks=counts.unavailable,
-            incomplete_chunks=counts.incomplete,
-            missing_bytes=counts.missing_bytes,
-            bytes_per_s=cluster.repaired_bytes_per_s(),
-            is_known=counts.is_known,
-        )
+        return await _repairs(cluster)
 
     @router.post("/v1/servers/{server}/keep", responses=problems(404))
     async def keep(server: Bytes64) -> None:

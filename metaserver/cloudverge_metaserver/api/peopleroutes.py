@@ -12,6 +12,7 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.api.bodies import Bytes64, PlacesOut, ServersOut, StatusOut
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.audit.reader import LIMIT_MAX, Asked, AuditLog, LogOut
+from cloudverge_metaserver.chunks.buckets import all_buckets
 from cloudverge_metaserver.chunks.servers import ServerRow
 from cloudverge_metaserver.database.witnesses import rollback_problem
 from cloudverge_metaserver.namespace.finding import TIME_MAX_S, Finding, ListedOut, SizesOut
@@ -19,6 +20,7 @@ from cloudverge_metaserver.namespace.paths import PathOut, Paths
 from cloudverge_metaserver.upkeep.backups import complete_backups, is_on_one_disk
 from cloudverge_metaserver.upkeep.comparing import differing_problem
 from cloudverge_metaserver.upkeep.filehealth import FileHealth, HealthOut
+from cloudverge_metaserver.upkeep.repairwaits import explain
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_wire.openapi import problems
@@ -26,6 +28,7 @@ from cloudverge_wire.openapi import problems
 INOS_PATTERN: Final = r"^[0-9]{1,18}(,[0-9]{1,18}){0,499}$"
 ENDINGS_PATTERN: Final = r"^([a-z0-9]{1,10}(,[a-z0-9]{1,10}){0,199})?$"
 COUNTED_WITHIN_S: Final = 1.5  # the first count of a large cluster takes longer than mounts wait
+NO_TARGET: Final = "some files lack copies, and no storage server can take them: see cv repairs on the server"
 _REFUSALS: Final = problems(401, 500, 503, 504)
 
 
@@ -48,8 +51,13 @@ def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
     @router.get("/v1/servers", response_model=ServersOut, responses=_REFUSALS)
     async def servers(request: Request) -> dict[str, object]:
         rows, claims = await cluster.servers.with_gateways(), request.state.claims
-        shown: dict[str, object] = {"servers": [_shown(row) for row in rows], "is_known": False}
+        shown: dict[str, Any] = {"servers": [_shown(row) for row in rows], "is_known": False}
         shown |= await _protection(cluster, rows)
+        shown["problems"].extend(
+            f"the bucket {each.name} is {each.state}: see cv nodes on the server"
+            for each in await all_buckets(cluster.database, cluster.servers)
+            if each.state in ("away", "read-only")
+        )
         with suppress(TimeoutError):
             counts = await asyncio.wait_for(cluster.counts.get(), COUNTED_WITHIN_S)
             spaces = counts.unreadable_spaces
@@ -57,6 +65,9 @@ def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
                 claims.space in spaces if isinstance(claims, Identity) else bool(spaces)
             )
             shown["is_known"] = counts.is_known
+            waits = explain(counts.lacks, [row for row in rows if not row.bucket], cluster.servers.lost_in_s)
+            if any(each.reason == "no_target" and not each.servers for each in waits):
+                shown["problems"].append(NO_TARGET)  # silent servers are a problem by themselves
         return shown
 
     @router.get("/v1/status", response_model=StatusOut, responses=_REFUSALS)

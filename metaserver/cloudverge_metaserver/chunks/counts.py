@@ -4,6 +4,8 @@ import time
 from collections import Counter
 from typing import Final, NamedTuple
 
+import asyncpg
+
 from cloudverge_metaserver.chunks.durability import ChunkState
 from cloudverge_metaserver.chunks.objects import HAS_ALL_COPIES, has_all_copies_now
 from cloudverge_metaserver.chunks.servers import SILENT_AFTER_S
@@ -24,7 +26,9 @@ _STEP: Final = f"""
         coalesce(
             sum(coalesce(sealed_length, durable_length) * (wanted_replicas - copies))
                 filter (where copies < wanted_replicas and not {HAS_ALL_COPIES}), 0
-        )::bigint as missing_bytes
+        )::bigint as missing_bytes,
+        lack.holders, lack.mendable, lack.wanted, lack.is_in_bucket,
+        min(coalesce(sealed_length, durable_length)) as smallest_bytes
     from (select * from meta.chunks where chunk > $1 order by chunk limit $2) c
     left join lateral (
         select readable + in_bucket as readable, greatest(copies, in_bucket * c.wanted_replicas) as copies from (
@@ -34,13 +38,33 @@ _STEP: Final = f"""
                 and {_RUNS} and (c.state <> 3 or $5)
         ) on_disks, (select {has_all_copies_now(_RUNS)}::integer as in_bucket offset 0) stored
     ) found on c.state <> 4 and c.live_bytes > 0
-    group by state
+    left join lateral (
+        select
+            array(select server from meta.replicas where chunk = c.chunk and state in (1, 2, 3) order by 1) as holders,
+            array(select server from meta.replicas where chunk = c.chunk and state in (4, 5) order by 1) as mendable,
+            c.wanted_replicas as wanted, {HAS_ALL_COPIES} as is_in_bucket
+        where readable > 0 and copies < c.wanted_replicas offset 0
+    ) lack on true
+    group by state, lack.holders, lack.mendable, lack.wanted, lack.is_in_bucket
 """  # noqa: S608  # our own text
 _UNHEARD: Final = """
     select exists (
         select from meta.servers where removed_at is null and last_seen < now() - $1::float8 * interval '1 s'
     )
 """
+
+
+class Lack(NamedTuple):
+    """Readable chunks with too few copies. ``holders`` have good replicas, ``mendable`` damaged or stale ones."""
+
+    holders: tuple[int, ...]
+    mendable: tuple[int, ...]
+    wanted: int
+    is_sealed: bool
+    is_in_bucket: bool
+    chunks: int
+    missing_bytes: int
+    smallest_bytes: int
 
 
 class ChunkCounts(NamedTuple):
@@ -59,6 +83,7 @@ class ChunkCounts(NamedTuple):
     missing_bytes: int
     unreadable_spaces: frozenset[int] = frozenset()
     is_known: bool = True
+    lacks: tuple[Lack, ...] = ()
 
 
 async def count_chunks(database: Database) -> ChunkCounts:
@@ -66,7 +91,7 @@ async def count_chunks(database: Database) -> ChunkCounts:
     chunks, live_bytes = Counter[str](), Counter[str]()
     others = [0, 0, 0]
     last = 0
-    spaces = set[int]()
+    spaces, lacks = set[int](), dict[object, Lack]()
     async with database.connection() as connection:
         steady_s = time.monotonic() - database.steady_since_s
         was_away = steady_s < SILENT_S  # and heard of no chunkserver meanwhile
@@ -82,7 +107,21 @@ async def count_chunks(database: Database) -> ChunkCounts:
                 others[index] += row[name]
             spaces.update(row["spaces"] or ())
             last = max(last, row["last"])
+            if row["wanted"]:
+                _add_lack(lacks, row)
         if sum(row["chunks"] for row in rows) < STEP:
-            return ChunkCounts(
+            counts = ChunkCounts(
                 chunks, live_bytes, others[0], others[1], others[2], frozenset(spaces), is_known
             )
+            return counts._replace(lacks=tuple(lacks.values()))
+
+
+def _add_lack(lacks: dict[object, Lack], row: asyncpg.Record) -> None:
+    is_sealed = row["state"] == ChunkState.SEALED
+    kind = tuple(row["holders"]), tuple(row["mendable"]), row["wanted"], is_sealed, row["is_in_bucket"]
+    known = lacks.get(kind) or Lack(*kind, 0, 0, row["smallest_bytes"])
+    lacks[kind] = known._replace(
+        chunks=known.chunks + row["incomplete"],
+        missing_bytes=known.missing_bytes + row["missing_bytes"],
+        smallest_bytes=min(known.smallest_bytes, row["smallest_bytes"]),
+    )

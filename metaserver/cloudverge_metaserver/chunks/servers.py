@@ -301,6 +301,11 @@ class Servers:
         """Every server from which mounts read."""
         return [*await self.all(), *await self.gateways()]
 
+    def lost_in_s(self, row: ServerRow) -> float:
+        """The time until a server that stays silent counts as lost."""
+        steady_s = time.monotonic() - self._database.steady_since_s
+        return max(0.0, self._lost_after_s - min(row.unheard_s, steady_s))
+
     async def is_tight(self) -> bool:
         """Whether one of the servers is getting full. Then unused space is freed sooner."""
         return not all(_have_free(await self.all(), TIGHT_SHARE))
