@@ -1,6 +1,6 @@
 """Lists what keeps the disk space of deleted files in use, and releases the holds of backups and restores.
 
-The metaserver obeys them: see its ``upkeep.backups`` and ``upkeep.movedcopies``.
+The metaserver obeys them: see its ``upkeep.backups`` and ``upkeep.lostchunks``.
 """
 
 import time
@@ -20,8 +20,8 @@ _MIB: Final = 1 << 20
 
 # The size is that of whole chunks without a file in use. Other holds may keep the same chunks.
 _HOLDS: Final = """
-    select b.name, b.automatic, b.finished_at is not null, extract(epoch from b.taken_at)::float8,
-        extract(epoch from least(b.keeps_until, '9999-01-01'))::float8, (
+    select b.name, b.automatic, b.finished_at is not null, extract(epoch from meta.date_of(b.taken_at))::float8,
+        extract(epoch from meta.date_of(least(b.keeps_until, '9000-01-01')))::float8, (
             select coalesce(sum(coalesce(c.kept_bytes, c.sealed_length)), 0)::bigint from meta.chunks c
             where c.state in (2, 3) and c.live_bytes = 0 and b.taken_at < c.idle_since + interval '1 min'
                 and c.created_at < coalesce(b.finished_at, 'infinity')
