@@ -4,7 +4,7 @@ A backup contains names and places of contents, not the contents. ``cv backup`` 
 reads the database, so everything that was in use then is kept from the start.
 
 If the chunkservers get full, the daily backups stop to keep contents, the oldest first. They can still be restored, but
-without the contents of files that were deleted since.
+without the contents of files that were deleted since. So does the hold of a restore (see ``database.restored``).
 
 Complete backups, with contents, are made by ``cv offsite``. This module only reads their state, and tells whether the
 loss of one disk would take all copies.
@@ -23,7 +23,8 @@ _GIVE_WAY: Final = """
     )
 """
 _NEWEST: Final = """
-    select coalesce(extract(epoch from max(taken_at)), 0)::float8 from meta.backups where finished_at > taken_at
+    select coalesce(extract(epoch from meta.date_of(max(taken_at))), 0)::float8 from meta.backups
+    where finished_at > taken_at
 """
 # The target and the text of the trouble may contain paths, and a ticket does not say who is an administrator. So they
 # are not even read. A run that was killed leaves no trouble, only a ``running_at`` that it does not renew.
@@ -31,7 +32,7 @@ _COMPLETE: Final = """
     select true as is_set_up,
         extract(epoch from now() - o.set_at)::float8 as set_up_for_s,
         extract(epoch from o.complete_at)::float8 as complete_at_s,
-        extract(epoch from now() - o.complete_at)::float8 as age_s,
+        abs(extract(epoch from pg_catalog.now() - o.complete_at))::float8 as age_s,
         o.history <> c.history as is_paused,
         o.trouble <> '' or coalesce(o.running_at < now() - interval '1 min', false) as is_failing,
         coalesce(o.running_at >= now() - interval '1 min', false) as is_running,
@@ -65,6 +66,8 @@ def needed_since(unused_at: str) -> str:
     return f"""exists (
         select from meta.backups b where b.keeps_until > clock_timestamp()
             and b.taken_at < {unused_at} + interval '1 min' and c.created_at < coalesce(b.finished_at, 'infinity')
+            and (b.open_chunks is null or coalesce(c.sealed_length, c.limit_bytes)
+                > b.open_lengths[array_position(b.open_chunks, c.chunk)])
     )"""
 
 
