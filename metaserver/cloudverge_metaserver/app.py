@@ -191,8 +191,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
             revocations.lately, meter=RequestMeter(settings.tls_certificate), certify=authority.certify,
             continuity=continuity, bar=barring.bar_servers,
         )  # fmt: skip
-        chunks = Chunks(database, servers, desk)
-        marks = DeviceMarks(database, continuity, join_token)
+        chunks, marks = Chunks(database, servers, desk), DeviceMarks(database, continuity, join_token)
         leasing, routes = _frame_routes(settings, cluster, chunks, barring, marks)
         revocations.on_raised.append(leasing.revoked)
         routes.committed = continuity.committed
@@ -209,9 +208,8 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         _keep_running(stack, *_when_leading(roster, purge, *jobs.all))
         peers = _together(stack, joined, cluster, leasing, as_client)
         forwarding = Forwarding(peers.homes, roster, routes.answer, barring.check, as_client)
-        endpoints = await _listen(
-            stack, settings, cluster, make_app(cluster, people, peers), forwarding, marks
-        )
+        app = make_app(cluster, people, peers)
+        endpoints = await _listen(stack, settings, cluster, app, forwarding, marks)
         stack.callback(leasing.close)  # first of all: the frame port waits for its requests
         await _announce(settings, roster, endpoints)
         yield endpoints

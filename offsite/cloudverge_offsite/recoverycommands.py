@@ -143,12 +143,16 @@ def restore_backup(
         if restore.lacking:
             count, names = files_with(Dump(backup / DUMP), restore.lacking)
             say_some(names)
-            raise Refused(
-                Code.INVALID,
-                f"the cluster in {cluster.root} runs, but {count_in_words(count, 'file')} cannot be read, because the "
-                "backup lacks the contents. An older backup may have them: see cv offsite list and cv export",
-            )
+            raise _incomplete(cluster.root, count)
         commands.report_restore(cluster, backup, old)
+
+
+def _incomplete(root: Path, files: int) -> Refused:
+    return Refused(
+        Code.INVALID,
+        f"the cluster in {root} runs, but {count_in_words(files, 'file')} cannot be read, because the "
+        "backup lacks the contents. An older backup may have them: see cv offsite list and cv export",
+    )
 
 
 def _replaced_in_words(folder: Path) -> str:

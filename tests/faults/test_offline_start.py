@@ -13,7 +13,7 @@ import pytest
 from cloudverge_client.account.profiles import Profiles
 from cloudverge_client.account.target import Target
 from cloudverge_client.space import lastsession
-from cloudverge_client.space.entering import _continued
+from cloudverge_client.space.entering import continued
 from tests.faults.test_offline import commit, insert, prepare, save
 from tests.fixtures.cluster import detach, is_mounted, program, try_program, wait_until
 from tests.fixtures.signups import ensure_account
@@ -294,10 +294,10 @@ def test_no_mount_starts_offline_after_a_sign_out_or_the_end_of_its_grant(cluste
     last = lastsession.load(guest.cache)
     assert [last.allows_start(time.time() + later_s) for later_s in (3000, 4000)] == [True, False]
     target = Target(cluster.home, user="brief-guest", grant=last.ticket.grant)
-    assert _continued(target, None, last) is not None
+    assert continued(target, None, last) is not None
     _, file = Profiles().account(last.cluster, "brief-guest", cluster.home)
     file.save(file.load().without_secrets())
-    assert _continued(target, None, last) is None
+    assert continued(target, None, last) is None
 
 
 @pytest.mark.parametrize("rights", [(), ("--rw",)], ids=["reader", "writer"])
