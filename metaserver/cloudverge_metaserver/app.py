@@ -68,7 +68,7 @@ from cloudverge_metaserver.namespace.versions import PastFiles
 from cloudverge_metaserver.publiclinks.filereader import Contents
 from cloudverge_metaserver.publiclinks.gateway import LinkGateway
 from cloudverge_metaserver.settings import MetaSettings
-from cloudverge_metaserver.upkeep import bucketjob, comparing, copycount, inventory
+from cloudverge_metaserver.upkeep import bucketjob, comparing, copycount, inventory, lostchunks
 from cloudverge_metaserver.upkeep.bucketcalls import Calls
 from cloudverge_metaserver.upkeep.cleaning import Cleaning
 from cloudverge_metaserver.upkeep.consistency import Consistency
@@ -79,7 +79,6 @@ from cloudverge_metaserver.upkeep.filehealth import FileHealth
 from cloudverge_metaserver.upkeep.fullread import FullRead
 from cloudverge_metaserver.upkeep.inventory import Inventory
 from cloudverge_metaserver.upkeep.jobs import Abandoned, Job
-from cloudverge_metaserver.upkeep.lostchunks import LostChunks
 from cloudverge_metaserver.upkeep.oplogpruning import Pruner
 from cloudverge_metaserver.upkeep.orphans import Reaper
 from cloudverge_metaserver.upkeep.purging import Purging
@@ -396,6 +395,7 @@ def _jobs(settings: MetaSettings, cluster: Cluster, links: Links, sealer: Sealer
 
     servers.copies_changed = copies_changed
     compare = comparing.Comparing(database, Digests(database, links, desk), copies_changed)
+    lost = lostchunks.LostChunks(database, servers, links, desk)
     buckets = bucketjob.BucketJob(
         database, servers, Calls(links, desk), lambda: jobs.kick("repair", "delete")
     )
@@ -412,7 +412,7 @@ def _jobs(settings: MetaSettings, cluster: Cluster, links: Links, sealer: Sealer
             Job("inventory", Inventory(database, links, desk, servers).run, inventory.EVERY_S, database),
             Job("audit", audit.auditor.run, 1.0),
             Job("names", NameIndex(database).run, nameindex.EVERY_S),
-            Job("lost chunks", LostChunks(database, servers, links, desk).run, 3600.0, database),
+            Job("lost chunks", lost.run, lostchunks.EVERY_S, database),
             Job("buckets", buckets.run, bucketjob.EVERY_S, database),
             Job("prune", Pruner(database).run, 3600.0),
         )

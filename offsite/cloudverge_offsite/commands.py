@@ -39,7 +39,7 @@ from cloudverge_offsite.formats import HEADS, Head
 from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.record import State, opened
 from cloudverge_offsite.targets import open_target
-from cloudverge_offsite.vault import RecoveryKey
+from cloudverge_offsite.vault import RecoveryKey, Vault
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Refused, file_error
 
 LIMIT_MIN = 10 * 1024
@@ -202,6 +202,7 @@ def list_(
         _say_state(cluster)
     vault = vault_at(cluster, address_for(cluster, target, endpoint, region, credentials_file), key_file)
     heads, faults = vault.heads()
+    _show_mark(cluster, vault)
     rows = [
         {
             "name": head.name,
@@ -273,6 +274,7 @@ def check(
     """Check that the target has all that its backups need. With TARGET, this needs no cluster."""
     cluster = chosen_folder(folder)
     vault = vault_at(cluster, address_for(cluster, target, endpoint, region, credentials_file), key_file)
+    _show_mark(cluster, vault)
     with Progress() as progress, closing(Catalog()) as catalog:
         found = checking.check(vault, catalog, progress, everything=everything)
     if found.damaged and os.access(OffsiteFiles(cluster).state, os.W_OK):
@@ -313,6 +315,21 @@ def _check_whole(location: str, heads: list[Head]) -> None:
             f"no object is damaged, but the newest backup, {heads[-1].name}, {_condition(heads[-1])}: start the "
             "storage servers that are away (cv nodes), and run cv offsite run",
         )
+
+
+def _show_mark(cluster: Folder, vault: Vault) -> None:
+    """Let the cluster notice a rollback by the mark in this target, and say so."""
+
+    async def show_it() -> None:
+        async with opened(cluster, locked=False) as record:
+            try:
+                await record.check_mark(vault.writer().mark)
+            except Refused as rollback:
+                say(rollback.message)
+
+    with suppress(CloudVergeError, OSError):  # it need not exist, run, or belong to this user
+        if needed_config(cluster).address.location == vault.location:
+            asyncio.run(show_it())
 
 
 def _tell_cluster(cluster: Folder, location: str, trouble: str) -> None:

@@ -6,7 +6,7 @@ from cloudverge_embedded.backup.samebucket import WARNING
 from tests.buckets.site import MIB, NAME, QUICK, WITHIN_S, Site
 from tests.fixtures.cluster import assert_consistent, try_program, wait_until
 from tests.fixtures.garage import garage
-from tests.fixtures.images import return_to, take_image
+from tests.fixtures.images import give_other_contents, holders_of, return_to, take_image
 from tests.fixtures.seaweed import BUCKET
 
 
@@ -39,6 +39,34 @@ def test_an_older_state_only_reads_the_bucket_until_the_operator_decides(make_cl
         assert site.listed()["state"] == "up"
         check_damage_is_found(site)
         check_warning_of_one_bucket(site, s3)
+
+
+def test_an_object_that_differs_from_the_digest_of_its_chunk_is_replaced(make_cluster):
+    cluster = make_cluster(1, 1, QUICK)
+    cluster.up()
+    with garage() as s3:
+        site = Site(cluster, s3)
+        site.add("--after", "0", "--settle", "1h")
+        ann = site.written({"file": os.urandom(MIB)})
+        (chunk,) = site.chunks_of(ann)
+        site.until("select state = 2 from meta.objects where chunk = $1", chunk)
+        site.rules(1e9)
+        cluster.kill("chunkserver-1")
+        (holder,) = holders_of(cluster, chunk)
+        data = give_other_contents(holder, chunk)  # as if the chunk had gone on differently after a rollback
+        cluster.sql("with old as (delete from meta.digests) delete from meta.objects")
+        cluster.sql("update meta.chunks set needs_digest = true")
+        cluster.up()
+        site.until("select exists (select from meta.digests where chunk = $1)", chunk)
+        cluster.sql(
+            "insert into meta.objects (chunk, bucket, state, size_bytes) values ($1, $2, 1, 0) "
+            "on conflict (chunk) do update set state = 1, due_at = null",
+            chunk,
+            NAME,
+        )
+        site.rules(0)
+        site.until_moved()
+        site.assert_reads(ann, {"file": data})
 
 
 def check_damage_is_found(site):

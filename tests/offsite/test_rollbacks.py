@@ -53,6 +53,7 @@ def test_a_target_that_has_seen_the_lost_time_stays_untouched_until_the_operator
     assert {row[0] for row in cluster.sql("select chunk from meta.chunks")} & lost_ids == known_ids
 
     before = files_in(site.target)
+    assert "was rolled back" in cv(cluster, "offsite", "list").stderr
     for words in (("set", "--limit", "5M"), ("run",), ("prune",), ("set", "--take-over")):
         assert "was rolled back" in site.refusal(*words)
     assert files_in(site.target) == before
@@ -109,6 +110,8 @@ def test_a_device_never_mixes_the_lost_time_with_the_changes_that_have_its_numbe
     assert sorted(os.listdir(mount.path)) == ["monday", "sunday"]
     save(mount / "unsent", b"written meanwhile")
     save(mount / "monday", b"changed meanwhile")
+    (mount / "not synced").write_bytes(b"closed meanwhile")
+    cluster.sql("update meta.spaces set next_id = next_id + (1 << 24)")  # as if others had got its numbers
     program("cv", "new-history", "--dir", cluster.home, within_s=WITHIN_S)
     cluster.up()
     wait_until(
@@ -117,9 +120,8 @@ def test_a_device_never_mixes_the_lost_time_with_the_changes_that_have_its_numbe
     found = {path.name: path.read_bytes() for path in cluster.mount(user="ann").path.iterdir()}
     assert found.items() >= of("sunday", "tuesday").items()
     assert {path.name: path.read_bytes() for path in mount.path.iterdir()} == found
-    # Its numbers for new files may be in a range that the other device has got.
     kept = {*found.values(), *files_in(cache / "recovery").values()}
-    assert kept >= {b"written meanwhile", b"changed meanwhile"}
+    assert kept >= {b"written meanwhile", b"changed meanwhile", b"closed meanwhile"}
 
 
 def test_a_restore_over_a_rolled_back_cluster_gives_each_file_and_each_account_its_own(make_cluster):

@@ -41,6 +41,7 @@ def test_a_corrected_date_gets_exactly_its_former_shift():
         ([(0, 60), (-YEAR_S, DAY_S), (0, 0)], [0, 0, 0]),
         ([(0, DAY_S), (-YEAR_S, 0)], [-YEAR_S, -YEAR_S]),  # the first date may have been the wrong one
         ([(0, DAY_S), (-YEAR_S, 60), (HOUR_S, 0)], [0, HOUR_S, HOUR_S]),  # a boot with a wrong date
+        ([(0, 100 * DAY_S), (-YEAR_S, 120), (-40, 0)], [-40, -40, -40]),  # the same after a short stop
         ([(0, 60), (DAY_S, HOUR_S), (0, 60), (2 * DAY_S, 0)], [0, 0, 0, 2 * DAY_S]),
     ],
 )
@@ -48,7 +49,13 @@ def test_the_dates_of_a_time_with_a_wrong_clock_are_corrected(lasting, shown):
     assert believed(periods(*lasting)) == shown
 
 
-@given(st.lists(st.tuples(st.integers(-3, 3), st.integers(1, YEAR_S)), min_size=1, max_size=12))
+@given(
+    st.lists(
+        st.tuples(st.integers(-3, 3).map(lambda minutes: 60 * minutes), st.integers(1, YEAR_S)),
+        min_size=1,
+        max_size=12,
+    )
+)
 def test_dates_keep_their_order_and_end_at_the_present_one(lasting):
     shown = believed(periods(*lasting))
     assert (len(shown), shown[-1]) == (len(lasting), lasting[-1][0])

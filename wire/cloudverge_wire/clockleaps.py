@@ -4,12 +4,14 @@ All times are seconds on the cluster clock (``clusterclock``). A *shift* is the 
 """
 
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 RENEW_AFTER_S: Final = 20.0
 WINDOW_S: Final = 30.0
 TOLERATED_S: Final = 5.0
 STOPPED_S: Final = 60.0  # what a stop of unknown length counts for: leases end, and the next moment is due
+MISCOUNTED_S: Final = WINDOW_S + STOPPED_S  # a shorter stop lets the shift fall by up to this
 CONFIRMED_S: Final = 30 * 24 * 3600.0  # a date that returns to an earlier shift weighs as much as this time
 
 
@@ -41,7 +43,7 @@ def snapped(shift_s: float, periods: Sequence[Period]) -> float:
 def believed(periods: Sequence[Period]) -> list[float]:
     """The shift with which the times of each period are shown as dates. ``periods`` begin with the oldest.
 
-    True shifts never fall, because a stop only adds to them. So of two periods with a falling shift, one had a wrong
+    True shifts hardly fall, because a stop adds to them. So of two periods with a falling shift, one had a wrong
     date. The present one is believed, and with it the rising series that has lasted longest. Each other period gets
     the shift of the next one that is believed. For example, a year's leap and its correction (0, 365 d, 0) give
     0, 0, 0. So dates keep the true order, and none lies in the future.
@@ -51,9 +53,9 @@ def believed(periods: Sequence[Period]) -> list[float]:
     ] = []  # of the series that ends here: its weight, and the period before (-1: none)
     for index, period in enumerate(periods):
         series = (
-            (best[before][0] + CONFIRMED_S * (earlier.shift_s == period.shift_s), before)
+            (best[before][0] + CONFIRMED_S * (earlier.shift_s >= period.shift_s), before)
             for before, earlier in enumerate(periods[:index])
-            if earlier.shift_s <= period.shift_s
+            if earlier.shift_s <= period.shift_s + MISCOUNTED_S
         )
         weight, before = max(series, default=(0.0, -1))
         ended_s = periods[min(index + 1, len(periods) - 1)].since_s
@@ -64,4 +66,4 @@ def believed(periods: Sequence[Period]) -> list[float]:
         before = best[index][1]
         shifts += [periods[index].shift_s] * (index - before)
         index = before
-    return shifts[::-1]
+    return list(accumulate(shifts, min))[::-1]

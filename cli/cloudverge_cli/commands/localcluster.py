@@ -6,6 +6,7 @@ asked with the cluster's join token.
 
 import http.client
 import json
+import os
 import shlex
 import time
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from urllib.parse import urlsplit
 
 from cloudverge_cli.commands.verdict import problems_of
 from cloudverge_client.account.clusteraddress import (
+    DATA_DIR_VARIABLE,
     REPORT,
     SUPERVISOR_LOCK,
     Endpoints,
@@ -58,6 +60,16 @@ def look_at(folder: Path) -> LocalCluster | None:
         return LocalCluster(str(folder), "running", [error.message])
     problems = [*_servers_down(folder, report), *_health(folder, endpoints), *_daily_backup(folder)]
     return LocalCluster(str(folder), "running", problems)
+
+
+def named_but_missing() -> Iterator[LocalCluster]:
+    """The cluster that the environment names, if its folder has none. Monitoring must notice a missing disk."""
+    folder = default_cluster_folder()
+    if os.environ.get(DATA_DIR_VARIABLE) and not os.access(folder / SUPERVISOR_LOCK, os.R_OK):
+        problem = (
+            f"it is not there, or belongs to another user: mount its disk, or correct {DATA_DIR_VARIABLE}"
+        )
+        yield LocalCluster(str(folder), "stopped", [problem])
 
 
 def _servers_down(folder: Path, report: dict[str, Any]) -> Iterator[str]:

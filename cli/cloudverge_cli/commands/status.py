@@ -12,7 +12,7 @@ import typer
 
 from cloudverge_cli.commands.cvumount import synced
 from cloudverge_cli.commands.inmount import located, through_link
-from cloudverge_cli.commands.localcluster import look_at
+from cloudverge_cli.commands.localcluster import look_at, named_but_missing
 from cloudverge_cli.commands.terminal import clean
 from cloudverge_cli.commands.verdict import name_of, problems_of, verdict
 from cloudverge_cli.exits import PROBLEM_FOUND
@@ -54,6 +54,8 @@ def status(
         lines = [each.in_words() for each in left]
         folders = _cluster_folders(records, has_default=not path)
         clusters = [cluster._asdict() for folder in folders if (cluster := look_at(folder))]
+        if check and not (mounts or clusters):
+            clusters = [each._asdict() for each in named_but_missing()]
         found = verdict(mounts, lines, clusters)
         as_root = _reasons_for_root(folders)
         if watch and not as_json:

@@ -100,7 +100,7 @@ def _servers_away(mount: Status) -> str:
 def _servers_full(mount: Status) -> str:
     states = {server["state"] for server in mount.get("servers", []) if not server.get("bucket")}
     return (
-        "all storage servers are full: delete files, or add a server (cv add-node)"
+        "all storage servers are full: delete files, see what cv backups lists, or add a server (cv add-node)"
         if states == {"full"}
         else ""
     )

@@ -5,8 +5,9 @@ are invalid. They are removed together, written to the recovery folder as lines 
 so that a start does not restore them. Their rows are forgotten and loaded from the server again. All other changes
 continue, because they share no row with these.
 
-The next fsync of each affected file returns EIO, and the next one through each descriptor that is open now. Dirty bytes
-of files that do not exist any more are dropped.
+The next fsync of each affected file returns EIO, and the next one through each descriptor that is open now. The bytes
+of files that were written or created are saved beside the lines, because those of a file that does not exist are
+dropped.
 """
 
 import base64
@@ -19,7 +20,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.accept import Ledger, made
 from cloudverge_client.journal.order import Held
 from cloudverge_client.journal.outbox import Item, entry_of
 from cloudverge_client.journal.rebuild import Gate, Rebase, describe
@@ -146,11 +147,11 @@ class Aside:
         """Save and remove these operations. Returns their rows."""
         numbers = tuple((entry.incarnation, entry.number) for _, entry in entries)
         path = self._tell(entries, held, error)
-        self._ledger.journal.append(ASIDE, encode(AsideRecord(numbers, tuple(h.hold for h in held))))
-        written = {each.op.ino for _, each in entries if isinstance(each.op, Write)}
-        self._save_files(written, path.with_suffix(""))  # their bytes may be on no server
-        self._remove(entries, held)
         ops: list[Operation] = [entry.op for _, entry in entries] + [waiting.op for waiting in held]
+        files = {op.ino if isinstance(op, Write) else InodeId(made(op)) for op in ops} - {InodeId(0)}
+        self._save_files(files, path.with_suffix(""))  # their bytes may be on no server
+        self._ledger.journal.append(ASIDE, encode(AsideRecord(numbers, tuple(h.hold for h in held))))
+        self._remove(entries, held)
         touched = nothing_touched()
         for op in ops:
             touched.add(op)

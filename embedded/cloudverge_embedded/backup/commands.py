@@ -259,7 +259,7 @@ def _release(cluster: Folder, name: str, *, yes: bool) -> None:
     elif not yes and name == LOST_CHANGES:
         raise Refused(Code.INVALID, "nothing was changed: use --yes to confirm")
     asyncio.run(_end_hold(cluster, hold))
-    typer.echo(f"{name} holds no disk space any more")
+    typer.echo(f"{name} holds no disk space any more. The servers free it in the background")
 
 
 async def _read_holds(cluster: Folder, in_folder: set[str]) -> tuple[list[Hold], list[str]]:

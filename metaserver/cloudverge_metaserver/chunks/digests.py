@@ -83,9 +83,10 @@ _UNLIST: Final = """
     ) update meta.replicas set state = 5, changed_at = clock_timestamp()
     where chunk = $1 and server = $2 and state + 0 < 5
 """
-# The next upload replaces an object. A replica's row stays noted until its server has deleted it.
+# The next upload replaces an object that has no row. A replica's row stays noted until its server has deleted it.
 _DISCARD: Final = """
-    with object as (delete from meta.differing_copies where chunk = $1 and server = 0 and 0 = any($2::bigint[]))
+    with note as (delete from meta.differing_copies where chunk = $1 and server = 0 and 0 = any($2::bigint[])),
+    object as (delete from meta.objects where chunk = $1 and state + 0 = 1 and 0 = any($2::bigint[]))
     insert into meta.replicas (chunk, server, state, position)
     select $1, server, 6, 100 from unnest($2::bigint[]) k(server) where server <> 0
     on conflict (chunk, server) do update set state = 6, changed_at = clock_timestamp()

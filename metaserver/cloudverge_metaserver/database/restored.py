@@ -18,7 +18,7 @@ from cloudverge_protocol.moments import MOMENT_MAX
 from cloudverge_wire.clusterid import raised
 
 # Terms must stay below 2^31, see ``leasing``. They grow much more slowly than by one in a second.
-_TERM: Final = "greatest(home_epoch + 65536, extract(epoch from now())::bigint - 1796083200)"
+_TERM: Final = "greatest(home_epoch + 65536, extract(epoch from pg_catalog.now())::bigint - 1796083200)"
 # Ids of names must stay below 2^44, because mounts pack them into cookies of listings. This suffices until 2043.
 _NEXT_ID: Final = raised("next_id", 1 << 15)
 RAISE_COUNTERS: Final = f"""

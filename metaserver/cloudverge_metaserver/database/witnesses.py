@@ -19,8 +19,9 @@ HAS_WITNESS: Final = (
     "exists (select from meta.witnesses where history = (select history from public.cluster))"
 )
 ADVICE: Final = (
-    "To get the later state back, run cv restore-backup on the server. To go on with this state, stop any other "
-    "copy of the cluster and run cv new-history there"
+    "First copy out the files that only one of the two states has. To get the later state back, run cv "
+    "restore-backup on the server. To go on with this state, stop any other copy of the cluster and run cv "
+    "new-history there"
 )
 
 _NOTE: Final = "insert into meta.witnesses select history, $1 from public.cluster on conflict do nothing"

@@ -55,9 +55,13 @@ begin
 end $$;
 
 -- The clock starts at the last sign of life. So time also stands still for a backup that was made without this clock.
+-- A sign after the present date may be from a wrong date. But if most servers had it, the present date is behind.
 insert into meta.clock (valid_from, valid_until, shift, boot, uptime_s)
 select at, at, '0', '', 0 from (
-    select coalesce(max(at) filter (where at <= now()), max(at)) as at from (
+    select greatest(coalesce(max(at) filter (where at <= now()), max(at)), (
+        select percentile_disc(0.5) within group (order by last_seen desc) from meta.servers
+        where last_seen > registered_at and removed_at is null
+    )) as at from (
         select changed_at from meta.spaces union all select taken_at from meta.backups
         union all select last_seen from meta.servers where last_seen > registered_at  -- a restore adds servers
     ) signs(at)
@@ -86,4 +90,14 @@ begin
     update meta.servers set last_seen = start where last_seen > future;
     update meta.chunks set idle_since = least(idle_since, start), created_at = least(created_at, start), tried_at = null
     where greatest(idle_since, created_at, tried_at) > future;
+    update meta.chunks set sealed_at = start where sealed_at > future;
+    update meta.lost_chunks set since = start where since > future;
+    update meta.unused_pages u set found_at = start + late.place * interval '1 us' from (
+        select chunk, found_at, row_number() over (partition by chunk order by found_at) as place
+        from meta.unused_pages where found_at > future
+    ) late where (u.chunk, u.found_at) = (late.chunk, late.found_at);
+    update meta.objects o set due_at = start + wait from meta.buckets b, lateral (
+        values (false, b.settle_s * interval '1 s'), (true, interval '7 days')
+    ) longest(is_doomed, wait)
+    where b.bucket = o.bucket and is_doomed = (o.state = 6) and o.due_at > future + wait;
 end $$;

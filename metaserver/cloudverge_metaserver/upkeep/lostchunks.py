@@ -21,6 +21,8 @@ from cloudverge_protocol.messages import Empty, FrameType, Place, ReplicaDelete,
 _log = structlog.get_logger("cloudverge.metaserver")
 
 LOST_AFTER_S: Final = 7 * 24 * 3600.0
+EVERY_S: Final = 10.0  # the operator can release them, and then needs the space
+AGAIN_AFTER_S: Final = 600.0  # if a server has not answered
 AT_ONCE: Final = 1000
 ANSWER_WITHIN_S: Final = 60.0
 
@@ -40,9 +42,12 @@ class LostChunks:
 
     def __init__(self, database: Database, servers: Servers, links: Links, desk: TicketDesk) -> None:
         self._database, self._servers, self._links, self._desk = database, servers, links, desk
+        self._again_at_s = 0.0
 
     async def run(self) -> bool:
         """Delete them if their time is over. A server that is away has its turn in a later pass."""
+        if time.monotonic() < self._again_at_s:
+            return False
         async with self._database.connection() as connection:
             due = await connection.fetchval(_DUE, LOST_AFTER_S)
         servers = [row.state for row in await self._servers.all()] if due else []
@@ -50,6 +55,8 @@ class LostChunks:
         if due and all(done):
             async with self._database.connection() as connection:
                 await connection.execute(_DONE, due)
+        elif due:
+            self._again_at_s = time.monotonic() + AGAIN_AFTER_S
         return False
 
     async def _sweep(self, place: Place) -> bool:

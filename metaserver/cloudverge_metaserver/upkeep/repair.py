@@ -315,8 +315,11 @@ class Repairer:
     async def _has_same_contents(self, plan: RepairPlan) -> bool:
         """Whether the replicas that the plan would use, replace or remove are copies of this chunk."""
         for server in plan.holders:
-            with suppress(Unavailable):  # then it takes no part in this repair
+            try:
                 if not await self._digests.is_same(server.place, plan.chunk.chunk):
+                    return False
+            except Unavailable:
+                if plan.surplus:  # a missing copy cannot wait, and is compared once it is made
                     return False
         return True
 

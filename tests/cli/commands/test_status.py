@@ -89,7 +89,7 @@ def test_a_check_fails_while_the_daily_backup_of_the_metadata_is_late(answer, fo
 def test_a_stopped_cluster_is_named_before_the_mount_that_is_offline_because_of_it(
     folder, monkeypatch, capsys
 ):
-    status.status(check=True)
+    assert "correct CLOUDVERGE_DATA_DIR" in first_line_of_failed_check(capsys)
     (folder / "cluster.json").write_text("{}")
     (folder / "supervisor.lock").touch()
     said = f"the cluster in {folder}: it is stopped: start it with cv up"

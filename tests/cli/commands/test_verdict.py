@@ -50,7 +50,7 @@ def test_all_is_well(mounts, said):
         ),
         (
             {"servers": [UP | {"state": "full"}]},
-            "all storage servers are full: delete files, or add a server (cv add-node)",
+            "all storage servers are full: delete files, see what cv backups lists, or add a server (cv add-node)",
         ),
         (
             {"used_bytes": 10 * MIB, "quota_bytes": 10 * MIB},

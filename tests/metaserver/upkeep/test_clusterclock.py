@@ -96,3 +96,32 @@ async def test_time_has_stood_still_for_a_backup_of_a_release(connection, monkey
         assert abs(await behind(connection, f"{schema}.{clock}()") - timedelta(days=9)) < MINUTES
         assert abs(await behind(connection, f"{schema}.date_of({schema}.{clock}())")) < MINUTES
     assert await connection.fetchval("select max(taken_at) <= meta.now() from meta.backups")
+
+
+async def test_an_upgrade_under_a_date_that_is_behind_changes_no_stored_time(connection, monkeypatch):
+    await migrate_without_the_clock(connection, "cloudverge_metaserver", "meta", monkeypatch)
+    await connection.execute("""
+        insert into meta.servers (uuid, host, frame_port, http_url, receipt_key, registered_at, last_seen)
+            values ('u', 'h', 1, '', '', now() - interval '9 days', now() + interval '4 days');
+        insert into meta.backups (name, taken_at, keeps_until) values
+            ('old', now() - interval '2 days', now()), ('new', now() + interval '3 days', now() + interval '9 days')
+    """)
+    query = "select array_agg(taken_at order by name) from meta.backups"
+    before = await connection.fetchval(query)
+    await migrate.migrate(connection, "cloudverge_metaserver", "meta")
+    assert await connection.fetchval(query) == before
+
+
+async def test_an_upgrade_brings_the_plans_of_a_wrong_date_back(connection, monkeypatch):
+    await migrate_without_the_clock(connection, "cloudverge_metaserver", "meta", monkeypatch)
+    await connection.execute("""
+        insert into meta.backups (name, taken_at, keeps_until) values ('own', now(), now());
+        insert into meta.buckets (bucket) values ('b');
+        insert into meta.objects (chunk, bucket, state, size_bytes, due_at) values
+            (1, 'b', 2, 1, now() + interval '1 year'), (2, 'b', 6, 1, now() + interval '1 year')
+    """)
+    await migrate.migrate(connection, "cloudverge_metaserver", "meta")
+    waits = await connection.fetchval(
+        "select array_agg(due_at - meta.now() order by chunk) from meta.objects"
+    )
+    assert waits == [timedelta(hours=1), timedelta(days=7)]
