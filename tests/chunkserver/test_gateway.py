@@ -24,10 +24,12 @@ from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, PAGE_BYTES
 from cloudverge_protocol.messages import (
     BucketList,
+    BucketMark,
     Epochs,
     FrameType,
     ReplicaClean,
     ReplicaDelete,
+    ReplicaDigest,
     ReplicaFetch,
     ReplicaStat,
     ReplicaVerify,
@@ -204,6 +206,8 @@ async def test_tickets_count_as_on_every_chunkserver(site):
             (FrameType.REPLICA_DELETE, ReplicaDelete(ticket, (5,))),
             (FrameType.REPLICA_FETCH, ReplicaFetch(ticket, 5, cluster.space, 2, 1, ())),
             (FrameType.BUCKET_LIST, BucketList(ticket, 0)),
+            (FrameType.BUCKET_MARK, BucketMark(ticket)),
+            (FrameType.REPLICA_DIGEST, ReplicaDigest(ticket, 5, 1)),
         ):
             assert await code_of((await cluster.client(GATEWAY)).call(kind, request)) == code
     await client.call(FrameType.EPOCHS, Epochs(site.control, ((cluster.space, 2),)))

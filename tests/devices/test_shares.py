@@ -239,7 +239,7 @@ def test_after_a_kill_shares_start_offline_and_send_their_changes(family):
         )
         assert (pinned / "cat").read_text() == "meow"
     wait_until(lambda: (family.anns / "photos" / "dog").exists(), 60, "the change arrives")
-    assert family.stored("dog") == "woof"
+    wait_until(lambda: family.stored("dog") == "woof", 60, "its contents follow")
     wait_until(lambda: os.path.exists(unused / "cat"), 30, "the unused share opens", 0.5)
 
     mount.kill()

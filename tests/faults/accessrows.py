@@ -122,6 +122,9 @@ ROWS: dict[FrameType, tuple[Row, ...]] = {
     FrameType.REPLICA_FETCH: (
         lambda a: m.ReplicaFetch(a.append, a.other.chunk, a.other.space, 9, 1, (m.Place(1, "127.0.0.1", 1),)),
     ),
+    FrameType.REPLICA_DIGEST: (lambda a: m.ReplicaDigest(a.append, a.other.chunk, 1),),
+    FrameType.REPLICA_LIST: (lambda a: m.ReplicaList(a.append, 0),),
+    FrameType.BUCKET_MARK: (lambda a: m.BucketMark(a.append),),
     FrameType.BUCKET_LIST: (lambda a: m.BucketList(a.append, a.other.chunk),),
     FrameType.EPOCHS: (lambda a: m.Epochs(a.append, ((a.other.space, 1 << 40),)),),
 }

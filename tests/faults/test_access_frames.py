@@ -207,6 +207,8 @@ CHUNK_REQUESTS: dict[FrameType, Callable[[str, Ids], Message]] = {
     FrameType.REPLICA_STAT: lambda t, ids: m.ReplicaStat(t, (ids.chunk,)),
     FrameType.REPLICA_DELETE: lambda t, ids: m.ReplicaDelete(t, (ids.chunk,)),
     FrameType.REPLICA_VERIFY: lambda t, ids: m.ReplicaVerify(t, ids.chunk),
+    FrameType.REPLICA_DIGEST: lambda t, ids: m.ReplicaDigest(t, ids.chunk, 1),
+    FrameType.REPLICA_LIST: lambda t, ids: m.ReplicaList(t, 0),
     FrameType.REPLICA_CLEAN: lambda t, ids: m.ReplicaClean(t, ids.chunk, ((0, 4096),)),
     FrameType.EPOCHS: lambda t, ids: m.Epochs(t, ((ids.space, Epoch(1 << 40)),)),
     FrameType.REPLICA_FETCH: lambda t, ids: m.ReplicaFetch(
@@ -224,7 +226,7 @@ def _home_of(cluster: Cluster, chunk: int) -> tuple[tuple[str, int], ServerId]:
 
 
 def test_every_request_of_chunkservers_takes_a_ticket():
-    of_gateways = {FrameType.BUCKET_LIST}  # see tests/chunkserver/test_gateway.py
+    of_gateways = {FrameType.BUCKET_LIST, FrameType.BUCKET_MARK}  # see tests/chunkserver/test_gateway.py
     assert set(CHUNK_REQUESTS) | of_gateways == {kind for kind in FrameType if kind in CHUNKSERVER_TYPES}
 
 

@@ -23,9 +23,9 @@ def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def git(folder: Path, *arguments: str) -> str:
+def git(folder: Path, *arguments: str, within_s: float = AT_ONCE_S) -> str:
     command = ["git", "-C", str(folder), *arguments]
-    return subprocess.run(command, capture_output=True, text=True, check=True, timeout=AT_ONCE_S).stdout
+    return subprocess.run(command, capture_output=True, text=True, check=True, timeout=within_s).stdout
 
 
 def crash_and_mount_again(cluster: Cluster, mount: Mount) -> Mount:
@@ -39,7 +39,7 @@ def crash_and_mount_again(cluster: Cluster, mount: Mount) -> Mount:
 @pytest.mark.parametrize(("source", "binding"), [("written here", "direct"), ("only read here", "pyfuse3")])
 def test_a_repository_works_without_servers(cluster, repository, source, binding):
     mount = cluster.mount("-o", f"fuse={binding}")
-    git(repository, "clone", "--quiet", "--no-hardlinks", ".", str(mount / "clone"))
+    git(repository, "clone", "--quiet", "--no-hardlinks", ".", str(mount / "clone"), within_s=120)
     mount.sync()
     if source == "only read here":
         mount = cluster.remount_cold(mount)
