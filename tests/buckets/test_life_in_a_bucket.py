@@ -303,7 +303,8 @@ def test_a_backup_from_before_a_move_exports_and_restores_and_the_copy_changes_n
     doomed = site.chunks_of(mount)[0]
     copy.sql("update meta.chunks set state = 4 where chunk = $1", doomed)
     trial.until("select not exists (select from meta.objects where chunk = $1)", doomed)
-    assert (trial.listed()["state"], site.versions()) == ("read-only", before)
+    assert trial.listed()["state"] == "read-only"
+    assert site.versions() | {"mark": ""} == before | {"mark": ""}  # the first cluster renews its mark
 
     copy.sql("update meta.chunks set state = 2 where chunk = $1", doomed)
     trial.cv("bucket", "adopt", NAME, "--yes")

@@ -14,7 +14,7 @@ import pytest
 from cloudverge_protocol import codec
 from cloudverge_protocol import messages as m
 from cloudverge_protocol.errors import Code
-from cloudverge_protocol.ids import CHUNK_BYTES, EntryNumber, ServerId
+from cloudverge_protocol.ids import CHUNK_BYTES, ChunkId, EntryNumber, ServerId
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.messages import FrameType, Message
 from cloudverge_protocol.operations import CloneRange, Entry, Operation, Rename, Setattr, Setxattr
@@ -153,7 +153,7 @@ def junk(kind: str) -> Callable[[Liar], list[list[Message]]]:
     """Requests that are about as long as a frame can be."""
 
     def messages(liar: Liar) -> list[list[Message]]:
-        chunk, mine = liar.chunk.chunk, liar.mine
+        chunk, mine = ChunkId(1), liar.mine  # the length of a real id would decide whether the frame fits
         one: Message = {
             "receipts": m.Batch(*mine, (m.Receipt(ServerId(1), chunk, 1, 1, b""),) * 200_000, ()),
             "extents": numbered(liar, [liar.write(*(Extent(1, 1, chunk, 1),) * 250_000)], HIGH),

@@ -57,7 +57,6 @@ def give_rights(cluster):
     )
     told.leaked = ann.ask("POST", "/v1/login", **told.lowered._known, device="leaked")
     told.careful, told.linked = Sharer(cluster, "careful"), Sharer(cluster, "linked")
-    cluster.sql("update auth.families set proved_at = now() + interval '1 h'")  # backups take their time
     secret = told.careful.ask("POST", "/v1/factors/totp/begin")["secret"]
     told.old_codes = told.careful.ask("POST", "/v1/factors/totp", code=pyotp.TOTP(secret).now())[
         "recovery_codes"
@@ -72,6 +71,7 @@ def give_rights(cluster):
 
 
 def revoke(told):
+    told.cluster.sql("update auth.families set proved_at = now()")  # the backups have taken their time
     ann, members = told.ann, f"/v1/spaces/{told.team}/members"
     for user, change in ((told.disabled, True), (told.forgiven, True), (told.forgiven, False)):
         ann.ask("PATCH", f"/v1/admin/users/{user.name}", disabled=change)

@@ -85,13 +85,13 @@ def test_a_restore_through_psql_that_fails_leaves_nothing(postgres, tmp_path, fa
 
     newer, dump = Binaries(NEWER, (18, 0)), tmp_path / DUMP
     with postgres.database() as first, postgres.database() as second:
-        asyncio.run(sql(first, "create table a as select 1 as n"))
-        asyncio.run(sql(first, "create table b as select md5(n::text) from generate_series(1, 50000) n"))
+        asyncio.run(sql(first, "create table public.a as select 1 as n"))
+        asyncio.run(sql(first, "create table public.b as select md5(n::text) from generate_series(1, 50000) n"))
         make.run_client(newer, "pg_dump", ("--format=custom",), first, dump, yields=False)
         if fault == "the dump ends early":
             os.truncate(dump, dump.stat().st_size // 2)
         else:
-            asyncio.run(sql(second, "create table b ()"))
+            asyncio.run(sql(second, "create table public.b ()"))
         with pytest.raises(Unavailable, match=r"end of file|already exists"):
             restore_through_psql(newer, ("--no-owner",), second, dump)
         assert asyncio.run(sql(second, "select to_regclass('a')")) is None

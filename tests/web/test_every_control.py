@@ -16,7 +16,7 @@ from tests.web.browsing import Visitor, picture
 from tests.web.tour import PATIENCE_MS, Tour
 
 pytestmark = pytest.mark.timeout(900)
-PROVED = """update auth.families set proved_at = now() + interval '1 h'
+PROVED = """update auth.families set proved_at = now() + interval '4 min'
 where device_id in (select d.id from auth.devices d join auth.users u on u.id = d.user_id where u.name = $1)"""
 COLOURS = ("teal", "tomato", "gold", "orchid", "steelblue")
 

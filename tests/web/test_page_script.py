@@ -6,6 +6,9 @@ from importlib import resources
 import pytest
 from playwright.sync_api import Browser, Page, Route, expect
 
+from tests.fixtures.cluster import wait_until
+from tests.web.tour import PENDING
+
 ADDRESS = "http://page.test/"
 SCRIPTS = ("tus.min.js", "page.js")
 FOLDER = """
@@ -128,4 +131,44 @@ def test_the_page_stays_and_says_why_when_a_server_behind_it_is_away(browser, ki
     for _ in range(2):
         page.get_by_text("holidays").click()
         expect(page.get_by_role("alert")).to_contain_text(text)
+    page.close()
+
+
+def held_refresh(browser: Browser) -> tuple[Page, Route]:
+    """The page of a folder that has changed, and its refresh, which has no answer yet."""
+    watched = '<div id="page" data-watch="/watch"><details><summary>menu</summary></details>'
+    page = open_page(browser, folder_page("old").replace('<div id="page">', watched), folder_page("next"))
+    page.evaluate(PENDING)
+    held = []
+    page.route(ADDRESS, lambda route: held.append(route))
+    wait_until(lambda: page.evaluate("window.pending") and held, 30, "the page asks for its new state")
+    return page, held[0]
+
+
+def answer_late(page: Page, refresh: Route) -> None:
+    refresh.fulfill(body=folder_page("late"), content_type="text/html; charset=utf-8")
+    page.wait_for_function("window.pending === 0")
+
+
+def test_a_late_refresh_does_not_replace_the_page_that_the_user_has_opened_meanwhile(browser):
+    page, refresh = held_refresh(browser)
+    page.get_by_text("open").click()
+    expect(page.get_by_role("link", name="next")).to_be_visible()
+    answer_late(page, refresh)
+    assert page.get_by_role("link").all_inner_texts() == ["open", "next"]
+    page.close()
+
+
+def test_a_late_refresh_does_not_close_the_menu_that_the_user_has_opened_meanwhile(browser):
+    page, refresh = held_refresh(browser)
+    page.get_by_text("menu").click()
+    answer_late(page, refresh)
+    assert page.locator("details[open]").count() == 1
+    page.close()
+
+
+def test_a_refresh_shows_the_changes_of_other_devices(browser):
+    page, refresh = held_refresh(browser)
+    answer_late(page, refresh)
+    assert page.get_by_role("link").all_inner_texts() == ["open", "late"]
     page.close()

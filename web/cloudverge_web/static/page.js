@@ -88,14 +88,25 @@
   // --- changes of other devices ------------------------------------------------------------------------
 
   const isBusy = () => find("#list :checked, details[open], #page input:focus, #main :is(video, audio, iframe), .pswp");
-  const show = () => htmx.ajax("GET", location.href, {target: "#page", select: "#page", swap: "outerMorph"});
+
+  // The answer to a refresh may arrive after the user has opened another page or a menu. It must not undo that.
+  let swaps = 0;
+  document.addEventListener("htmx:before:swap", () => swaps++);
+  document.addEventListener("htmx:after:request", (event) => {
+    if (event.detail.ctx.isOutdated?.()) event.preventDefault();
+  });
+
+  function show(disturbs = () => false) {
+    const before = swaps, isOutdated = () => swaps !== before || disturbs();
+    htmx.ajax("GET", location.href, {target: "#page", select: "#page", swap: "outerMorph", isOutdated});
+  }
 
   setInterval(async () => {
     const watch = page()?.dataset.watch;
     if (!watch || document.hidden) return;
     const answer = await fetch(watch).catch(() => null);
     if (answer?.status === 401) location.reload();
-    else if (answer?.status === 200 && !isBusy()) show();
+    else if (answer?.status === 200 && watch === page()?.dataset.watch && !isBusy()) show(isBusy);
   }, WATCH_MS);
 
   // --- from one picture to the next ----------------------------------------------------------------------
