@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from cloudverge_protocol.errors import CloudVergeError
 from tests.fixtures.accounts import PASSWORD
-from tests.fixtures.cluster import Mount, program, try_program, wait_until
+from tests.fixtures.cluster import Mount, detach, program, try_program, wait_until
 from tests.fixtures.laptop import Laptop
 from tests.life.backups import Backups
 from tests.life.bucket import Bucket, store_in_the_past
@@ -65,13 +65,19 @@ class Device:
 
     def take_an_image(self):
         """Of the sign-in, the caches and the journal. The mount is stopped afterwards."""
-        self.crash()
+        self._power_off()
         copy_folder(self.home, self._image)
 
     def return_to_the_image(self):
-        self.crash()
+        self._power_off()
         shutil.rmtree(self.home)
         self._image.rename(self.home)
+
+    def _power_off(self):
+        """Unlike after a crash, no dead mountpoints of shares stay."""
+        self.crash()
+        for share in self.home.glob("cloud.shared/*"):
+            detach(share)
 
     def crash_and_empty_the_cache(self):
         self.crash()

@@ -119,7 +119,7 @@ _TRASH: Final = f"""
             and not exists (
                 select from meta.past_dentries n
                 where n.space = $1 and n.parent = d.parent and n.name = d.name and n.until > d.until
-                    and {_WAS_LAST.format("n")}
+                    and {_WAS_LAST.format("n")} offset 0
             )
         order by d.ended_at desc limit {TRASH_MAX}
     )

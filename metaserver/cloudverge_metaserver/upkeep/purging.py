@@ -34,9 +34,9 @@ _BELOW: Final = f"""
         select d.ino from below b cross join lateral (
             select ino from meta.dentries where space = $1 and parent = b.ino
             union all select ino from meta.past_dentries p where space = $1 and parent = b.ino and not exists (
-                select from meta.inodes i where i.space = $1 and i.ino = p.ino and i.nlink > 0
+                select from meta.inodes i where i.space = $1 and i.ino = p.ino and i.nlink > 0 offset 0
             ) and ($3 or p.deleted or not exists (
-                select from meta.past_inodes i where i.space = $1 and i.ino = p.ino and i.deleted
+                select from meta.past_inodes i where i.space = $1 and i.ino = p.ino and i.deleted offset 0
             ))
         ) d
     ) select ino from below limit {FILES_MAX + 1}

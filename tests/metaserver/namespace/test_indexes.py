@@ -53,11 +53,11 @@ async def test_names_are_found_by_the_right_index_after_very_many_were_deleted(
 _FILL_PAST = """
     with names as (
         insert into meta.past_dentries (space, parent, name, ino, kind, dentry, version, until, deleted)
-        select 1, $3::bigint, ('f' || n)::bytea, n, 32768, n, 1, 2, $4::boolean from generate_series($1::int, $2::int) n
+        select 1, coalesce($3::bigint, n), ('f' || n)::bytea, n, 32768, n, 1, 2, $4::boolean from generate_series($1::int, $2::int) n
     )
     insert into meta.past_inodes (space, ino, mode, uid, gid, nlink, size, atime_ns, mtime_ns, ctime_ns, btime_ns, rdev,
         parent, entries, target, version, hole_bytes, until, deleted)
-    select 1, n, case n when $3 then 16877 else 33188 end, 0, 0, 1, 0, 0, 0, 0, 0, 0, $3, 0, '', 1, 0, 2, $4
+    select 1, n, case n when $3 then 16877 else 33188 end, 0, 0, 1, 0, 0, 0, 0, 0, 0, coalesce($3, n), 0, '', 1, 0, 2, $4
     from generate_series($1, $2) n
 """
 
@@ -67,15 +67,28 @@ def rows_read(node):
     return own + sum(map(rows_read, node.get("Plans", ())))
 
 
-@pytest.fixture
-async def first_deletion(world):
-    """A deleted folder with many files, in a trash that was empty when PostgreSQL looked at it last."""
-    await world.sql(_FILL_PAST, 10_000, 40_000, 10_000, False)
-    await world.sql("vacuum analyze meta.past_dentries, meta.past_inodes")
+_FILL_FILE = """
+    with regions as (
+        insert into meta.past_extents (space, ino, region, pieces, packed, version, until, deleted)
+        select 1, coalesce($3::bigint, n), n, 0, '', 1, 2, $4::boolean from generate_series($1::int, $2::int) n
+    )
+    insert into meta.past_xattrs (space, ino, name, value, version, until, deleted)
+    select 1, coalesce($3, n), ('a' || n)::bytea, '', 1, 2, $4 from generate_series($1, $2) n
+"""
+PAST = "meta.past_dentries, meta.past_inodes, meta.past_extents, meta.past_xattrs"
+
+
+@pytest.fixture(params=[10_000, None], ids=["one folder had changed", "many folders had changed"])
+async def first_deletion(world, request):
+    """A deleted folder and a deleted file with many rows, in a trash that was empty when PostgreSQL last looked."""
+    await world.sql(_FILL_PAST, 10_000, 40_000, request.param, False)
+    await world.sql(_FILL_FILE, 10_000, 15_000, request.param, False)
+    await world.sql(f"vacuum analyze {PAST}")
     await world.sql(_FILL_PAST, 7, 1007, 7, True)
+    await world.sql(_FILL_FILE, 7, 1007, 8, True)
     yield world
-    await world.sql("truncate meta.past_dentries, meta.past_inodes")
-    await world.sql("vacuum analyze meta.past_dentries, meta.past_inodes")
+    await world.sql(f"truncate {PAST}")
+    await world.sql(f"vacuum analyze {PAST}")
 
 
 @pytest.mark.parametrize(
@@ -85,8 +98,10 @@ async def first_deletion(world):
         (versions._IN_FOLDER, (7,)),
         (past._over(listings._PAGE, "deleted"), (7, 0, 1000)),
         ("select * from meta.inodes_deleted where space = $1 and ino = $2", (7,)),
+        ("select * from meta.extents_deleted where space = $1 and ino = $2", (8,)),
+        ("select * from meta.xattrs_deleted where space = $1 and ino = $2", (8,)),
     ],
-    ids=["links", "trash", "listing", "folder"],
+    ids=["links", "trash", "listing", "folder", "extents", "attributes"],
 )
 async def test_the_trash_is_not_read_once_for_each_of_its_files(first_deletion, query, arguments):
     ((text,),) = await first_deletion.sql(f"explain (analyze, format json) {query}", 1, *arguments)
