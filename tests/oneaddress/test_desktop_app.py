@@ -1,7 +1,7 @@
 """Nextcloud's desktop app, with its window, on a laptop behind nginx.
 
-The clicks go to places in the window of version 3.7, so this runs only where that app is installed:
-``apt-get install nextcloud-desktop xdotool``.
+The clicks go to places in the window of version 3.7 after fixed pauses, so this needs a quiet machine with that app:
+``apt-get install nextcloud-desktop xdotool``, then ``./dev soak tests/oneaddress/test_desktop_app.py``.
 """
 
 import os
@@ -18,6 +18,7 @@ from tests.fixtures.oneaddress import PASSWORD, OneAddress, inside
 from tests.fixtures.sessionbus import running
 
 pytestmark = [
+    pytest.mark.soak,
     pytest.mark.skipif(
         not (shutil.which("nextcloud") and shutil.which("xdotool")), reason="needs the desktop app"
     ),

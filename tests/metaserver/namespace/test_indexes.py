@@ -53,11 +53,13 @@ async def test_names_are_found_by_the_right_index_after_very_many_were_deleted(
 _FILL_PAST = """
     with names as (
         insert into meta.past_dentries (space, parent, name, ino, kind, dentry, version, until, deleted)
-        select 1, coalesce($3::bigint, n), ('f' || n)::bytea, n, 32768, n, 1, 2, $4::boolean from generate_series($1::int, $2::int) n
+        select 1, coalesce($3::bigint, n), ('f' || n)::bytea, n, 32768, n, 1, 2, $4::boolean
+        from generate_series($1::int, $2::int) n
     )
     insert into meta.past_inodes (space, ino, mode, uid, gid, nlink, size, atime_ns, mtime_ns, ctime_ns, btime_ns, rdev,
         parent, entries, target, version, hole_bytes, until, deleted)
-    select 1, n, case n when $3 then 16877 else 33188 end, 0, 0, 1, 0, 0, 0, 0, 0, 0, coalesce($3, n), 0, '', 1, 0, 2, $4
+    select 1, n, case n when $3 then 16877 else 33188 end, 0, 0, 1, 0, 0, 0, 0, 0, 0, coalesce($3, n),
+        0, '', 1, 0, 2, $4
     from generate_series($1, $2) n
 """
 
