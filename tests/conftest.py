@@ -99,7 +99,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
     yield
     wanted = _wanted_tiers(config)
     config.hook.pytest_deselected(items=[item for item in items if tiers.tier_of(item) not in wanted])
-    items[:] = sorted((item for item in items if tiers.tier_of(item) in wanted), key=tiers.turn_of)
+    items[:] = tiers.in_turn([item for item in items if tiers.tier_of(item) in wanted])
 
 
 def pytest_collection_finish() -> None:

@@ -62,5 +62,7 @@ def tier_of(item):
     return "quick" if name.startswith(QUICK) and SERVERS.isdisjoint(item.fixturenames) else "usual"
 
 
-def turn_of(item):
-    return not _name(item.nodeid).startswith(LONGEST)
+def in_turn(items):
+    """The lasting cluster uses CPU from its start to the end of the run, so the files that need it come last."""
+    lasting = {item.path for item in items if "lasting_cluster" in item.fixturenames}
+    return sorted(items, key=lambda item: (not _name(item.nodeid).startswith(LONGEST), item.path in lasting))
