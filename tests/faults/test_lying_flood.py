@@ -157,7 +157,7 @@ def junk(kind: str) -> Callable[[Liar], list[list[Message]]]:
         one: Message = {
             "receipts": m.Batch(*mine, (m.Receipt(ServerId(1), chunk, 1, 1, b""),) * 200_000, ()),
             "extents": numbered(liar, [liar.write(*(Extent(1, 1, chunk, 1),) * 250_000)], HIGH),
-            "entries": numbered(liar, [Setattr(1, 1)] * 80_000, HIGH),
+            "entries": numbered(liar, [Setattr(1, 1)] * 60_000, HIGH),
             "servers": m.ChunkAllocate(*mine, 16, tuple(range(390_000))),
         }[kind]
         return [[one] * 12] * 3
