@@ -369,6 +369,12 @@ def test_a_restore_announces_itself_and_changes_nothing_if_its_listed_version_ha
     assert cluster.sql("select copied_back_at from meta.spaces where space = $1", space_of(mount))[0][0]
 
 
+def test_the_preview_of_an_undo_does_not_count_as_a_restore(cluster, mount):
+    (mount / "file").write_text("new")
+    assert "steps" in ask(mount, "undo", path="", device="another", since=0.0)
+    assert not cluster.sql("select copied_back_at from meta.spaces where space = $1", space_of(mount))[0][0]
+
+
 def test_undo_of_a_path_keeps_an_older_file_that_was_moved_there(mount):
     (mount / "in").mkdir()
     for name in ("older", "file", "in/left"):

@@ -120,7 +120,7 @@ class Life:
             try:
                 wrong = self._world.app.differences(self.tree)
             except httpx.HTTPStatusError as error:
-                wrong = error
+                wrong = f"{error}\n{error.response.text}"
             if not wrong:
                 return
             assert time.monotonic() < deadline, f"the sync client: {wrong}"

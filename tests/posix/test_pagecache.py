@@ -5,11 +5,13 @@ These tests depend on the kernel, so ``test_oldkernel`` runs those without a clu
 
 import errno
 import fcntl
+import itertools
 import mmap
 import os
 import subprocess
 import sys
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -232,6 +234,34 @@ def test_appends_go_on_at_the_end_after_a_truncation(path, opened):
     with mmap.mmap(fd, 0) as mapped:
         mapped[PAGE] = 1
     assert stored(path) == b"log".ljust(PAGE, b"\0") + b"\1".ljust(PAGE, b"\0")
+
+
+def test_a_log_that_is_emptied_beside_its_writer_has_all_later_lines_in_order(path, opened):
+    fd, numbers = opened(path, os.O_WRONLY | os.O_APPEND), itertools.count()
+
+    def append():
+        os.write(fd, b"%07d\n" % (number := next(numbers)))
+        return number
+
+    with ThreadPoolExecutor(1) as shell:
+        for _ in range(20):
+            emptied = shell.submit(path.write_bytes, b"")
+            while not emptied.done():
+                append()
+            emptied.result()
+            later = [append() for _ in range(10)]
+            lines = stored(path).splitlines()
+            assert len(lines) >= len(later)
+            assert lines == [b"%07d" % n for n in range(later[-1] + 1 - len(lines), later[-1] + 1)]
+
+
+def test_a_map_of_a_descriptor_that_has_emptied_its_file_changes_bytes_in_place(path, opened):
+    path.write_bytes(b"old contents")
+    fd = opened(path, os.O_RDWR | os.O_APPEND | os.O_TRUNC)
+    os.write(fd, b"hello")
+    with mmap.mmap(fd, 0) as mapped:
+        mapped[0] = ord("J")
+    assert stored(path) == b"Jello"
 
 
 def test_a_large_append_with_o_direct_keeps_its_order_and_is_seen_by_readers(path, opened):

@@ -11,10 +11,11 @@ from tests.web.tour import PENDING
 
 ADDRESS = "http://page.test/"
 SCRIPTS = ("tus.min.js", "page.js")
-FOLDER = """
+UPLOADS = '<aside id="uploads" hidden><p id="uploads-state"></p><ul></ul></aside>'
+FOLDER = f"""
 <div id="page"><div id="list" data-upload="/upload/1/wanted"></div></div>
-<aside id="uploads" hidden><p id="uploads-state"></p><ul></ul></aside>
-<script>htmx = {loaded: 0, ajax() { this.loaded++; }}</script>
+{UPLOADS}
+<script>htmx = {{loaded: 0, ajax() {{ this.loaded++; }}}}</script>
 """
 DROP = """(names) => {
   const entry = (name) => ({isFile: true, fullPath: `/${name}`, file: (resolve, reject) => {
@@ -171,4 +172,16 @@ def test_a_refresh_shows_the_changes_of_other_devices(browser):
     page, refresh = held_refresh(browser)
     answer_late(page, refresh)
     assert page.get_by_role("link").all_inner_texts() == ["open", "late"]
+    page.close()
+
+
+def test_an_upload_that_ends_during_a_refresh_is_shown(browser):
+    page, refresh = held_refresh(browser)
+    page.route(ADDRESS, lambda route: route.fulfill(body=folder_page("uploaded"), content_type="text/html"))
+    page.evaluate("document.querySelector('#list').dataset.upload = '/upload/1'")
+    page.evaluate("(html) => document.body.insertAdjacentHTML('beforeend', html)", UPLOADS)
+    page.evaluate(DROP, ["unreadable"])
+    expect(page.locator("#uploads-state")).to_contain_text("1 failed")
+    refresh.fulfill(body=folder_page("late"), content_type="text/html")
+    expect(page.get_by_role("link", name="uploaded")).to_be_visible()
     page.close()

@@ -80,6 +80,7 @@ async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -
 
     with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
         for below, inode in reversed(entries.items()):
+            await trio.lowlevel.checkpoint()  # the web server's other users share this loop
             at, folder = (*path, *below), entries[below[:-1]] if below else above
             try:
                 if inode.is_dir:

@@ -65,7 +65,7 @@ class PastRequests:
             "history": self._history,
             "restore": partial(self._holding, self._restore),
             "trash": self._trash,
-            "undo": partial(self._holding, self._undo),
+            "undo": self._undo_or_preview,
             "snapshot": self._snapshot,
             "retention": self._retention,
             "purge": self._purge,
@@ -308,6 +308,14 @@ class PastRequests:
         return at
 
     # --- undo --------------------------------------------------------------------------------------------
+
+    async def _undo_or_preview(self, request: Answer) -> Answer:
+        """A preview copies nothing, so it must not keep the servers from thinning."""
+        if request.get("go"):
+            return await self._holding(self._undo, request)
+        await self._vfs.sync()
+        await self._vfs.changes.forget_past()
+        return await self._undo(request)
 
     async def _undo(self, request: Answer) -> Answer:
         """Without ``go``, only list the steps."""

@@ -23,6 +23,9 @@ class FileSizes:
     def __init__(self) -> None:
         self._ranges: dict[int, tuple[int, int]] = {}  # inode -> the least and the greatest possible size
         self.writers: dict[int, int] = {}  # handle -> inode; these files are never forgotten
+        self.truncating: dict[
+            int, int
+        ] = {}  # the same for those with O_TRUNC whose open(2) may not have returned
 
     def shown(self, inode: Inode) -> None:
         """The kernel gets these attributes."""
@@ -39,6 +42,16 @@ class FileSizes:
         """A file was opened for writing. Returns whether anything is known about its size."""
         self.writers[fh] = ino
         return self._ranges.setdefault(ino, UNKNOWN) != UNKNOWN
+
+    def used(self, fh: int) -> None:
+        """A request has this handle, so its open(2) has returned. Call this before anything else about the request.
+
+        With O_TRUNC, the kernel sets its size to 0 after the answer to the open, without a request, and other
+        programs can write before and after that.
+        """
+        ino = self.truncating.pop(fh, None)
+        if ino is not None:
+            self.ends_before(ino, 0)
 
     def resized(self, ino: int, size: int) -> None:
         """The kernel has truncated the file to this size."""
@@ -57,7 +70,7 @@ class FileSizes:
             self.reaches(ino, (offset + length - 1) // mmap.PAGESIZE * mmap.PAGESIZE + 1)
 
     def ends_before(self, ino: int, end: int) -> None:
-        """A read was short, and the kernel may conclude that the file ends here."""
+        """The kernel may conclude that the file ends here, as after a short read."""
         known = self._ranges.get(ino)
         if known is not None and end < known[0]:
             self._ranges[ino] = end, known[1]
@@ -65,7 +78,7 @@ class FileSizes:
     def takes_as_append(self, ino: int, offset: int, length: int) -> bool:
         """Whether a write through a descriptor with O_APPEND is an append. Call ``reaches`` when it is done."""
         least, most = self._ranges.get(ino, UNKNOWN)
-        if not least <= offset <= most:
+        if offset > most or (offset < least and ino not in self.truncating.values()):
             return False
         # With O_DIRECT, the next request of a large append arrives before this one is done.
         self._ranges[ino] = least, max(most, offset + length)

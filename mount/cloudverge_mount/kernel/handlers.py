@@ -269,6 +269,7 @@ class Handlers:
         changes = changes_of(body, time.time_ns())
         inode = await self._files.setattr(request.node, changes, caller_of(request))
         if changes.size is not None:
+            self.sizes.used(changes.fh)
             self.sizes.resized(request.node, inode.size)
         return self._attributes(request, inode)
 
@@ -366,6 +367,8 @@ class Handlers:
     async def _create(self, request: Request, body: arguments.Create) -> bytes:
         caller = caller_of(request, body.umask)
         fh, inode = await self._files.create(request.node, body.name, body.mode, body.flags, caller)
+        if body.flags & os.O_TRUNC:
+            self.sizes.truncating[fh] = inode.ino
         return self._created(request, inode, fh)
 
     async def _tmpfile(self, request: Request, body: arguments.Create) -> bytes:
@@ -388,7 +391,7 @@ class Handlers:
             keep_cache = False
         flags = abi.FOPEN_KEEP_CACHE if keep_cache else 0
         if body.flags & os.O_TRUNC:
-            self.sizes.resized(request.node, 0)
+            self.sizes.truncating[opened.fh] = request.node
         if body.flags & os.O_ACCMODE == os.O_RDONLY:
             flags |= abi.FOPEN_NOFLUSH  # no written bytes that a flush could save
         else:
@@ -407,6 +410,7 @@ class Handlers:
     async def _write(self, request: Request, body: arguments.Write) -> bytes:
         """``body.flags`` are those of the descriptor now, after fcntl(2). The pages of a map come without any."""
         ino, flags = request.node, body.flags
+        self.sizes.used(body.fh)
         if (body.offset & IN_PAGE or flags & os.O_DIRECT) and len(self._ragged) < RAGGED_MAX:
             self._ragged.add(ino)
         appends = bool(flags & os.O_APPEND) and self.sizes.takes_as_append(ino, body.offset, body.size)
@@ -418,11 +422,13 @@ class Handlers:
         return replies.written(request.unique, length)
 
     async def _flush(self, request: Request, body: arguments.Flush) -> bytes:
+        self.sizes.used(body.fh)
         await self._files.flush(body.fh, body.lock_owner)
         return replies.ok(request.unique)
 
     async def _release(self, request: Request, body: arguments.Release) -> bytes:
         is_flock = body.release_flags & abi.RELEASE_FLOCK_UNLOCK
+        self.sizes.used(body.fh)
         self.sizes.writers.pop(body.fh, None)
         await self._files.release(body.fh, body.lock_owner if is_flock else 0)
         return replies.ok(request.unique)
@@ -434,6 +440,7 @@ class Handlers:
     # --- ranges ------------------------------------------------------------------------------------------
 
     async def _fallocate(self, request: Request, body: arguments.Fallocate) -> bytes:
+        self.sizes.used(body.fh)
         await self._files.fallocate(body.fh, body.mode, body.offset, body.length)
         if not body.mode & _KEEP_SIZE:
             self.sizes.reaches(request.node, body.offset + body.length)
@@ -445,6 +452,7 @@ class Handlers:
     async def _copy_file_range(self, request: Request, body: arguments.CopyFileRange) -> bytes:
         is_long = request.opcode == Opcode.COPY_FILE_RANGE_64
         length = body.length if is_long else min(body.length, COPY_MAX)
+        self.sizes.used(body.fh_out)
         copied = await self._files.copy_file_range(
             body.fh_in, body.offset_in, body.fh_out, body.offset_out, length
         )

@@ -91,7 +91,9 @@
 
   // The answer to a refresh may arrive after the user has opened another page or a menu. It must not undo that.
   let swaps = 0;
-  document.addEventListener("htmx:before:swap", () => swaps++);
+  document.addEventListener("htmx:before:swap", (event) => {
+    if (!event.detail.ctx.isOutdated) swaps++;  // refreshes come in their order
+  });
   document.addEventListener("htmx:after:request", (event) => {
     if (event.detail.ctx.isOutdated?.()) event.preventDefault();
   });

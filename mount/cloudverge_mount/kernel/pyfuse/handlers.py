@@ -199,6 +199,7 @@ class PyfuseHandlers(pyfuse3.Operations):
         request = _setattr_request(attr, fields, fh)
         changed = await self._files.setattr(inode, request, _caller(ctx))
         if request.size is not None:
+            self._sizes.used(request.fh)
             self._sizes.resized(inode, changed.size)
         return self._entry(changed)
 
@@ -239,18 +240,21 @@ class PyfuseHandlers(pyfuse3.Operations):
         fh, inode = await self._files.create(parent_inode, name, mode, flags, _caller(ctx))
         self._opened[fh] = inode.ino, flags
         self._sizes.writers[fh] = inode.ino
+        if flags & os.O_TRUNC:
+            self._sizes.truncating[fh] = inode.ino
         return FileInfo(fh=fh, keep_cache=True), self._entry(inode)
 
     async def open(self, inode: int, flags: int, ctx: RequestContext) -> FileInfo:
         opened = await self._files.open(inode, flags, _caller(ctx))
         self._opened[opened.fh], keep_cache = (inode, flags), opened.keep_cache
         if flags & os.O_TRUNC:
-            self._sizes.resized(inode, 0)
+            self._sizes.truncating[opened.fh] = inode
         if flags & os.O_ACCMODE != os.O_RDONLY and not self._sizes.opened(opened.fh, inode):
             keep_cache = False  # ``FileSizes`` must see the read of each page that a map can change
         return FileInfo(fh=opened.fh, keep_cache=keep_cache)
 
     async def read(self, fh: int, off: int, size: int) -> bytes:
+        self._sizes.used(fh)
         data = await self._reads.give(self._files.read, fh, off, size)
         ino, flags = self._opened.get(fh, (0, 0))  # a read ahead can end after the release
         if not flags & os.O_DIRECT:
@@ -261,6 +265,7 @@ class PyfuseHandlers(pyfuse3.Operations):
 
     async def write(self, fh: int, off: int, buf: bytes) -> int:
         ino, flags = self._opened[fh]
+        self._sizes.used(fh)
         appends = bool(flags & os.O_APPEND) and self._sizes.takes_as_append(ino, off, len(buf))
         length = await self._files.write(fh, off, buf, appends)
         if flags & (os.O_DIRECT | os.O_DSYNC):
@@ -270,10 +275,12 @@ class PyfuseHandlers(pyfuse3.Operations):
         return length
 
     async def flush(self, fh: int) -> None:
+        self._sizes.used(fh)
         await self._files.flush(fh)
 
     async def release(self, fh: int) -> None:
         self._opened.pop(fh, None)
+        self._sizes.used(fh)
         self._sizes.writers.pop(fh, None)
         await self._files.release(fh)
 
