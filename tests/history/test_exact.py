@@ -370,8 +370,9 @@ def test_a_restore_announces_itself_and_changes_nothing_if_its_listed_version_ha
 
 
 def test_the_preview_of_an_undo_does_not_count_as_a_restore(cluster, mount):
+    since = now(mount)
     (mount / "file").write_text("new")
-    assert "steps" in ask(mount, "undo", path="", device="another", since=0.0)
+    assert "steps" in ask(mount, "undo", path="", device="", since=since)
     assert not cluster.sql("select copied_back_at from meta.spaces where space = $1", space_of(mount))[0][0]
 
 
