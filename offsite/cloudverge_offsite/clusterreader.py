@@ -69,7 +69,8 @@ class ClusterReader:
             try:
                 data = await self._from(place, need, window)
             except (Unavailable, Denied):  # Denied: the signing key has just changed
-                self._away[place.server] = away[0] if away else now_s, time.monotonic()
+                failed_s = time.monotonic()  # the read may have taken longer than all patience
+                self._away[place.server] = away[0] if away else failed_s, failed_s
             except CloudVergeError as error:
                 self._away.pop(place.server, None)
                 faults.add(error.code)

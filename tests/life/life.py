@@ -168,7 +168,7 @@ class Life:
         laptop = self._world.laptop
         laptop.cv("pin", laptop.root)
         self.work()
-        laptop.settle()
+        self.idle([15])  # a mount that holds no lease on a change learns of it with its next renewal
         wait_until(
             lambda: laptop.mount.status()["pinned"]["is_complete"], SETTLED_WITHIN_S, "the pin is complete"
         )

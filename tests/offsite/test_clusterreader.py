@@ -1,0 +1,43 @@
+"""How a backup reads from storage servers that fail, without a cluster."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from cloudverge_offsite import clusterreader
+from cloudverge_offsite.clusterreader import READ_WITHIN_S, ClusterReader
+from cloudverge_protocol.checksum import piece_crcs
+from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_protocol.messages import Digest, Place, ReadReply
+
+DATA = b"the only copy"
+NEED = SimpleNamespace(space=1, chunk=2, identity=SimpleNamespace(digest=Digest(1, len(DATA), ())))
+
+
+class StallingServer:
+    """Its first reads take all their time, and fail."""
+
+    def __init__(self, stalls):
+        self.stalls, self.now_s, self.asked = stalls, 0.0, 0
+
+    async def read(self, place, request, within_s):
+        self.asked += 1
+        if self.asked <= self.stalls:
+            self.now_s += READ_WITHIN_S
+            raise Unavailable(Code.TIMEOUT, "no answer in time")
+        return ReadReply(0, tuple(piece_crcs(memoryview(DATA), 0))), memoryview(DATA)
+
+
+@pytest.mark.parametrize(("stalls", "found"), [(1, DATA), (100, b"")], ids=["once", "for good"])
+def test_a_server_that_does_not_answer_in_time_is_asked_once_more(monkeypatch, stalls, found):
+    server = StallingServer(stalls)
+    monkeypatch.setattr(clusterreader, "time", SimpleNamespace(monotonic=lambda: server.now_s, time=float))
+    monkeypatch.setattr(clusterreader, "AGAIN_S", 0)
+
+    async def locate(space, chunk):
+        return [Place(1, "127.0.0.1", 1)]
+
+    reader = ClusterReader(server, SimpleNamespace(read_one=lambda *_: ""), locate)
+    _, data = asyncio.run(reader.read(NEED, [(0, len(DATA))]))
+    assert (data, server.asked) == (found, 2)
