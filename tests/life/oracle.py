@@ -90,6 +90,20 @@ def check_between(found, trees, what):
             assert is_whole, f"{what} has {found.get(path)} in {path}, which was always {trees[0][path]}"
 
 
+def _unlinked_by_both(base, offline, online):
+    """Contents with several names, each of which one of the two devices has removed or replaced."""
+
+    def names(tree, data):
+        return {path for path in files(tree) if tree[path].data == data}
+
+    found = set()
+    for data in contents(base):
+        here, there = names(offline, data), names(online, data)
+        if here | there <= names(base, data) and not here & there:
+            found.add(data)
+    return found
+
+
 def check_reconciled(base, offline, online, result, *, has_moves):
     """Two devices have made ``offline`` and ``online`` of ``base``, and have met again."""
     base, offline, online, result = map(without_folder_times, (base, offline, online, result))
@@ -101,7 +115,7 @@ def check_reconciled(base, offline, online, result, *, has_moves):
         )
         return
     old, here, there, now = map(contents, (base, offline, online, result))
-    lost = (((here | there) - old) | (here & there)) - now
+    lost = (((here | there) - old) | (here & there)) - now - _unlinked_by_both(base, offline, online)
     assert not lost, f"lost: {[data[:14] for data in lost]}"
     assert now <= here | there, f"contents that no device had: {[data[:14] for data in now - here - there]}"
     temporary = [
