@@ -45,7 +45,7 @@ class Cleaner:
                 await self._workers.run(self._replicas.publish, table)
                 self._store.disk.mark(chunk, Part.TABLE, verified_at_s)  # only some blocks were read now
                 self._store.became_sealed(SealedChunk(table))
-            self._store.capacity.freed(await self._workers.run(self._free, chunk, merged))
+            self._store.capacity.freed(await self._workers.run(self._free, chunk, merged, held.length))
 
     def _table(self, held: SealedChunk, unused: Sequence[Range], merged: Crcs) -> Table:
         before, crcs = held.view(), held.table.crcs[:]
@@ -61,11 +61,14 @@ class Cleaner:
             return crc32c(bytes(span.size))
         return crc32c(without_unused(after, span, self._store.read_checked(chunk, before, span)))
 
-    def _free(self, chunk: ChunkId, unused: Crcs) -> int:
-        disk = self._store.disk
+    def _free(self, chunk: ChunkId, unused: Crcs, length: int) -> int:
+        """Only the last page is freed beyond its range. In a restored chunk, a range can end where a file begins."""
+        disk, last = self._store.disk, length + -length % PAGE_BYTES
         try:
             before = disk.used(chunk, Part.DATA)
-            disk.free(chunk, Part.DATA, [(start, end + -end % PAGE_BYTES) for start, end in _pairs(unused)])
+            disk.free(
+                chunk, Part.DATA, [(start, last if end == length else end) for start, end in _pairs(unused)]
+            )
             return before - disk.used(chunk, Part.DATA)
         except OSError as error:
             raise fault_of(error, chunk) from None

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from contextlib import closing
 
 import pytest
 
@@ -9,8 +10,11 @@ from cloudverge_chunkserver.cleaning import Cleaner
 from cloudverge_chunkserver.disk import Part
 from cloudverge_chunkserver.groupcommit import Commits, Workers
 from cloudverge_chunkserver.memdisk import MemDisk
+from cloudverge_chunkserver.posixdisk import PosixDisk
 from cloudverge_chunkserver.replicas import Replicas
 from cloudverge_chunkserver.sidecar import merged_ranges
+from cloudverge_offsite.chunkfiles import write_replicas
+from cloudverge_offsite.ranges import without
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.ids import BLOCK_BYTES, PAGE_BYTES
 from cloudverge_protocol.messages import FrameType, ReplicaClean, ReplicaFetch, ReplicaVerify
@@ -70,6 +74,18 @@ async def test_cleaning_frees_disk_space_and_keeps_all_other_bytes(cluster):
     assert (await (await cluster.client(1)).read(5, 0, 4 << 20))[1] == blanked(
         DATA, (*UNUSED, (3 * PAGE_BYTES, BLOCK_BYTES))
     )
+
+
+async def test_cleaning_a_restored_chunk_keeps_the_files_that_share_a_page_with_unused_bytes(cluster):
+    await sealed_on(cluster, 1)
+    header, gaps = cluster.servers[1].store.find(5).header, ((100, 5000), (BLOCK_BYTES + 7, BLOCK_BYTES + 9))
+    kept = [(start, DATA[start:end]) for start, end in without([(0, len(DATA))], gaps)]
+    await cluster.stop(1)
+    with closing(PosixDisk(cluster.folder / "chunkserver-1")) as disk:
+        write_replicas([disk], header, len(DATA), iter(kept))
+    await cluster.start(1)
+    await clean(cluster, 1, UNUSED[1:])
+    assert (await (await cluster.client(1)).read(5, 0, 4 << 20))[1] == blanked(DATA, (*gaps, *UNUSED[1:]))
 
 
 async def test_each_reply_names_the_unused_ranges_in_it(cluster):

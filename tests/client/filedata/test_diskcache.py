@@ -279,3 +279,30 @@ async def test_bytes_that_were_removed_from_their_chunk_are_not_cached_as_zeroes
                     mount.content._cache.clear()
                 with pytest.raises(ChunkFault, match="removed"):
                     await mount.names.read(1)
+
+
+@pytest.mark.parametrize("gone", [2, 3], ids=["across two pages", "at the beginning of the second page"])
+async def test_in_a_restored_chunk_only_the_removed_file_of_a_page_cannot_be_read(
+    open_mount, tmp_path, monkeypatch, gone
+):
+    """A restore writes only the bytes that files use, so unused ranges begin and end anywhere."""
+    monkeypatch.setattr(reader, "MOVED_PAUSE_S", 0.0)
+    files = {ino: os.urandom(size) for ino, size in enumerate((4000, 200, 100, 500), 1)}
+    async with open_mount() as writer:
+        for ino, data in files.items():
+            await writer.names.write(ino, 0, data)
+            await writer.content.upload(ino)
+        (first,), (old,) = writer.names.extents[2], writer.names.extents[gone]
+        start, end = first.chunk_offset, old.chunk_offset + old.length
+        for server in writer.cluster.chunkservers.values():
+            server.unused = {old.chunk: ((start, end),)}
+            if old.chunk in server.chunks:
+                server.chunks[old.chunk][start:end] = bytes(end - start)
+        kept = Budgets(disk_cache_bytes=4 * SEGMENT_BYTES)
+        async with open_mount(kept, tmp_path / "2", cluster=writer.cluster, names=writer.names) as mount:
+            for ino in (1, 4, 1):
+                assert await mount.names.read(ino) == files[ino]
+                await until(lambda: mount.content._disk.has(old.chunk, old.chunk_offset))
+                mount.content._cache.clear()
+            with pytest.raises(ChunkFault, match="removed"):
+                await mount.names.read(gone)

@@ -37,7 +37,7 @@ class Block(NamedTuple):
     position: int
     length: int
     crc: int
-    unused: int = 0  # a bit for each page that no file used any more
+    unused: int = 0  # a bit for each page with bytes that no file used any more
     low: int = 0  # the offset of a part in its block
 
     @property
@@ -77,7 +77,7 @@ def unused_pages(ranges: Iterable[tuple[int, int]], start: int, length: int) -> 
     """The field ``unused`` of a record with [start, start + length), if no file uses these ranges of the chunk."""
     masks = [0] * -(-length // BLOCK_BYTES)
     for first, end in ranges:
-        for at in range(max(first, start), min(end, start + length), PAGE_BYTES):
+        for at in range(max(first - first % PAGE_BYTES, start), min(end, start + length), PAGE_BYTES):
             block, offset = divmod(at - start, BLOCK_BYTES)
             masks[block] |= 1 << offset // PAGE_BYTES
     return tuple(masks) if any(masks) else ()

@@ -158,9 +158,7 @@ class Reader:
                 run = await self._fetched(extent, at, stop, pattern)
             taken = min(stop, run.end)
             if run.cleaned is not None and not run.cleaned.has_all(at, taken):
-                raise ChunkFault(
-                    Code.MOVED, f"chunk {chunk} has an old version of the file, which was removed"
-                )
+                run = await self._asked_again(chunk, at, taken := min(taken, at + FETCH_BYTES))
             views.append(run.data[at - run.start : taken - run.start])
             at = taken
         return views
@@ -194,6 +192,14 @@ class Reader:
             cached = self._cache.get(chunk, at)
             if cached is not None:
                 return cached
+
+    async def _asked_again(self, chunk: ChunkId, start: int, end: int) -> Run:
+        """Bytes that count as unused here. The disk cache knows only whole pages, and a restore brings bytes back."""
+        run = await self._sources.read(chunk, start - start % BLOCK_BYTES, end, end, "read")
+        if run.cleaned is not None and not run.cleaned.has_all(start, end):
+            raise ChunkFault(Code.MOVED, f"chunk {chunk} has an old version of the file, which was removed")
+        self._cache.put(run)
+        return run
 
     def _doubt(self, chunk: ChunkId) -> None:
         if len(self._doubted) >= DOUBTED_MAX:
