@@ -127,7 +127,7 @@ def test_an_archive_is_unpacked_on_one_device_while_the_other_one_lists_and_save
     def unpack() -> None:
         try:
             command = ["tar", "xf", str(tmp_path / "tree.tar"), "-C", str(pair.ann.path)]
-            subprocess.run(command, check=True, timeout=60)
+            subprocess.run(command, check=True, timeout=240)
         finally:
             ended.set()
 

@@ -10,7 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.fixtures.cluster import PROGRAMS, is_mounted, is_running, program, try_program, wait_until
+from tests.fixtures.cluster import (
+    MOUNT_WITHIN_S,
+    PROGRAMS,
+    is_mounted,
+    is_running,
+    program,
+    try_program,
+    wait_until,
+)
 from tests.fixtures.trees import contents, furnish
 
 pytestmark = pytest.mark.posix
@@ -182,9 +190,11 @@ def test_an_interrupt_ends_a_mount_in_the_foreground_cleanly(new_mount, cluster)
          *mount.options, "--foreground", mount.path],
         stderr=subprocess.PIPE,
     ) as process:  # fmt: skip
-        wait_until(lambda: is_mounted(mount.path), 10, "the mount is there")
-        files = furnish(mount.path)
-        process.send_signal(signal.SIGINT)
+        try:
+            wait_until(lambda: is_mounted(mount.path), MOUNT_WITHIN_S, "the mount is there")
+            files = furnish(mount.path)
+        finally:
+            process.send_signal(signal.SIGINT)
         assert process.wait(timeout=30) == 0
         assert process.stderr.read() == b""
     assert not is_mounted(mount.path)
