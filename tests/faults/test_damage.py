@@ -125,6 +125,10 @@ def _damage(how: str, path: Path, offset: int) -> None:
         path.unlink()
 
 
+def _has_its_copies(stored: Stored, spot: Spot) -> bool:
+    return len([*stored.cluster.home.glob(f"chunkserver-*/chunks/*/{spot.paths[0].name}")]) >= len(spot.paths)
+
+
 def _slow(how: str) -> object:
     return pytest.param(how, marks=pytest.mark.slow)
 
@@ -152,7 +156,10 @@ def test_a_replica_damaged_while_its_server_was_down_is_passed_over_and_told(sto
     stored.cluster.up()
     stored.mount_cold()
     stored.read_while_others_are_slow("large", spot)
-    stored.assert_damage_is_told(spot.servers[0])
+    if how == "deleted" and not stored.mount.status()["degraded"]:  # the servers have noticed it first
+        wait_until(lambda: _has_its_copies(stored, spot), SEALED_WITHIN_S + 60, "the replica is repaired")
+    else:
+        stored.assert_damage_is_told(spot.servers[0])
     stored.assert_all_is_right()
 
 

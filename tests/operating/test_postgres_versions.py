@@ -86,7 +86,9 @@ def test_a_restore_through_psql_that_fails_leaves_nothing(postgres, tmp_path, fa
     newer, dump = Binaries(NEWER, (18, 0)), tmp_path / DUMP
     with postgres.database() as first, postgres.database() as second:
         asyncio.run(sql(first, "create table public.a as select 1 as n"))
-        asyncio.run(sql(first, "create table public.b as select md5(n::text) from generate_series(1, 50000) n"))
+        asyncio.run(
+            sql(first, "create table public.b as select md5(n::text) from generate_series(1, 50000) n")
+        )
         make.run_client(newer, "pg_dump", ("--format=custom",), first, dump, yields=False)
         if fault == "the dump ends early":
             os.truncate(dump, dump.stat().st_size // 2)
