@@ -151,6 +151,18 @@ async def test_a_file_that_another_device_replaced_is_never_read_as_zeroes(open_
             assert await mount.names.read(INO) == data
 
 
+async def test_a_long_read_takes_each_block_from_a_replica_on_which_it_is_good(open_mount):
+    async with open_mount() as mount:
+        data = os.urandom(4 * BLOCK_BYTES)
+        await stored(mount, data)
+        (extent,) = mount.names.extents[INO]
+        holders = [each for each in mount.cluster.chunkservers.values() if each.chunks]
+        for number, server in enumerate(holders):
+            server.bad_bytes = {(extent.chunk, extent.chunk_offset + number * BLOCK_BYTES)}
+        mount.content._cache.clear()
+        assert await mount.names.read(INO) == data
+
+
 async def test_a_stopped_replica_is_skipped(open_mount):
     async with open_mount() as mount:
         data = os.urandom(100_000)

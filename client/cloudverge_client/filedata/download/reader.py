@@ -172,6 +172,8 @@ class Reader:
             under_way = self._fetches.get(key_of(chunk, at))
             if under_way is None:
                 is_doubted = chunk in self._doubted
+                if is_doubted:  # each replica may have other good blocks
+                    stop = min(stop, at - at % BLOCK_BYTES + BLOCK_BYTES)
                 most = self._sources.speed.of_miss(FETCH_BYTES)
                 start, end = _miss_range(extent, at, stop, "needed" if is_doubted else pattern, most)
                 start, end = self._start_alike(chunk, start, at), self._end_alike(chunk, at, end)
