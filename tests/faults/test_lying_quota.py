@@ -239,3 +239,19 @@ def test_what_a_guest_writes_counts_for_the_one_who_gave(cluster):
         assert everything(liar) <= 2 * CHUNK_BYTES
     finally:
         liar.close()
+
+
+@pytest.mark.parametrize("whose", ["space_bytes", "owner_bytes"])
+@pytest.mark.parametrize(("before", "after"), [(10, 30), (30, 10)], ids=["raised", "lowered"])
+def test_a_ticket_from_before_a_change_does_not_bring_the_old_quota_back(
+    cluster, make_liar, whose, before, after
+):
+    liar = make_liar()
+    limit(cluster, liar, **{whose: before * MINE_BYTES})
+    older = liar.person.identity()
+    assert isinstance(liar.meta.hello(older), m.HelloReply)
+    liar.must(FrameType.SESSION_RENEW, m.SessionRef(*liar.mine))
+    limit(cluster, liar, **{whose: after * MINE_BYTES})
+    assert isinstance(liar.meta.hello(older), m.HelloReply)
+    assert liar.must(FrameType.SESSION_RENEW, m.SessionRef(*liar.mine)).quota_bytes == after * MINE_BYTES
+    assert liar.must(FrameType.BATCH, clones(liar, 50)).used_bytes == after * MINE_BYTES

@@ -1,7 +1,6 @@
 """Rights and limits: sessions, leases, quotas, sub-trees, tickets, keys, revocations.
 
 Reading order: ``leases``, ``opensession`` and ``sessions``; ``admission`` (may this session change the space now?);
-``quotas``, ``freespace`` and ``growth``; ``subtree``, ``subtreenumbers`` and ``guestpast`` (sessions that are confined
-to one folder); ``keys``,
-``ownkeys``, ``tickets``; ``authserver``, ``revocations``.
+``quotas``, ``newestquotas``, ``freespace`` and ``growth``; ``subtree``, ``subtreenumbers`` and ``guestpast`` (sessions
+that are confined to one folder); ``keys``, ``ownkeys``, ``tickets``; ``authserver``, ``revocations``.
 """

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.growth import within_disk
+from cloudverge_metaserver.access.newestquotas import NewestQuotas
 from cloudverge_metaserver.access.sessions import Sessions
 from cloudverge_metaserver.chunks.allocate import Chunks
 from cloudverge_metaserver.commit.batch import commit_batch, is_small
@@ -77,6 +78,7 @@ class FrameRoutes:
         self._meter = meter or RequestMeter()
         self._database, self._sessions, self._leasing, self._check = database, sessions, leasing, check
         self._kept = KeptSpaces()
+        self._quotas = NewestQuotas()
         self._turns = Turns(AT_ONCE)
         self._saves = Turns(SAVES_AT_ONCE)
         self._own_turns = {
@@ -125,6 +127,7 @@ class FrameRoutes:
         if handler is None and kind is not FrameType.BATCH:
             raise ProtocolFault(Code.BAD_REQUEST, f"a metaserver does not answer {kind.name}")
         self._check(identity)
+        identity = self._quotas.applied_to(identity)
         message = within_disk(self._disk, message)
         if handler is None:
             assert isinstance(message, Batch)
