@@ -6,6 +6,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -80,6 +81,32 @@ def test_lines_appended_on_two_devices_are_all_there_and_whole(pair):
     wanted = sorted(f"{who} {number} {'x' * 100}" for who in "abcd" for number in range(lines))
     for mount in pair:
         assert sorted((mount / "log").read_text().splitlines()) == wanted
+
+
+def test_readers_follow_a_log_to_which_two_devices_append(mixed_pair):
+    logs = [mount / "log" for mount in mixed_pair]
+    logs[0].write_bytes(b"start\n")
+    lines = {
+        log: [b"%d %d\n" % (who, n) * (1 + n % 5 * 30) for n in range(80)] for who, log in enumerate(logs)
+    }
+    size = len(b"start\n") + sum(len(line) for each in lines.values() for line in each)
+    seen = {log: bytearray() for log in logs}
+
+    def append(log: Path) -> None:
+        with log.open("ab", buffering=0) as file:
+            for line in lines[log]:
+                file.write(line)
+                time.sleep(0.005)  # lets the other device take its turn
+
+    def follow(log: Path) -> None:
+        ends_at = time.monotonic() + 100
+        with log.open("rb", buffering=0) as file:
+            while len(seen[log]) < size and time.monotonic() < ends_at:
+                seen[log] += file.read(8192)
+                time.sleep(0.001)
+
+    at_once(*(partial(task, log) for task in (append, follow) for log in logs))
+    assert list(seen.values()) == [logs[0].read_bytes()] * 2
 
 
 def test_folders_moved_into_each_other_from_two_devices_stay_a_tree(pair):

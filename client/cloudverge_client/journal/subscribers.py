@@ -33,6 +33,10 @@ class Subscriber:
         """Copies of these rows are wrong now. Call ``done`` once, when they are gone; that may be later."""
         done()
 
+    def misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None:
+        """An append was meant for this offset, and has got another. Call ``done`` once, when its write may return."""
+        done()
+
     def succeeded(self, folders: Mapping[int, int]) -> None:
         """Reconciling has given these folders new inodes."""
 
@@ -75,6 +79,14 @@ class Subscribers:
 
     def outdated(self, inodes: list[int], names: Names, done: Callable[[], None] = lambda: None) -> None:
         """``done`` is called when all subscribers are done."""
+        self._tell_all(lambda each, one_done: each.outdated(inodes, names, one_done), done)
+
+    def misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None:
+        self._tell_all(lambda each, one_done: each.misplaced(ino, offset, one_done), done)
+
+    def _tell_all(
+        self, tell: Callable[[Subscriber, Callable[[], None]], None], done: Callable[[], None]
+    ) -> None:
         left = len(self._all) + 1
 
         def one_done() -> None:
@@ -84,7 +96,7 @@ class Subscribers:
                 done()
 
         for each in self._all:
-            each.outdated(inodes, names, one_done)
+            tell(each, one_done)
         one_done()
 
     def succeeded(self, folders: Mapping[int, int]) -> None:

@@ -1,6 +1,5 @@
 """Open files: create, tmpfile, open, read, write, flush, release, fsync."""
 
-import mmap
 import os
 import stat
 from collections.abc import Callable, Sequence
@@ -28,7 +27,7 @@ from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
 
 SETID: Final = stat.S_ISUID | stat.S_ISGID
 CREATE_TRIES: Final = 10
-DROP_WAIT_S: Final = 0.02
+DROP_WAIT_S: Final = 5.0
 
 
 class _Forked(Exception):
@@ -43,7 +42,6 @@ class Files:
         self._names = names
         self._locking = locking
         self._defragment = defragment
-        self._uncached: set[int] = set()  # open files of which the kernel has no pages
 
     async def create(
         self, parent: int, name: bytes, mode: int, flags: int, ctx: Caller, tries: int = CREATE_TRIES
@@ -123,7 +121,6 @@ class Files:
         await self._locking.unlock_released(fh)
         ino = InodeId(self.core.handles.close_file(fh))
         if ino:
-            self._uncached.discard(ino)
             self.core.appends.closed(ino)
             reap(self.core, ino)
             if not self.core.content.is_spilled(ino):  # written through a memory map after the last close(2)
@@ -170,7 +167,6 @@ class Files:
         ino = InodeId(core.handles.file(fh).ino)
         if ino >= VIRTUAL_START:
             return (core.loader.virtual.texts.get(ino, b"")[offset : offset + size],)
-        self._uncached.discard(ino)
         pending = core.pendings.get(ino)
         if pending is not None:
             end = pending.size
@@ -194,12 +190,10 @@ class Files:
         handle = self.core.handles.file(fh)
         if handle.write_text is not None:
             return handle.write_text(offset, data)
-        if len(data) >= mmap.PAGESIZE:  # the kernel keeps each page that a write fills
-            self._uncached.discard(handle.ino)
         if not (handle.append if appends is None else appends):
             await self._write(handle, offset, data, appends=False)
         elif await self._append(handle, offset, data) != offset:
-            await self._drop_misplaced(handle.ino)
+            await self._drop_misplaced(handle.ino, offset)
         return len(data)
 
     async def _append(self, handle: FileHandle, offset: int, data: bytes) -> int:
@@ -217,17 +211,15 @@ class Files:
             turn.release()
         return at
 
-    async def _drop_misplaced(self, ino: int) -> None:
+    async def _drop_misplaced(self, ino: int, offset: int) -> None:
         """Another device has moved the end, so the kernel has put an append into the wrong place of its pages.
 
-        Readers must not find it there when the write has returned. But the wait for that is short: if the kernel has
-        not cached the last page of the write, it keeps it locked until the answer, and the drop stops at this page.
+        Readers get there only after the answer to the write, because the kernel's size of the file grows then.
         """
         self.core.handles.bypass(ino)
-        if ino not in self._uncached and self.core.handles.has_reader(ino):
-            self._uncached.add(ino)
+        if self.core.handles.has_reader(ino):
             dropped = trio.Event()
-            self.core.subscribers.outdated([ino], [], dropped.set)
+            self.core.subscribers.misplaced(ino, offset, dropped.set)
             with trio.move_on_after(DROP_WAIT_S):
                 await dropped.wait()
 

@@ -104,6 +104,10 @@ class TranslatedCaches(Subscriber):
         """See ``Subscriber``."""
         self.drop(inodes, names, done)
 
+    def misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None:
+        """See ``Subscriber``. Only folders have successors."""
+        self._kernel.drop_misplaced(ino, offset, done)
+
     def drop(self, inodes: list[int], names: Names, done: Callable[[], None] = lambda: None) -> None:
         """See ``KernelCache``."""
         known = [(self._successors.known(folder), name) for folder, name in names]

@@ -117,6 +117,10 @@ class DirectMount(KernelMount):
         """See ``KernelMount``."""
         os.write(self._fd, notifications.inval_inode(ino))
 
+    def invalidate_from(self, ino: int, offset: int) -> None:
+        """See ``KernelMount``."""
+        os.write(self._fd, notifications.inval_inode(ino, offset))
+
     def _invalidate_attributes(self, ino: int) -> None:
         with contextlib.suppress(FileNotFoundError):
             os.write(self._fd, notifications.inval_attributes(ino))

@@ -20,8 +20,10 @@ locks these only while it copies them.
 
 import errno
 import stat
+import threading
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import structlog
@@ -33,6 +35,7 @@ SHORT_S: Final = 0.05
 SPARE_S: Final = 0.05  # the kernel's clock is coarse
 LISTING_S: Final = 0.01  # a listing that was given earlier than this has reached the kernel's caches
 AGAIN_S: Final = 1.0  # if it has not, it is forgotten after this time
+LOOK_EVERY_S: Final = 0.001
 WAITING_MAX: Final = 10_000  # batches
 ROOT: Final = 1
 _SETID_OR_KIND: Final = stat.S_IFREG | stat.S_ISUID | stat.S_ISGID
@@ -57,6 +60,14 @@ def absence_s(parent: int, cache_s: float) -> float:
     return 0.0 if parent == ROOT else cache_s
 
 
+def waits_in_kernel(thread: int) -> bool:
+    """Whether this thread sleeps uninterruptibly, as for a locked page. Without /proc, that must be assumed."""
+    try:
+        return Path(f"/proc/self/task/{thread}/stat").read_bytes().rpartition(b") ")[2].startswith(b"D")
+    except OSError:
+        return True
+
+
 class KernelCache:
     """``run`` sends the queued notifications. Call ``end`` before the mount is detached."""
 
@@ -66,6 +77,9 @@ class KernelCache:
             WAITING_MAX
         )
         self._names_todo, self._names = trio.open_memory_channel[Names](WAITING_MAX)
+        self._appends_todo, self._appends = trio.open_memory_channel[tuple[int, int, Callable[[], None]]](
+            WAITING_MAX
+        )
         self._is_due_again = trio.Event()
         self._is_brief = False
         self._ended = False
@@ -145,10 +159,23 @@ class KernelCache:
                 "the kernel may show outdated files for a while", inodes=len(inodes), names=len(names)
             )
 
+    def drop_misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None:
+        """Drop the pages into which the kernel has copied an append that it has not got an answer for.
+
+        If the last of these pages was not cached, it stays locked until the answer, and readers never get its bytes.
+        So ``done`` is called when the pages are gone, or when the drop waits for a lock. A time limit cannot tell
+        that from a busy machine.
+        """
+        try:
+            self._appends_todo.send_nowait((ino, offset, done))
+        except trio.WouldBlock:
+            self.drop([ino], [], done)
+
     async def run(self) -> None:
         """Send the queued notifications. Runs until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._run_names)
+            nursery.start_soon(self._run_appends)
             nursery.start_soon(self._renew_again)
             async for inodes, done in self._files:
                 try:
@@ -159,6 +186,31 @@ class KernelCache:
     async def _run_names(self) -> None:
         async for names in self._names:
             await trio.to_thread.run_sync(self._send_names, names, abandon_on_cancel=True)
+
+    async def _run_appends(self) -> None:
+        async for ino, offset, done in self._appends:
+            try:
+                await self._drop_until_locked(ino, offset)
+            finally:
+                done()
+
+    async def _drop_until_locked(self, ino: int, offset: int) -> None:
+        thread = 0
+
+        def send() -> None:
+            nonlocal thread
+            thread = threading.get_native_id()
+            self._try(partial(self._kernel.invalidate_from, ino, offset))
+
+        async def watch(waiting: trio.CancelScope) -> None:
+            while not (thread and waits_in_kernel(thread)):  # noqa: ASYNC110
+                await trio.sleep(LOOK_EVERY_S)
+            waiting.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch, nursery.cancel_scope)
+            await trio.to_thread.run_sync(send, abandon_on_cancel=True)
+            nursery.cancel_scope.cancel()
 
     async def _renew_again(self) -> None:
         while True:

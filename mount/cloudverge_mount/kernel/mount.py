@@ -137,6 +137,10 @@ class KernelMount(ABC):
     def invalidate_inode(self, ino: int) -> None:
         """Make the kernel forget attributes and pages of a file. May block. Raises OSError."""
 
+    def invalidate_from(self, ino: int, offset: int) -> None:
+        """The same, but the pages before this offset may stay."""
+        self.invalidate_inode(ino)
+
     @abstractmethod
     def invalidate_entry(self, parent: int, name: bytes) -> None:
         """Make the kernel forget a name. May block. Raises OSError."""

@@ -119,3 +119,31 @@ async def test_an_older_kernel_keeps_names_for_a_moment_only_while_others_use_th
     assert trio.current_time() >= began + SHORT_S + SPARE_S
     cache.lengthen()
     assert kernel.lasting.of(FOLDER, FILE_ROW) == LONG_S
+
+
+@pytest.mark.parametrize("is_locked", [False, True])
+async def test_a_misplaced_append_waits_for_a_slow_drop_but_not_for_its_own_locked_page(
+    monkeypatch, is_locked
+):
+    kernel, looks = Kernel(has_epochs=True), []
+
+    def invalidate_from(ino, offset):
+        kernel.is_done.wait(30)
+        kernel.told.append((ino, offset))
+
+    def waits_in_kernel(thread):
+        looks.append(thread)
+        if len(looks) == 100:
+            kernel.is_done.set()
+        return is_locked
+
+    kernel.invalidate_from = invalidate_from
+    monkeypatch.setattr(kernelcache, "waits_in_kernel", waits_in_kernel)
+    cache, done = KernelCache(kernel), trio.Event()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(cache.run)
+        cache.drop_misplaced(FILE, 5000, done.set)
+        await done.wait()
+        assert kernel.told == ([] if is_locked else [(FILE, 5000)])
+        kernel.is_done.set()
+        nursery.cancel_scope.cancel()

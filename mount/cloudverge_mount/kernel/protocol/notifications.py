@@ -18,9 +18,9 @@ def inc_epoch() -> bytes:
     return layouts.OUT_HEADER.pack(layouts.OUT_HEADER.size, int(Notify.INC_EPOCH), 0)
 
 
-def inval_inode(ino: int) -> bytes:
-    """Forget the attributes and all pages of an inode."""
-    return layouts.INVAL_INODE.pack(layouts.INVAL_INODE.size, _INVAL_INODE, 0, ino, 0, 0)
+def inval_inode(ino: int, offset: int = 0) -> bytes:
+    """Forget the attributes of an inode, and its pages from this offset on."""
+    return layouts.INVAL_INODE.pack(layouts.INVAL_INODE.size, _INVAL_INODE, 0, ino, offset, 0)
 
 
 def inval_attributes(ino: int) -> bytes:
