@@ -37,7 +37,7 @@ class Cleaner:
             held = self._store.find(chunk)
             if not isinstance(held, SealedChunk):
                 raise Refused(Code.STALE, f"chunk {chunk} is not sealed here")
-            _check(unused, held.length)
+            unused = _whole(unused, held.length)
             merged = merged_ranges([*_pairs(held.table.unused), *unused])
             if merged != held.table.unused:
                 table = await self._workers.run(self._table, held, unused, merged)
@@ -62,7 +62,7 @@ class Cleaner:
         return crc32c(without_unused(after, span, self._store.read_checked(chunk, before, span)))
 
     def _free(self, chunk: ChunkId, unused: Crcs, length: int) -> int:
-        """Only the last page is freed beyond its range. In a restored chunk, a range can end where a file begins."""
+        """Only the last page is freed beyond its range. Any other page can belong to a file."""
         disk, last = self._store.disk, length + -length % PAGE_BYTES
         try:
             before = disk.used(chunk, Part.DATA)
@@ -87,8 +87,13 @@ def _covers(unused: Crcs, span: Span) -> bool:
     return at % 2 == 1 and unused[at] >= span.start + span.size
 
 
-def _check(unused: Sequence[Range], length: int) -> None:
+def _whole(unused: Sequence[Range], length: int) -> list[Range]:
+    """The last range can end within a page: after a restore, a replica can be longer than the database says."""
+    pages = []
     for start, end in unused:
-        is_whole = start % PAGE_BYTES == 0 and (end % PAGE_BYTES == 0 or end == length)
+        is_whole = start % PAGE_BYTES == 0 and (end % PAGE_BYTES == 0 or end in (length, unused[-1][1]))
         if not 0 <= start < end <= length or not is_whole:
             raise ProtocolFault(Code.BAD_REQUEST, f"range {start} to {end} of a chunk with {length} bytes")
+        if (stop := end if end == length else end - end % PAGE_BYTES) > start:
+            pages.append((start, stop))
+    return pages

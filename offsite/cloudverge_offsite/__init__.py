@@ -2,7 +2,7 @@
 
 Reading order:
 
-1. Pure: ``ranges``, ``formats`` (what a target contains), ``keeping`` (which backups stay), ``comparing``
+1. Pure: ``formats`` (what a target contains), ``keeping`` (which backups stay), ``comparing``
 2. The target: ``targets`` (a folder or S3), ``vault`` (encryption), ``config``, ``catalog``, ``progress``
 3. A dump without PostgreSQL running: ``tables``, ``identities``, ``needs`` (the bytes that it refers to),
    ``namespace``
@@ -13,3 +13,7 @@ Reading order:
 6. Rights after a restore: ``rights``, ``revocations`` and ``waysin`` (pure), ``witnesses``, ``reapplying``
 7. ``flags``, ``commands`` (``cv offsite``), ``recoverycommands`` (``cv restore-backup``, ``cv export``)
 """
+
+from cloudverge_protocol.moved import keep_released_names
+
+keep_released_names()

@@ -9,6 +9,7 @@ import asyncio
 import shutil
 import tarfile
 import time
+from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
@@ -34,7 +35,6 @@ from cloudverge_offsite.namespace import files_with
 from cloudverge_offsite.needs import Need, Needs
 from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.pruning import Pruning
-from cloudverge_offsite.ranges import Range, common, portions, size_of, whole_pages
 from cloudverge_offsite.record import HOLD_S, Record, opened
 from cloudverge_offsite.tables import Dump
 from cloudverge_offsite.targets import Limited, open_target
@@ -42,6 +42,7 @@ from cloudverge_offsite.vault import Damaged, Vault
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Refused, file_error
 from cloudverge_protocol.ids import PROTOCOL_VERSION, ChunkId, SpaceId
 from cloudverge_protocol.messages import Hello, Place
+from cloudverge_protocol.ranges import Range, common, portions, size_of, whole_pages
 from cloudverge_wire.listen import client_tls
 
 AT_ONCE: Final = 3  # objects on their way
@@ -258,7 +259,8 @@ class Backup:
         for need in needs:
             _, lacking = cover(need.ranges, usable_pieces(self._catalog, need), only_dense=True)
             # Pieces begin with a page, so that the loss of one leaves whole pages.
-            for ranges in portions(common(whole_pages(lacking), need.ranges), self._object_bytes):
+            pages = whole_pages(_if_used(lacking, need))
+            for ranges in portions(common(pages, need.ranges), self._object_bytes):
                 yield need, ranges
 
     @asynccontextmanager
@@ -321,7 +323,7 @@ class Backup:
         for need in needs:
             pieces, lacking = cover(need.ranges, usable_pieces(self._catalog, need))
             self._content_bytes += size_of(need.ranges)
-            if lacking:
+            if lacking := common(lacking, need.used):
                 self._lacking[need.chunk] = lacking
             yield from pieces
 
@@ -381,3 +383,11 @@ def back_up(folder: Folder, settings: Settings, config: Config, *, yields: bool)
 
     with Progress() as progress:
         return asyncio.run(run(progress))
+
+
+def _if_used(ranges: list[Range], need: Need) -> list[Range]:
+    """Those of the ranges in which a file has bytes."""
+    used = common(ranges, need.used)
+    return [
+        each for each in ranges if (at := bisect_left(used, (each[0],))) < len(used) and used[at][0] < each[1]
+    ]

@@ -14,11 +14,11 @@ from cloudverge_chunkserver.sidecar import SidecarDamaged
 from cloudverge_offsite.comparing import Image, proves
 from cloudverge_offsite.contents import Parts, Source
 from cloudverge_offsite.identities import Identify
-from cloudverge_offsite.ranges import Range, Ranges, merged, windows, without
 from cloudverge_protocol.digests import differ
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId
 from cloudverge_protocol.messages import Digest
+from cloudverge_protocol.ranges import Range, Ranges, merged, windows, without
 
 READ_BYTES = 4 * 1024 * 1024
 

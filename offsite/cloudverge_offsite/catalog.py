@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from cloudverge_offsite.formats import Piece, Stored
-from cloudverge_offsite.ranges import Range
+from cloudverge_protocol.ranges import Range
 
 SAMPLE: Final = 30  # one of so many objects is read in each run
 _AT_ONCE: Final = 1000

@@ -28,12 +28,12 @@ from cloudverge_embedded.atomicfile import read_optional, sync_path, write_atomi
 from cloudverge_offsite.comparing import digest_like
 from cloudverge_offsite.contents import Parts
 from cloudverge_offsite.identities import Identify
-from cloudverge_offsite.ranges import Range, Ranges, merged, windows, without
 from cloudverge_protocol.checksum import piece_crcs
 from cloudverge_protocol.digests import differ
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId
 from cloudverge_protocol.messages import Digest
+from cloudverge_protocol.ranges import Range, Ranges, merged, windows, without
 
 READ_BYTES: Final = 1024 * 1024
 REPLACED: Final = "replaced"  # in a data folder: replicas with other contents, in data folders of their own

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass, field
 from typing import Final
 
 from msgspec.structs import replace
@@ -12,19 +13,28 @@ from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.publiclinks.filereader import verified
 from cloudverge_offsite.comparing import reply_differs
 from cloudverge_offsite.needs import Need
-from cloudverge_offsite.ranges import Range, Ranges, merged, windows
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, ServerId, SpaceId
 from cloudverge_protocol.messages import Place, Read
+from cloudverge_protocol.ranges import Range, Ranges, merged, windows, without
 
 READ_BYTES: Final = 1024 * 1024
 READ_WITHIN_S: Final = 30.0
 PATIENCE_S: Final = 20.0  # a chunkserver that was only restarted is back by then
 AGAIN_S: Final = 1.0
-LEFT_OUT_S: Final = 60.0  # a server that is away delays one read in this time
-_OF_A_BLOCK: Final = (Code.DAMAGED, Code.BAD_CHECKSUM, Code.MOVED)
+LEFT_OUT_S: Final = 60.0  # then a server that is away can delay a read again
+_OF_A_BLOCK: Final = (Code.DAMAGED, Code.BAD_CHECKSUM)
 
 Locate = Callable[[SpaceId, ChunkId], Awaitable[Collection[Place]]]
+
+
+@dataclass
+class _Search:
+    """One read: where the chunk is, and what was found so far."""
+
+    need: Need
+    places: Collection[Place]
+    parts: dict[Range, memoryview] = field(default_factory=dict)
 
 
 class ClusterReader:
@@ -32,60 +42,68 @@ class ClusterReader:
 
     def __init__(self, links: Links, desk: TicketDesk, locate: Locate) -> None:
         self._links, self._desk, self._locate = links, desk, locate
-        self._away: dict[ServerId, tuple[float, float]] = {}  # its first and its last failure
+        self._failing: set[ServerId] = set()  # asked last
+        self._left_out: dict[ServerId, float] = {}  # until when
 
     async def read(self, need: Need, ranges: Ranges) -> tuple[list[Range], bytes]:
         """The part of these ranges that some replica has, and its bytes."""
-        places, found = await self._locate(need.space, need.chunk), list[Range]()
-        parts, todo = list[memoryview](), [*windows(ranges, READ_BYTES)]
+        search = _Search(need, await self._locate(need.space, need.chunk))
+        todo = [*windows(ranges, READ_BYTES)]
         while todo:
-            window = todo.pop(0)
-            data, faults = await self._from_any(need, window, places)
-            while data is None:
-                before, places = places, await self._locate(need.space, need.chunk)
-                if {*places} == {*before}:
-                    if not any(map(self._may_return, places)):
-                        break
-                    await asyncio.sleep(AGAIN_S)
-                data, faults = await self._from_any(need, window, places)
-            if data is not None:
-                found += window
-                parts += data
-            elif faults.intersection(_OF_A_BLOCK) and len(blocks := [*windows(window, BLOCK_BYTES)]) > 1:
+            lacking, faults = await self._patiently(search, todo.pop(0))
+            if faults.intersection(_OF_A_BLOCK) and len(blocks := [*windows(lacking, BLOCK_BYTES)]) > 1:
                 todo[:0] = blocks  # each replica may have other good blocks
-        return merged(found), b"".join(parts)
+        parts = sorted(search.parts.items())
+        return merged(each for each, _ in parts), b"".join(data for _, data in parts)
 
-    def _may_return(self, place: Place) -> bool:
-        return place.server in self._away and time.monotonic() < self._away[place.server][0] + PATIENCE_S
+    async def _patiently(self, search: _Search, window: Ranges) -> tuple[Ranges, set[Code]]:
+        """Returns the bytes that no replica gave, and the reasons of those that answered."""
+        failed_s: dict[ServerId, float] = {}  # the first failure of each server that is worth another try
+        while True:
+            window, faults = await self._from_each(search, window, failed_s)
+            if not window:
+                return window, faults
+            before, search.places = search.places, await self._locate(search.need.space, search.need.chunk)
+            if {*search.places} == {*before}:
+                if not any(place.server in failed_s for place in before):
+                    return window, faults
+                await asyncio.sleep(AGAIN_S)
 
-    async def _from_any(
-        self, need: Need, window: Ranges, places: Collection[Place]
-    ) -> tuple[list[memoryview] | None, set[Code]]:
+    async def _from_each(
+        self, search: _Search, window: Ranges, failed_s: dict[ServerId, float]
+    ) -> tuple[Ranges, set[Code]]:
         faults = set[Code]()
-        for place in sorted(places, key=lambda place: place.server in self._away):
-            now_s, away = time.monotonic(), self._away.get(place.server)
-            if away and not self._may_return(place) and now_s < away[1] + LEFT_OUT_S:
+        for place in sorted(search.places, key=lambda place: place.server in self._failing):
+            server, first_s = place.server, failed_s.pop(place.server, None)
+            if not window or time.monotonic() < self._left_out.get(server, 0.0):
                 continue
             try:
-                data = await self._from(place, need, window)
+                parts = await self._from(place, search.need, window)
             except (Unavailable, Denied):  # Denied: the signing key has just changed
-                failed_s = time.monotonic()  # the read may have taken longer than all patience
-                self._away[place.server] = away[0] if away else failed_s, failed_s
+                self._failing.add(server)
+                now_s = time.monotonic()  # one read can take longer than all patience
+                if first_s is None or now_s < first_s + PATIENCE_S:
+                    failed_s[server] = now_s if first_s is None else first_s
+                else:
+                    self._left_out[server] = now_s + LEFT_OUT_S
+                continue
             except CloudVergeError as error:
-                self._away.pop(place.server, None)
                 faults.add(error.code)
             else:
-                self._away.pop(place.server, None)
-                return data, faults
-        return None, faults
+                search.parts |= parts
+                window = without(window, [*parts])
+            self._failing.discard(server)
+        return window, faults
 
-    async def _from(self, place: Place, need: Need, window: Ranges) -> list[memoryview]:
+    async def _from(self, place: Place, need: Need, window: Ranges) -> dict[Range, memoryview]:
+        """The bytes of the window, without those that were cleaned on this server or that a restore has lacked."""
         first, length = window[0][0], window[-1][1] - window[0][0]
         ticket = self._desk.read_one(need.space, need.chunk, (place.server,), time.time())
         reply, body = await self._links.read(place, Read(ticket, need.chunk, first, length), READ_WITHIN_S)
-        data = verified(replace(reply, unused=()), body, first, length)  # the gaps may have been cleaned
+        data = verified(replace(reply, unused=()), body, first, length)
         if reply_differs(need.identity.digest, reply, len(body)):
             raise ChunkFault(Code.CONFLICT, "this copy has other contents")
-        if not all(reply.has_all(start, end) for start, end in window):
-            raise ChunkFault(Code.MOVED, "these bytes were cleaned")
-        return [data[start - first : end - first] for start, end in window]
+        return {
+            (start, end): data[start - first : end - first]
+            for start, end in without(window, merged(reply.unused))
+        }

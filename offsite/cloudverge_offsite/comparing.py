@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterable
 from cloudverge_chunkserver.blockchecks import Span
 from cloudverge_chunkserver.chunks import View
 from cloudverge_chunkserver.digesting import Digesting
-from cloudverge_offsite.ranges import Ranges, common, merged, without
 from cloudverge_protocol import digests
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.ids import BLOCK_BYTES, SpaceId
 from cloudverge_protocol.messages import Digest, ReadReply
+from cloudverge_protocol.ranges import Ranges, common, merged, without
 
 
 def digest_like(expected: Digest, space: SpaceId, view: View, read: Callable[[Span], Buffer]) -> Digest:

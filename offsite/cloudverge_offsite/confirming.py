@@ -12,8 +12,8 @@ from cloudverge_offsite.clusterreader import ClusterReader
 from cloudverge_offsite.comparing import Image, parts_of
 from cloudverge_offsite.formats import Piece
 from cloudverge_offsite.needs import Need
-from cloudverge_offsite.ranges import common, size_of, without
 from cloudverge_offsite.vault import Damaged, Vault
+from cloudverge_protocol.ranges import common, size_of, without
 
 
 def usable_pieces(catalog: Catalog, need: Need) -> list[Piece]:

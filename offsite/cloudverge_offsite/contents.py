@@ -12,8 +12,8 @@ from cloudverge_offsite.catalog import Catalog
 from cloudverge_offsite.comparing import parts_of
 from cloudverge_offsite.formats import Head, Piece, cover
 from cloudverge_offsite.identities import Identify
-from cloudverge_offsite.ranges import Ranges, without
 from cloudverge_offsite.vault import Damaged, Vault
+from cloudverge_protocol.ranges import Ranges, without
 
 THREADS: Final = 3  # each has an object in memory, in up to three forms
 

@@ -16,12 +16,12 @@ from typing import Final, NamedTuple
 from cloudverge_offsite.contents import Source, in_threads
 from cloudverge_offsite.namespace import Namespace, Node, Space, spaces_in
 from cloudverge_offsite.progress import Progress
-from cloudverge_offsite.ranges import common, merged, without
 from cloudverge_offsite.tables import Dump
 from cloudverge_offsite.trees import TreeWriter, staged
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ID_MAX, ROOT_INODE
 from cloudverge_protocol.inodes import Extent
+from cloudverge_protocol.ranges import common, merged, without
 
 STAGING: Final = ".incomplete"
 

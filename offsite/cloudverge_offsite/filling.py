@@ -33,10 +33,10 @@ from cloudverge_offsite.comparing import Image, proves
 from cloudverge_offsite.contents import Parts, Source, in_threads
 from cloudverge_offsite.needs import Need, Needs
 from cloudverge_offsite.progress import Progress
-from cloudverge_offsite.ranges import Range, common, size_of, without
 from cloudverge_protocol.digests import differ
 from cloudverge_protocol.errors import Code, NoRoom
 from cloudverge_protocol.ids import CHUNK_BYTES
+from cloudverge_protocol.ranges import Range, common, size_of, without
 from cloudverge_wire.clusterid import raised
 from cloudverge_wire.handover import OF_CHUNKSERVER, take_back
 
@@ -260,7 +260,7 @@ class Filling:
         )
         header = Header(need.chunk, need.space, epoch, CHUNK_BYTES)
         written = write_replicas([self._stores[at].disk for at in todo], header, length, parts)
-        return need, stores, without(need.ranges, written)
+        return need, stores, without(need.used, written)
 
     async def write_rows(self, dsn: str) -> None:
         """Make the restored database agree with the disks, in one transaction."""

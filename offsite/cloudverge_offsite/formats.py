@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cloudverge_offsite.ranges import Range, Ranges, common, merged, size_of, without
+from cloudverge_protocol.ranges import Range, Ranges, common, merged, size_of, without
 
 FORMAT: Final = 1
 OBJECT_BYTES: Final = 8 * 1024 * 1024  # of one object before encryption; a few are in memory at a time

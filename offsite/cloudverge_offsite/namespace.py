@@ -9,10 +9,10 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 from cloudverge_metaserver.database.rows import unpack_extents
-from cloudverge_offsite.ranges import Ranges, common
 from cloudverge_offsite.tables import NULL, Dump, bytes_in, scratch_database, text_in
 from cloudverge_protocol.ids import ID_MAX, NAME_MAX, ROOT_INODE
 from cloudverge_protocol.inodes import Extent
+from cloudverge_protocol.ranges import Ranges, common
 
 NAMED_MAX: Final = 1000
 DEPTH_MAX: Final = 4096

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 from cloudverge_metaserver.chunks.durability import ChunkState
 from cloudverge_metaserver.database.rows import unpack_extents
 from cloudverge_offsite.identities import Identities, Identity
-from cloudverge_offsite.ranges import Range, merged, whole_pages
 from cloudverge_offsite.tables import NULL, Dump, bytes_in, scratch_database
 from cloudverge_protocol.ids import ChunkId, Epoch, SpaceId
+from cloudverge_protocol.ranges import Range, merged, whole_pages
 
 _SCHEMA: Final = """
     create table chunks (chunk integer primary key, space integer, epoch integer, length integer, copies integer);
@@ -27,7 +27,10 @@ _ALL: Final = """
 
 
 class Need(NamedTuple):
-    """The used bytes of a chunk. ``epoch`` and ``length`` are those that it has once it is sealed."""
+    """The used bytes of a chunk. ``epoch`` and ``length`` are those that it has once it is sealed.
+
+    ``ranges``: the pages around ``used``. After a partial restore, no server may have the rest of such a page.
+    """
 
     chunk: ChunkId
     space: SpaceId
@@ -36,6 +39,7 @@ class Need(NamedTuple):
     copies: int
     ranges: list[Range]
     identity: Identity
+    used: list[Range]
 
 
 class Needs:
@@ -62,8 +66,8 @@ class Needs:
 
     def __iter__(self) -> Iterator[Need]:
         for chunk, rows in groupby(self._database.execute(_ALL), lambda row: row[:5]):
-            ranges = whole_pages(merged(row[5:] for row in rows))
-            yield Need._make((*chunk, ranges, self.identities.get(chunk[0])))
+            used = merged(row[5:] for row in rows)
+            yield Need._make((*chunk, whole_pages(used), self.identities.get(chunk[0]), used))
 
     def close(self) -> None:
         """Free its disk space."""

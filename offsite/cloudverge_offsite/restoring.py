@@ -24,9 +24,9 @@ from cloudverge_offsite.contents import Source
 from cloudverge_offsite.filling import Filling
 from cloudverge_offsite.needs import Needs
 from cloudverge_offsite.progress import Progress
-from cloudverge_offsite.ranges import Range
 from cloudverge_offsite.record import Record
 from cloudverge_offsite.tables import Dump
+from cloudverge_protocol.ranges import Range
 
 
 class Restore:

@@ -5,9 +5,10 @@ Pure: no I/O, no clock, no event loop, no randomness. Time and bytes are passed 
 package may import this one; it imports no other.
 
 Reading order: ``ids``, ``errors``; ``inodes``, ``moments``, ``operations``; ``workset``, ``rules``, ``memoryset``;
-``packedextents``, ``extents``; ``keys``, ``touched``, ``tracking``; ``lockrules``; ``bufferpool``, ``frames``,
-``messages``, ``codec``; ``checksum``, ``digests``, ``receipts``, ``databasekey``, ``refusals``, ``jsontext``,
-``clocks``, ``typed``, ``retention``, ``attributelimit``, ``fulldisk``, ``bucketfile``, ``metaservercode``.
+``packedextents``, ``extents``, ``ranges``; ``keys``, ``touched``, ``tracking``; ``lockrules``; ``bufferpool``,
+``frames``, ``messages``, ``codec``; ``checksum``, ``digests``, ``receipts``, ``databasekey``, ``refusals``,
+``jsontext``, ``clocks``, ``typed``, ``retention``, ``attributelimit``, ``fulldisk``, ``bucketfile``,
+``metaservercode``.
 
 ``moved`` keeps the released names of modules that have moved.
 """

@@ -49,6 +49,7 @@ MOVED: Final = {
     "cloudverge_mount.servers.spaceuse": "cloudverge_client.servers.session",
     "cloudverge_metaserver.publiclinks.httpranges": "cloudverge_wire.httpranges",
     "cloudverge_metaserver.publiclinks.cookie": "cloudverge_wire.linkcookie",
+    "cloudverge_offsite.ranges": "cloudverge_protocol.ranges",
     "cloudverge_wire.sending": "cloudverge_wire.peer",
     **_modules("cloudverge_web", "cloudverge_client.api", "files treeversions upload"),
 }

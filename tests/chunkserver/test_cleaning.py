@@ -14,10 +14,10 @@ from cloudverge_chunkserver.posixdisk import PosixDisk
 from cloudverge_chunkserver.replicas import Replicas
 from cloudverge_chunkserver.sidecar import merged_ranges
 from cloudverge_offsite.chunkfiles import write_replicas
-from cloudverge_offsite.ranges import without
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.ids import BLOCK_BYTES, PAGE_BYTES
 from cloudverge_protocol.messages import FrameType, ReplicaClean, ReplicaFetch, ReplicaVerify
+from cloudverge_protocol.ranges import without
 from tests.fixtures.powerloss import loses_power
 
 pytestmark = pytest.mark.anyio
@@ -88,6 +88,14 @@ async def test_cleaning_a_restored_chunk_keeps_the_files_that_share_a_page_with_
     assert (await (await cluster.client(1)).read(5, 0, 4 << 20))[1] == blanked(DATA, (*gaps, *UNUSED[1:]))
 
 
+async def test_a_replica_that_is_longer_than_the_database_says_keeps_the_page_at_that_end(cluster):
+    await sealed_on(cluster, 1)
+    await clean(cluster, 1, ((PAGE_BYTES, 3 * PAGE_BYTES + 5),))
+    assert (await (await cluster.client(1)).read(5, 0, 4 << 20))[1] == blanked(
+        DATA, ((PAGE_BYTES, 3 * PAGE_BYTES),)
+    )
+
+
 async def test_each_reply_names_the_unused_ranges_in_it(cluster):
     await sealed_on(cluster, 1)
     await clean(cluster, 1)
@@ -122,7 +130,7 @@ async def test_damage_in_a_block_that_files_use_is_reported_and_not_hidden(clust
     "unused",
     [
         ((1, PAGE_BYTES),),
-        ((0, 100),),
+        ((0, 100), (PAGE_BYTES, 2 * PAGE_BYTES)),
         ((PAGE_BYTES, PAGE_BYTES),),
         ((0, 21 * BLOCK_BYTES),),
         ((-PAGE_BYTES, 0),),

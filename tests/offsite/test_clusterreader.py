@@ -41,3 +41,39 @@ def test_a_server_that_does_not_answer_in_time_is_asked_once_more(monkeypatch, s
     reader = ClusterReader(server, SimpleNamespace(read_one=lambda *_: ""), locate)
     _, data = asyncio.run(reader.read(NEED, [(0, len(DATA))]))
     assert (data, server.asked) == (found, 2)
+
+
+def read_from(monkeypatch, answer, servers):
+    """What a backup gets from these servers. ``answer(server, count)``: unused ranges, or None for a timeout."""
+    clock, asked = SimpleNamespace(now_s=0.0), []
+    monkeypatch.setattr(clusterreader, "time", SimpleNamespace(monotonic=lambda: clock.now_s, time=float))
+    monkeypatch.setattr(clusterreader, "AGAIN_S", 0)
+
+    async def read(place, request, within_s):
+        asked.append(place.server)
+        unused = answer(place.server, asked.count(place.server))
+        if unused is None:
+            clock.now_s += READ_WITHIN_S
+            raise Unavailable(Code.TIMEOUT, "no answer in time")
+        body = memoryview(
+            bytes(0 if any(a <= at < b for a, b in unused) else each for at, each in enumerate(DATA))
+        )
+        return ReadReply(0, tuple(piece_crcs(body, 0)), unused), body
+
+    async def locate(space, chunk):
+        return [Place(server, "127.0.0.1", server) for server in servers]
+
+    reader = ClusterReader(SimpleNamespace(read=read), SimpleNamespace(read_one=lambda *_: ""), locate)
+    return asyncio.run(reader.read(NEED, [(0, len(DATA))]))
+
+
+def test_the_wait_for_a_frozen_server_does_not_use_up_the_second_try_of_another(monkeypatch):
+    assert (
+        read_from(monkeypatch, lambda server, count: () if server == 1 and count > 1 else None, [1, 2])[1]
+        == DATA
+    )
+
+
+def test_each_replica_gives_the_bytes_that_it_has(monkeypatch):
+    found = read_from(monkeypatch, lambda server, _: {1: ((0, 4),), 2: ((3, 8),)}[server], [1, 2])
+    assert found == ([(0, 3), (4, len(DATA))], b"theonly copy")

@@ -87,6 +87,31 @@ def test_a_restore_names_a_former_disk_and_takes_it_only_on_request(make_cluster
         subprocess.run(["umount", "-l", disk], check=True)
 
 
+def test_backups_are_complete_again_once_the_file_that_a_restore_has_lacked_is_deleted(make_cluster):
+    cluster = make_cluster(2, 2)
+    cluster.up()
+    mount, site = cluster.mount(), Site(cluster)
+    site.set()
+    program("cv", "retention", "none", "--path", mount.path)
+    for name, size in (("before", 5000), ("lost", 30_000), ("after", 5000)):
+        save(mount / name, os.urandom(size))
+        site.run()
+    tree = {name: (mount / name).read_bytes() for name in ("before", "after")}
+    site.objects()[1].unlink()
+    mount.umount()
+    burn(cluster)
+    assert "lost" in site.restore().stderr
+    mount = cluster.mount(user=mount.user)
+    (mount / "lost").unlink()
+    mount.sync()
+    site.target = cluster.new_path("target")
+    site.set()
+    site.run()
+    to, done = site.try_export("--space", mount.user)
+    assert done.returncode == 0, done.stderr
+    assert {path.name: path.read_bytes() for path in (to / mount.user).iterdir()} == tree
+
+
 def test_a_restore_checks_the_room_first_and_names_the_files_that_the_backup_lacks(make_cluster):
     site, mount, _ = backed_up(make_cluster)
     cluster = site.cluster

@@ -9,12 +9,13 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from cloudverge_embedded.accesskeys import read_credentials
-from cloudverge_offsite import keeping, ranges, targets
+from cloudverge_offsite import keeping, targets
 from cloudverge_offsite.config import read_key
 from cloudverge_offsite.filling import choose
 from cloudverge_offsite.flags import chosen_head
 from cloudverge_offsite.formats import Head, Piece, cover, head_name
 from cloudverge_offsite.vault import Damaged, RecoveryKey, Vault
+from cloudverge_protocol import ranges
 from cloudverge_protocol.errors import Refused
 
 DAY_S, PAGE = 24 * 3600, 4096

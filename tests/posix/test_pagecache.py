@@ -264,6 +264,30 @@ def test_a_map_of_a_descriptor_that_has_emptied_its_file_changes_bytes_in_place(
     assert stored(path) == b"Jello"
 
 
+@pytest.mark.parametrize("is_closed", [False, True], ids=["open", "closed"])
+def test_a_map_changes_bytes_in_place_after_its_program_has_emptied_the_file(path, opened, is_closed):
+    path.write_bytes(b"old contents")
+    with path.open("wb") as emptied:
+        fd = opened(path, os.O_RDWR | os.O_APPEND)
+        os.write(fd, b"h" * PAGE)
+        with mmap.mmap(fd, 0) as mapped:
+            assert mapped[0] == ord("h")
+            if is_closed:
+                emptied.close()
+            mapped[0] = ord("J")
+            mapped.flush()
+    assert stored(path) == b"J".ljust(PAGE, b"h")
+
+
+def test_a_descriptor_that_has_emptied_its_file_can_stop_appending(path, opened):
+    path.write_bytes(b"longer old contents")
+    fd = opened(path, os.O_WRONLY | os.O_APPEND | os.O_TRUNC)
+    os.write(fd, b"hello")
+    fcntl.fcntl(fd, fcntl.F_SETFL, 0)
+    os.pwrite(fd, b"far", 7)
+    assert stored(path) == b"hello\0\0far"
+
+
 def test_a_large_append_with_o_direct_keeps_its_order_and_is_seen_by_readers(path, opened):
     fd, data = opened(path, os.O_WRONLY | os.O_APPEND), os.urandom(4 << 20)
     os.write(fd, bytes(PAGE))

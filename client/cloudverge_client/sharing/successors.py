@@ -98,6 +98,7 @@ class TranslatedCaches(Subscriber):
     def __init__(self, kernel: KernelCaches, successors: Successors) -> None:
         self._kernel, self._successors = kernel, successors
         self.shorten, self.lengthen = kernel.shorten, kernel.lengthen
+        self.drop_misplaced = kernel.drop_misplaced
         self._foreign: Collection[int] | None = None
 
     def outdated(self, inodes: list[int], names: Names, done: Callable[[], None]) -> None:
@@ -106,7 +107,7 @@ class TranslatedCaches(Subscriber):
 
     def misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None:
         """See ``Subscriber``. Only folders have successors."""
-        self._kernel.drop_misplaced(ino, offset, done)
+        self.drop_misplaced(ino, offset, done)
 
     def drop(self, inodes: list[int], names: Names, done: Callable[[], None] = lambda: None) -> None:
         """See ``KernelCache``."""

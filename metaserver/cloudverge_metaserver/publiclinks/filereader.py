@@ -11,6 +11,7 @@ import time
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 import structlog
@@ -69,6 +70,12 @@ def _split(length: int, extent: Extent | None) -> list[Piece]:
         Piece(min(PIECE_BYTES, length - at), chunk, first + at if chunk else 0)
         for at in range(0, length, PIECE_BYTES)
     ]
+
+
+def _by_blocks(piece: Piece) -> list[Piece]:
+    first, end = piece.chunk_offset, piece.chunk_offset + piece.length
+    edges = [first, *range(first - first % BLOCK_BYTES + BLOCK_BYTES, end, BLOCK_BYTES), end]
+    return [Piece(stop - start, piece.chunk, start) for start, stop in pairwise(edges)]
 
 
 def _follows(last: Piece, piece: Piece) -> bool:
@@ -175,7 +182,10 @@ class Contents:
         except CloudVergeError:  # its replicas may have moved, or the signing key may have changed
             reading.tickets.clear()
             reading.places.update(await self._locate(reading.space, {piece.chunk}))
+        try:
             return await self._fetch_from(reading, piece)
+        except Unavailable:  # each replica may have other good blocks
+            return b"".join([await self._fetch_from(reading, each) for each in _by_blocks(piece)])
 
     async def _fetch_from(self, reading: _Reading, piece: Piece) -> memoryview:
         for place in reading.places.get(piece.chunk, ()):

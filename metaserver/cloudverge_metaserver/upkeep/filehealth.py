@@ -15,6 +15,7 @@ import time
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
+from functools import reduce
 from typing import Final, Literal, NamedTuple
 
 import asyncpg
@@ -51,6 +52,7 @@ from cloudverge_protocol.messages import (
     ReplicaVerified,
     ReplicaVerify,
 )
+from cloudverge_protocol.ranges import Ranges, common
 
 ASKED_AT_ONCE: Final = 1000
 VERIFY_WITHIN_S: Final = 60.0
@@ -207,12 +209,17 @@ class FileHealth:
         return affected
 
     async def _cleaned(self, number: ChunkId, chunk: Chunk) -> Sequence[tuple[int, int]]:
-        """The ranges that were cleaned, unless a good copy still has everything."""
+        """The ranges that were cleaned on all good copies."""
         good = [copy for copy in chunk.copies if copy.is_good]
         if not good or not all(copy.state and copy.state.is_cleaned for copy in good):
             return ()
-        (state,) = await self._states(good[0].place, [number], set())
-        return state.unused if state else ()
+        unused: list[Ranges] = [
+            state.unused
+            for copy in good
+            for state in await self._states(copy.place, [number], set())
+            if state
+        ]
+        return reduce(common, unused) if unused else ()
 
     async def _examine(self, identity: Identity, found: PathOut) -> HealthOut:
         space, above = SpaceId(identity.space), "/".join(step.name for step in found.chain[1:])

@@ -9,12 +9,20 @@ other device has changed. In doubt, a write counts as an append, which overwrite
 """
 
 import mmap
-from typing import Final
+from typing import Final, NamedTuple
 
 from cloudverge_protocol.inodes import Inode
 
 FILES_MAX: Final = 50_000  # besides those that are open for writing
 UNKNOWN: Final = (0, 1 << 63)
+
+
+class _Emptying(NamedTuple):
+    """An open with O_TRUNC that may not have returned. ``most``: the greatest size that the kernel may have had."""
+
+    ino: int
+    thread: int
+    most: int
 
 
 class FileSizes:
@@ -23,9 +31,7 @@ class FileSizes:
     def __init__(self) -> None:
         self._ranges: dict[int, tuple[int, int]] = {}  # inode -> the least and the greatest possible size
         self.writers: dict[int, int] = {}  # handle -> inode; these files are never forgotten
-        self.truncating: dict[
-            int, int
-        ] = {}  # the same for those with O_TRUNC whose open(2) may not have returned
+        self._emptying: dict[int, _Emptying] = {}  # by handle
 
     def shown(self, inode: Inode) -> None:
         """The kernel gets these attributes."""
@@ -43,15 +49,25 @@ class FileSizes:
         self.writers[fh] = ino
         return self._ranges.setdefault(ino, UNKNOWN) != UNKNOWN
 
-    def used(self, fh: int) -> None:
-        """A request has this handle, so its open(2) has returned. Call this before anything else about the request.
+    def emptying(self, fh: int, ino: int, thread: int) -> None:
+        """This thread's open with O_TRUNC is answered now.
 
-        With O_TRUNC, the kernel sets its size to 0 after the answer to the open, without a request, and other
-        programs can write before and after that.
+        The kernel sets its size to 0 before open(2) returns, without a request. Other programs can write before and
+        after that, so the old size and 0 both stay possible until the call is known to have returned.
         """
-        ino = self.truncating.pop(fh, None)
-        if ino is not None:
-            self.ends_before(ino, 0)
+        self._emptying[fh] = _Emptying(ino, thread, self._ranges.get(ino, UNKNOWN)[1])
+        self._ranges[ino] = 0, 0
+
+    def used(self, fh: int) -> None:
+        """A request has this handle, so its open(2) has returned. Call this before anything else about the request."""
+        emptying = self._emptying.pop(fh, None)
+        if emptying is not None:
+            self.ends_before(emptying.ino, 0)
+
+    def heard_from(self, thread: int) -> None:
+        """This thread opens a file, so its earlier open(2) has returned. 0: a thread of another namespace."""
+        for fh in [fh for fh, each in self._emptying.items() if thread and each.thread == thread]:
+            self.used(fh)
 
     def resized(self, ino: int, size: int) -> None:
         """The kernel has truncated the file to this size."""
@@ -78,7 +94,9 @@ class FileSizes:
     def takes_as_append(self, ino: int, offset: int, length: int) -> bool:
         """Whether a write through a descriptor with O_APPEND is an append. Call ``reaches`` when it is done."""
         least, most = self._ranges.get(ino, UNKNOWN)
-        if offset > most or (offset < least and ino not in self.truncating.values()):
+        if not least <= offset <= most and not any(
+            each.ino == ino and offset <= max(most, each.most) for each in self._emptying.values()
+        ):
             return False
         # With O_DIRECT, the next request of a large append arrives before this one is done.
         self._ranges[ino] = least, max(most, offset + length)

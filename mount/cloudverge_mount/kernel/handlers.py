@@ -367,8 +367,9 @@ class Handlers:
     async def _create(self, request: Request, body: arguments.Create) -> bytes:
         caller = caller_of(request, body.umask)
         fh, inode = await self._files.create(request.node, body.name, body.mode, body.flags, caller)
+        self.sizes.heard_from(request.pid)
         if body.flags & os.O_TRUNC:
-            self.sizes.truncating[fh] = inode.ino
+            self.sizes.emptying(fh, inode.ino, request.pid)
         return self._created(request, inode, fh)
 
     async def _tmpfile(self, request: Request, body: arguments.Create) -> bytes:
@@ -390,8 +391,9 @@ class Handlers:
             self._ragged.remove(request.node)
             keep_cache = False
         flags = abi.FOPEN_KEEP_CACHE if keep_cache else 0
+        self.sizes.heard_from(request.pid)
         if body.flags & os.O_TRUNC:
-            self.sizes.truncating[opened.fh] = request.node
+            self.sizes.emptying(opened.fh, request.node, request.pid)
         if body.flags & os.O_ACCMODE == os.O_RDONLY:
             flags |= abi.FOPEN_NOFLUSH  # no written bytes that a flush could save
         else:

@@ -163,12 +163,15 @@ class FakeChunkserver(FrameServer):
         end += -end % BLOCK_BYTES
         body = bytes(self.chunks[message.chunk][start:end])
         reply = m.ReadReply(start, tuple(piece_crcs(body, start)), self.unused.get(message.chunk, ()))
-        if message.chunk in self.damaged:
+        return reply, self._spoiled(message.chunk, start, body)
+
+    def _spoiled(self, number, start, body):
+        if number in self.damaged:
             body = bytes([body[0] ^ 1]) + body[1:]
         for chunk, offset in self.bad_bytes:
-            if chunk == message.chunk and start <= offset < start + len(body):
+            if chunk == number and start <= offset < start + len(body):
                 body = body[: offset - start] + bytes([body[offset - start] ^ 1]) + body[offset - start + 1 :]
-        return reply, body
+        return body
 
     def read_exactly(self, message):
         if self.fail_reads:
@@ -182,7 +185,7 @@ class FakeChunkserver(FrameServer):
             raise make_error(Code.NO_CHUNK, "no such chunk here")
         body = bytes(self.chunks[message.chunk][message.offset : message.offset + message.length])
         reply = m.ReadReply(message.offset, tuple(piece_crcs(body, message.offset)))
-        return reply, bytes([body[0] ^ 1]) + body[1:] if message.chunk in self.damaged else body
+        return reply, self._spoiled(message.chunk, message.offset, body)
 
     @property
     def is_down(self):

@@ -163,6 +163,45 @@ async def test_a_long_read_takes_each_block_from_a_replica_on_which_it_is_good(o
         assert await mount.names.read(INO) == data
 
 
+async def test_damage_slows_down_only_the_blocks_around_it(open_mount):
+    async with open_mount() as mount:
+        data = os.urandom(8 << 20)
+        await stored(mount, data)
+        extent = mount.names.extents[INO][0]
+        holders = [each for each in mount.cluster.chunkservers.values() if each.chunks]
+        for number, server in enumerate(holders):
+            server.bad_bytes = {(extent.chunk, extent.chunk_offset + number * BLOCK_BYTES)}
+        mount.content._cache.clear()
+        assert await mount.names.read(INO) == data
+        assert len(reads(mount)) < len(data) // BLOCK_BYTES // 2
+
+
+async def test_good_blocks_beside_a_bad_one_are_read_while_the_other_server_is_away(open_mount):
+    async with open_mount() as mount:
+        data = os.urandom(16 * BLOCK_BYTES)
+        await stored(mount, data)
+        (extent,) = mount.names.extents[INO]
+        left, *others = [each for each in mount.cluster.chunkservers.values() if each.chunks]
+        left.bad_bytes = {(extent.chunk, extent.chunk_offset + 5 * BLOCK_BYTES)}
+        for server in others:
+            await server.stop()
+        mount.content._cache.clear()
+        assert await mount.names.read(INO, 4 * BLOCK_BYTES + 100, 100) == data[4 * BLOCK_BYTES + 100 :][:100]
+
+
+async def test_bytes_that_one_replica_has_cleaned_come_from_another(open_mount):
+    async with open_mount() as mount:
+        data = os.urandom(100_000)
+        await stored(mount, data)
+        (extent,) = mount.names.extents[INO]
+        for number, server in enumerate(each for each in mount.cluster.chunkservers.values() if each.chunks):
+            start = 4096 * (number + 1)
+            server.unused = {extent.chunk: ((start, start + 4096),)}
+            server.chunks[extent.chunk][start : start + 4096] = bytes(4096)
+        mount.content._cache.clear()
+        assert await mount.names.read(INO) == data
+
+
 async def test_a_stopped_replica_is_skipped(open_mount):
     async with open_mount() as mount:
         data = os.urandom(100_000)

@@ -141,6 +141,18 @@ async def test_damaged_replicas_are_skipped_and_a_read_fails_if_all_are_damaged(
         assert caught.value.code is Code.DAMAGED
 
 
+async def test_each_block_comes_from_a_replica_on_which_it_is_good_and_neighbours_do_not_matter(
+    open_confined,
+):
+    async with open_confined() as mount:
+        data = os.urandom(MIB)
+        store(mount, data)
+        name_file(mount, (0, MIB, 0))
+        for number in (1, 2):
+            mount.cluster.chunkservers[number].bad_bytes = {(CHUNK, number * 70_000), (CHUNK, MIB - 1)}
+        assert await mount.names.read(INO, 5, 300_000) == data[5:300_005]
+
+
 async def test_a_read_waits_for_servers_that_are_away_briefly(open_confined, nursery):
     async with open_confined() as mount:
         store(mount, b"mine" * 100)

@@ -143,6 +143,18 @@ async def test_a_server_that_is_gone_or_has_bad_bytes_is_passed_over(browser, ru
         await browser.get(share(ino) + "/file")
 
 
+async def test_each_block_comes_from_a_server_on_which_it_is_good(browser, running, share):
+    data = os.urandom(MIB)
+    grant, ino = await running.stored_file(data)
+    await running.seal(grant)
+    for number, place in enumerate(grant.places):
+        files = running.servers[place.server].files(grant.chunk)
+        with next(each for each in files if each.stat().st_size >= len(data)).open("r+b") as file:
+            file.seek(number * 200_000)
+            file.write(bytes(100))
+    assert (await browser.get(share(ino) + "/file")).content == data
+
+
 async def test_bytes_that_lie_about_their_checksum_are_not_sent_on(
     browser, running, share, small, monkeypatch
 ):

@@ -5,8 +5,8 @@ Every byte comes from a ``Run``, which contains only bytes that have passed thei
 it waits for the fetch in progress, and asks for the block itself if that fails.
 
 Read-ahead is bounded in bytes, and its errors are ignored: a read that needs the bytes gets the error itself. A cache
-miss fetches more than is needed. If the additional bytes are damaged, only the needed bytes are fetched, now and
-later in this chunk. So good bytes stay readable next to damaged ones.
+miss fetches more than is needed. If it meets damage, its blocks are fetched one by one when they are needed, now and
+later. So good bytes stay readable next to damaged ones.
 """
 
 import structlog
@@ -23,7 +23,7 @@ from cloudverge_client.filedata.download.readahead import (
     Readahead,
     Trails,
 )
-from cloudverge_client.filedata.download.replicas import AHEAD, Sources
+from cloudverge_client.filedata.download.replicas import AHEAD, IN_USE, Sources
 from cloudverge_client.filedata.interface import Sink
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
@@ -36,7 +36,7 @@ FETCH_BYTES = 2 * 1024 * 1024  # of one request for read-ahead
 AHEAD_BYTES = 24 * 1024 * 1024  # of all read-ahead in progress
 PART_BYTES = 16 * 1024  # random reads of up to this size are read from the disk cache as they are
 LARGE_BYTES = 1024 * 1024  # an extent of this length belongs to a large file
-DOUBTED_MAX = 1000  # chunks
+DOUBTED_MAX = 32_000  # blocks
 GAP_PAUSE_S = 10.0  # while no server can be reached
 MOVED_TRIES = 5
 MOVED_PAUSE_S = 0.3
@@ -70,7 +70,7 @@ class Reader:
         self._trails = Trails()
         self._gate = AheadGate(sources.speed)
         self._fetches: dict[int, _Fetch] = {}  # by block
-        self._doubted: set[ChunkId] = set()  # with damage on all replicas
+        self._doubted: set[int] = set()  # blocks of fetches that have met damage
         self._ahead_bytes = 0
         self._nursery: trio.Nursery | None = None
 
@@ -158,7 +158,8 @@ class Reader:
                 run = await self._fetched(extent, at, stop, pattern)
             taken = min(stop, run.end)
             if run.cleaned is not None and not run.cleaned.has_all(at, taken):
-                run = await self._asked_again(chunk, at, taken := min(taken, at + FETCH_BYTES))
+                run = await self._asked_again(chunk, at)
+                taken = min(stop, run.end, *(first for first, _ in run.unused if first > at))
             views.append(run.data[at - run.start : taken - run.start])
             at = taken
         return views
@@ -171,7 +172,7 @@ class Reader:
         while True:
             under_way = self._fetches.get(key_of(chunk, at))
             if under_way is None:
-                is_doubted = chunk in self._doubted
+                is_doubted = key_of(chunk, at) in self._doubted
                 if is_doubted:  # each replica may have other good blocks
                     stop = min(stop, at - at % BLOCK_BYTES + BLOCK_BYTES)
                 most = self._sources.speed.of_miss(FETCH_BYTES)
@@ -183,7 +184,7 @@ class Reader:
                 except ChunkFault as fault:
                     if fault.code != Code.DAMAGED or is_doubted:
                         raise
-                self._doubt(chunk)
+                self._doubt(fetch)
                 continue
             if under_way.turn is not None:
                 under_way.turn.is_awaited = True
@@ -195,18 +196,20 @@ class Reader:
             if cached is not None:
                 return cached
 
-    async def _asked_again(self, chunk: ChunkId, start: int, end: int) -> Run:
-        """Bytes that count as unused here. The disk cache knows only whole pages, and a restore brings bytes back."""
-        run = await self._sources.read(chunk, start - start % BLOCK_BYTES, end, end, "read")
-        if run.cleaned is not None and not run.cleaned.has_all(start, end):
-            raise ChunkFault(Code.MOVED, f"chunk {chunk} has an old version of the file, which was removed")
+    async def _asked_again(self, chunk: ChunkId, at: int) -> Run:
+        """The block with a byte that counts as unused here, from a replica that has this byte.
+
+        The disk cache knows only whole pages, and after a restore, some replicas can have bytes that others lack.
+        """
+        start = at - at % BLOCK_BYTES
+        run = await self._sources.read(chunk, start, start + BLOCK_BYTES, at + 1, IN_USE)
         self._cache.put(run)
         return run
 
-    def _doubt(self, chunk: ChunkId) -> None:
+    def _doubt(self, fetch: _Fetch) -> None:
         if len(self._doubted) >= DOUBTED_MAX:
             self._doubted.clear()
-        self._doubted.add(chunk)
+        self._doubted.update(key_of(fetch.chunk, at) for at in range(fetch.start, fetch.end, BLOCK_BYTES))
 
     def _start_alike(self, chunk: ChunkId, start: int, at: int) -> int:
         """From where on, at ``start`` or later, the blocks up to that of ``at`` can be had together."""
@@ -232,8 +235,9 @@ class Reader:
         return not self._is_near(chunk, block) and self._disk.has(chunk, block) == is_on_disk
 
     def _is_near(self, chunk: ChunkId, block: int) -> bool:
-        """Whether the block is cached in RAM or under way."""
-        return key_of(chunk, block) in self._fetches or self._cache.has(chunk, block)
+        """Whether the block is cached in RAM, under way, or only fetched alone."""
+        key = key_of(chunk, block)
+        return key in self._fetches or key in self._doubted or self._cache.has(chunk, block)
 
     async def _fetch(self, fetch: _Fetch, purpose: str) -> Run:
         first = key_of(fetch.chunk, fetch.start)
@@ -280,7 +284,7 @@ class Reader:
     def _ahead(self, stream: int, chunk: ChunkId, start: int, end: int, extent: Extent | None) -> None:
         """Fetch what of [start, end) is not here yet; without an ``extent`` it may not exist."""
         speed = self._sources.speed
-        while start < end and self._nursery is not None and chunk not in self._doubted:
+        while start < end and self._nursery is not None:
             if self._is_near(chunk, start):
                 start += BLOCK_BYTES
                 continue

@@ -6,7 +6,8 @@ are reported to the metaserver, which verifies them itself, and shown in ``cv st
 
 Invariant: all returned bytes match their CRCs, block by block, verified here. If all replicas are bad, the error is
 DAMAGED. If some could not be asked, it is their error, after trying for ``PATIENCE_S``. While the metaserver is away,
-the chunkservers are still asked, but only briefly.
+the chunkservers are still asked, but only briefly. For several blocks, one bad replica makes the error DAMAGED, so that
+the caller asks for them one by one.
 """
 
 from collections.abc import Callable, Sequence
@@ -38,7 +39,9 @@ LOOK_FOR_S = 1.0  # the hedger goes on looking so long after the last request
 LISTING_WITHIN_S = 2.0
 LATENCY_BYTES = 256 * 1024  # a read of this size counts as one latency
 AHEAD = "ahead"  # the purpose of reads that nobody waits for: tried once
-OF_THE_REPLICA = {Code.DAMAGED, Code.BAD_CHECKSUM, Code.NO_CHUNK}
+IN_USE = "in use"  # of reads for which a replica is no good if it has cleaned the last needed byte
+OF_A_BLOCK = {Code.DAMAGED, Code.BAD_CHECKSUM}
+OF_THE_REPLICA = {*OF_A_BLOCK, Code.NO_CHUNK}
 
 DamageNote = Callable[[ChunkId, ServerId, str], None]
 
@@ -106,6 +109,10 @@ class Sources:
             run, errors = await self._try_each(places, chunk, start, end, need, purpose)
             if run is not None:
                 return run
+            if purpose != AHEAD and (fault := _of_some_block(errors, start, end)):
+                raise fault
+            if moved := [error for error in errors if error.code == Code.MOVED]:
+                raise moved[0]  # the file has probably changed, so the caller looks at it again first
             if trio.current_time() + pause_s > deadline or purpose == AHEAD:
                 raise _worst(errors)
             bad = all(error.code in OF_THE_REPLICA for error in errors)
@@ -125,7 +132,8 @@ class Sources:
             await self._pace.turn(end - start)
             run, errors = await self._try_each(places, chunk, start, end, end, "exact", ticket)
         if run is None:
-            raise next((error for error in errors if error.code == Code.UNAUTHORIZED), None) or _worst(errors)
+            refusal = next((error for error in errors if error.code == Code.UNAUTHORIZED), None)
+            raise refusal or _of_some_block(errors, start, end) or _worst(errors)
         return run.data
 
     async def _places_again(self, chunk: ChunkId, before: tuple[Place, ...]) -> tuple[Place, ...]:
@@ -276,6 +284,10 @@ class Sources:
         assert isinstance(reply, ReadReply)
         if attempt.ticket:
             return exact(attempt.chunk, attempt.start, attempt.end, reply, body)
+        if attempt.purpose == IN_USE and not reply.has_all(attempt.need - 1, attempt.need):
+            raise ChunkFault(
+                Code.MOVED, f"chunk {attempt.chunk} has an old version of the file, which was removed"
+            )
         return verified(attempt.chunk, attempt.start, attempt.need, reply, body)
 
     def _blame(self, attempt: _Attempt, place: Place, error: CloudVergeError) -> None:
@@ -315,12 +327,18 @@ def _shares(length: int) -> float:
     return max(1.0, length / LATENCY_BYTES)
 
 
+def _of_some_block(errors: Sequence[CloudVergeError], start: int, end: int) -> CloudVergeError | None:
+    """The damage that a request for several blocks has met. Waiting for other servers may be needless then."""
+    damage = [error for error in errors if error.code in OF_A_BLOCK]
+    return _worst(damage) if damage and start // BLOCK_BYTES != (end - 1) // BLOCK_BYTES else None
+
+
 def _worst(errors: Sequence[CloudVergeError]) -> CloudVergeError:
     """What to tell the reader: trouble that may pass before damage, damage before the rest."""
     for error in errors:
         if isinstance(error, Unavailable):
             return error
     for error in errors:
-        if error.code in (Code.DAMAGED, Code.BAD_CHECKSUM):
+        if error.code in OF_A_BLOCK:
             return ChunkFault(Code.DAMAGED, f"no replica has good bytes: {error.message}")
     return errors[0]

@@ -127,11 +127,23 @@ class ExactReader:
             for piece in _pieces(ino, extent, at, end, self._piece_bytes()):
                 low = max(at, piece.offset)
                 high = min(end, piece.offset + piece.end - piece.start)
-                data = await self._bytes_of(piece)
                 parts += [bytes(low - at)] if low > at else []
-                parts.append(data[low - piece.offset : high - piece.offset])
+                try:
+                    parts.append((await self._bytes_of(piece))[low - piece.offset : high - piece.offset])
+                except ChunkFault as fault:
+                    if fault.code != Code.DAMAGED:
+                        raise
+                    parts += await self._by_blocks(ino, extent, low, high)
                 at = high
         return [*parts, bytes(end - at)] if at < end else parts
+
+    async def _by_blocks(self, ino: InodeId, extent: Extent, low: int, high: int) -> list[memoryview]:
+        """The file bytes [low, high) without their neighbours. Each replica may have other good blocks."""
+        parts = []
+        for piece in _pieces(ino, extent, low, high, BLOCK_BYTES):
+            data = await self._bytes_of(piece._replace(is_short=False))
+            parts.append(data[max(0, low - piece.offset) : high - piece.offset])
+        return parts
 
     async def _bytes_of(self, piece: _Piece) -> memoryview:
         while True:

@@ -240,15 +240,17 @@ class PyfuseHandlers(pyfuse3.Operations):
         fh, inode = await self._files.create(parent_inode, name, mode, flags, _caller(ctx))
         self._opened[fh] = inode.ino, flags
         self._sizes.writers[fh] = inode.ino
+        self._sizes.heard_from(ctx.pid)
         if flags & os.O_TRUNC:
-            self._sizes.truncating[fh] = inode.ino
+            self._sizes.emptying(fh, inode.ino, ctx.pid)
         return FileInfo(fh=fh, keep_cache=True), self._entry(inode)
 
     async def open(self, inode: int, flags: int, ctx: RequestContext) -> FileInfo:
         opened = await self._files.open(inode, flags, _caller(ctx))
         self._opened[opened.fh], keep_cache = (inode, flags), opened.keep_cache
+        self._sizes.heard_from(ctx.pid)
         if flags & os.O_TRUNC:
-            self._sizes.truncating[opened.fh] = inode
+            self._sizes.emptying(opened.fh, inode, ctx.pid)
         if flags & os.O_ACCMODE != os.O_RDONLY and not self._sizes.opened(opened.fh, inode):
             keep_cache = False  # ``FileSizes`` must see the read of each page that a map can change
         return FileInfo(fh=opened.fh, keep_cache=keep_cache)
