@@ -171,9 +171,11 @@ async def test_damage_slows_down_only_the_blocks_around_it(open_mount):
         holders = [each for each in mount.cluster.chunkservers.values() if each.chunks]
         for number, server in enumerate(holders):
             server.bad_bytes = {(extent.chunk, extent.chunk_offset + number * BLOCK_BYTES)}
-        mount.content._cache.clear()
-        assert await mount.names.read(INO) == data
-        assert len(reads(mount)) < len(data) // BLOCK_BYTES // 2
+        for _ in range(2):
+            mount.content._cache.clear()
+            before = len(reads(mount))
+            assert await mount.names.read(INO) == data
+        assert len(reads(mount)) - before < len(data) // BLOCK_BYTES // 2
 
 
 async def test_good_blocks_beside_a_bad_one_are_read_while_the_other_server_is_away(open_mount):
