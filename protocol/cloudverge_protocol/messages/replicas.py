@@ -151,7 +151,7 @@ class ReplicaFetch(Message, frozen=True):
 class ReplicaClean(Message, frozen=True):
     """Metaserver: no file uses these ranges (start, end) of the SEALED ``chunk``: free their disk space.
 
-    They are whole pages (PAGE_BYTES). From now on they read as zeroes.
+    They are whole pages (PAGE_BYTES), but the last one may end with the chunk. From now on they read as zeroes.
     """
 
     ticket: str
