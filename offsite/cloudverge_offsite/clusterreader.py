@@ -50,9 +50,9 @@ class ClusterReader:
         search = _Search(need, await self._locate(need.space, need.chunk))
         todo = [*windows(ranges, READ_BYTES)]
         while todo:
-            lacking, faults = await self._patiently(search, todo.pop(0))
-            if faults.intersection(_OF_A_BLOCK) and len(blocks := [*windows(lacking, BLOCK_BYTES)]) > 1:
-                todo[:0] = blocks  # each replica may have other good blocks
+            lacking, faults = await self._patiently(search, window := todo.pop(0))
+            if faults.intersection(_OF_A_BLOCK) and len([*windows(window, BLOCK_BYTES)]) > 1:
+                todo[:0] = windows(lacking, BLOCK_BYTES)  # each replica may have other good blocks
         parts = sorted(search.parts.items())
         return merged(each for each, _ in parts), b"".join(data for _, data in parts)
 

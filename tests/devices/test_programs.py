@@ -87,7 +87,7 @@ def test_readers_follow_a_log_to_which_two_devices_append(mixed_pair):
     logs = [mount / "log" for mount in mixed_pair]
     logs[0].write_bytes(b"start\n")
     lines = {
-        log: [b"%d %d\n" % (who, n) * (1 + n % 5 * 30) for n in range(80)] for who, log in enumerate(logs)
+        log: [b"%d %d\n" % (who, n) * (1 + n % 5 * 400) for n in range(80)] for who, log in enumerate(logs)
     }
     size = len(b"start\n") + sum(len(line) for each in lines.values() for line in each)
     seen = {log: bytearray() for log in logs}
@@ -106,7 +106,8 @@ def test_readers_follow_a_log_to_which_two_devices_append(mixed_pair):
                 time.sleep(0.001)
 
     at_once(*(partial(task, log) for task in (append, follow) for log in logs))
-    assert list(seen.values()) == [logs[0].read_bytes()] * 2
+    assert logs[0].stat().st_size == size
+    assert seen[logs[0]] == logs[0].read_bytes()  # only the direct binding promises this
 
 
 def test_folders_moved_into_each_other_from_two_devices_stay_a_tree(pair):

@@ -8,7 +8,8 @@ import pytest
 from cloudverge_offsite import clusterreader
 from cloudverge_offsite.clusterreader import READ_WITHIN_S, ClusterReader
 from cloudverge_protocol.checksum import piece_crcs
-from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_protocol.errors import ChunkFault, Code, Unavailable
+from cloudverge_protocol.ids import BLOCK_BYTES
 from cloudverge_protocol.messages import Digest, Place, ReadReply
 
 DATA = b"the only copy"
@@ -77,3 +78,22 @@ def test_the_wait_for_a_frozen_server_does_not_use_up_the_second_try_of_another(
 def test_each_replica_gives_the_bytes_that_it_has(monkeypatch):
     found = read_from(monkeypatch, lambda server, _: {1: ((0, 4),), 2: ((3, 8),)}[server], [1, 2])
     assert found == ([(0, 3), (4, len(DATA))], b"theonly copy")
+
+
+def test_a_block_that_one_replica_lacks_comes_from_another_with_damage_elsewhere():
+    data = memoryview(bytes(2 * BLOCK_BYTES))
+
+    async def read(place, request, within_s):
+        if place.server == 1 and request.offset + request.length > BLOCK_BYTES:
+            raise ChunkFault(Code.DAMAGED, "the second block is bad")
+        body, unused = (
+            data[request.offset :][: request.length],
+            ((0, BLOCK_BYTES),) if place.server == 2 else (),
+        )
+        return ReadReply(request.offset, tuple(piece_crcs(body, request.offset)), unused), body
+
+    async def locate(space, chunk):
+        return [Place(server, "127.0.0.1", server) for server in (1, 2)]
+
+    reader = ClusterReader(SimpleNamespace(read=read), SimpleNamespace(read_one=lambda *_: ""), locate)
+    assert asyncio.run(reader.read(NEED, [(0, len(data))])) == ([(0, len(data))], data)

@@ -199,6 +199,9 @@ class Contents:
                 _log.info("replica passed over", chunk=piece.chunk, place=place, reason=error.message)
                 if error.code in (Code.BAD_CHECKSUM, Code.DAMAGED):
                     self._suspect(place.server, piece.chunk)
+                elif isinstance(error, Unavailable):  # or each further block would wait for it
+                    others = (each for each in reading.places.get(piece.chunk, ()) if each != place)
+                    reading.places[piece.chunk] = (*others, place)
         raise Unavailable(Code.UNAVAILABLE, f"no good copy of chunk {piece.chunk} can be had now: try again")
 
     def _ticket(self, reading: _Reading, chunk: ChunkId, place: Place) -> str:

@@ -8,7 +8,6 @@ The kernel ignores some of the sizes that it gets, so only a range is known. It 
 other device has changed. In doubt, a write counts as an append, which overwrites nothing.
 """
 
-import mmap
 from typing import Final, NamedTuple
 
 from cloudverge_protocol.inodes import Inode
@@ -79,11 +78,6 @@ class FileSizes:
         known = self._ranges.get(ino)
         if known is not None and known[0] < end:
             self._ranges[ino] = end, max(known[1], end)
-
-    def cached(self, ino: int, offset: int, length: int) -> None:
-        """The kernel has read these bytes into its pages. Each of these pages begins below its size."""
-        if length:
-            self.reaches(ino, (offset + length - 1) // mmap.PAGESIZE * mmap.PAGESIZE + 1)
 
     def ends_before(self, ino: int, end: int) -> None:
         """The kernel may conclude that the file ends here, as after a short read."""

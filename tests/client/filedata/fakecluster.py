@@ -183,6 +183,10 @@ class FakeChunkserver(FrameServer):
         assert start <= message.offset < message.offset + message.length <= end, "outside the ticket"
         if message.chunk not in self.chunks:
             raise make_error(Code.NO_CHUNK, "no such chunk here")
+        if not m.ReadReply(0, (), self.unused.get(chunk, ())).has_all(
+            message.offset, message.offset + message.length
+        ):
+            raise make_error(Code.MOVED, "these bytes were cleaned")
         body = bytes(self.chunks[message.chunk][message.offset : message.offset + message.length])
         reply = m.ReadReply(message.offset, tuple(piece_crcs(body, message.offset)))
         return reply, self._spoiled(message.chunk, message.offset, body)

@@ -153,6 +153,16 @@ async def test_each_block_comes_from_a_replica_on_which_it_is_good_and_neighbour
         assert await mount.names.read(INO, 5, 300_000) == data[5:300_005]
 
 
+async def test_a_small_file_is_read_although_a_restore_has_lacked_its_neighbour(open_confined):
+    async with open_confined() as mount:
+        data = os.urandom(20_000)
+        store(mount, data)
+        name_file(mount, (0, 1000, 0), (10_000, 19_000, 1000))
+        for server in mount.cluster.chunkservers.values():
+            server.unused = {CHUNK: ((4096, 8192),)}
+        assert await mount.names.read(INO, 0, 1000) == data[:1000]
+
+
 async def test_a_read_waits_for_servers_that_are_away_briefly(open_confined, nursery):
     async with open_confined() as mount:
         store(mount, b"mine" * 100)

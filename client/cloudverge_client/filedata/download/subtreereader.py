@@ -131,7 +131,7 @@ class ExactReader:
                 try:
                     parts.append((await self._bytes_of(piece))[low - piece.offset : high - piece.offset])
                 except ChunkFault as fault:
-                    if fault.code != Code.DAMAGED:
+                    if fault.code not in (Code.DAMAGED, Code.MOVED):  # MOVED: a restore can leave gaps
                         raise
                     parts += await self._by_blocks(ino, extent, low, high)
                 at = high

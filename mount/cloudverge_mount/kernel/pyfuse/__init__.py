@@ -1,1 +1,1 @@
-"""The second FUSE binding, over the library pyfuse3. Reading order: mount, handlers."""
+"""The second FUSE binding, over the library pyfuse3. Reading order: mount, handlers, mappedpages."""

@@ -7,7 +7,7 @@ limits the time of each call, because the kernel does not.
 The node id is the inode number.
 
 pyfuse3 does not pass on the flags of a write, nor whether it comes from a memory map. So the flags of the open are
-used, and ``FileSizes`` tells which writes of a file with O_APPEND are appends.
+used, and ``MappedSizes`` tells which writes of a file with O_APPEND are appends.
 """
 
 import errno
@@ -30,11 +30,11 @@ from pyfuse3 import (
 )
 
 from cloudverge_client.operations.filesystem import Caller, FileSystem, SetattrRequest
-from cloudverge_mount.kernel.filesizes import FileSizes
 from cloudverge_mount.kernel.kernelcache import attributes_s
 from cloudverge_mount.kernel.listingsize import ListingSize
 from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S, Lasting
 from cloudverge_mount.kernel.protocol.abi import RENAME_WHITEOUT
+from cloudverge_mount.kernel.pyfuse.mappedpages import MappedSizes
 from cloudverge_mount.kernel.refusals import REVOKED, errno_after
 from cloudverge_mount.kernel.slowreads import SlowReads
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
@@ -77,7 +77,7 @@ class PyfuseHandlers(pyfuse3.Operations):
         self._lasting = lasting or Lasting()
         self._listing = ListingSize()
         self._reads = SlowReads()
-        self._sizes = FileSizes()
+        self._sizes = MappedSizes()
         self._opened: dict[int, tuple[int, int]] = {}  # handle -> inode, flags
         self._running: set[trio.CancelScope] = set()  # bounded by pyfuse3's max_tasks
         self._is_revoked = False
@@ -252,7 +252,7 @@ class PyfuseHandlers(pyfuse3.Operations):
         if flags & os.O_TRUNC:
             self._sizes.emptying(opened.fh, inode, ctx.pid)
         if flags & os.O_ACCMODE != os.O_RDONLY and not self._sizes.opened(opened.fh, inode):
-            keep_cache = False  # ``FileSizes`` must see the read of each page that a map can change
+            keep_cache = False  # ``MappedSizes`` must see the read of each page that a map can change
         return FileInfo(fh=opened.fh, keep_cache=keep_cache)
 
     async def read(self, fh: int, off: int, size: int) -> bytes:
@@ -268,7 +268,7 @@ class PyfuseHandlers(pyfuse3.Operations):
     async def write(self, fh: int, off: int, buf: bytes) -> int:
         ino, flags = self._opened[fh]
         self._sizes.used(fh)
-        appends = bool(flags & os.O_APPEND) and self._sizes.takes_as_append(ino, off, len(buf))
+        appends = self._sizes.is_append(ino, flags, off, len(buf))
         length = await self._files.write(fh, off, buf, appends)
         if flags & (os.O_DIRECT | os.O_DSYNC):
             # The kernel sends no FSYNC after an asynchronous write, and RWF_DSYNC cannot be seen here.
