@@ -74,8 +74,12 @@ class SigningKeys:
             await self._load()
             return
         keys = [(SigningKey.from_bytes(row["private"]), row["signs"]) for row in rows]
-        self._signer = next((key for key, signs in keys if signs), self._signer or keys[-1][0])
         self._ring = KeyRing({key.kid: key.private.public_key() for key, _ in keys})
+        # If the clock moves on within a rotation, no key is in use. One that is not published would sign everybody out.
+        fallback = (
+            self._signer if self._signer is not None and self._signer.kid in self._ring else keys[-1][0]
+        )
+        self._signer = next((key for key, signs in keys if signs), fallback)
 
     async def _make_first(self) -> None:
         async with locked(self._pool) as connected:

@@ -184,6 +184,16 @@ class TestSigningKeys:
         assert await ann.is_in()
         assert (await ticket_of(auth, ann)).user == ann.id
 
+    async def test_a_clock_that_moves_on_within_a_rotation_signs_nobody_out(self, auth):
+        ann, keys = await auth.sign_up(), auth.services.keys
+        await keys.rotate()
+        await auth.services.pool.execute(
+            "update signing_keys set retired_at = retired_at - interval '8 days'"
+        )
+        await keys.load()
+        ann.take((await auth.post("/v1/refresh", refresh_token=ann.refresh)).json())
+        assert await ann.is_in()
+
     async def test_old_keys_are_rotated_one_at_a_time(self, auth):
         keys, pool = auth.services.keys, auth.services.pool
         await keys.rotate_if_older(timedelta(days=30))

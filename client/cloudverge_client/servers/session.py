@@ -358,6 +358,7 @@ class Session:
         try:
             await self._entitled()
         except CloudVergeError as error:
+            _log.warning("auth gives no ticket", reason=error.message, code=error.code.name)
             return error.code in REVOKING
         return refusal.code == Code.NOT_FOUND
 
