@@ -11,6 +11,8 @@ import trio
 
 from cloudverge_client.journal.quota import Spent
 from cloudverge_client.journal.unsavedattributes import Pending
+from cloudverge_client.metadata.database import EXTENTS
+from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.attributes import may_keep_setgid, truncate, without_setid
 from cloudverge_client.operations.context import Core, NotHeld, past_is_fixed
 from cloudverge_client.operations.defragment import Defragment
@@ -21,7 +23,7 @@ from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.openfiles import FileHandle
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
-from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId
+from cloudverge_protocol.ids import FILE_BYTES_MAX, REGION_BYTES, InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
 
@@ -99,6 +101,8 @@ class Files:
             core.check_permitted()
             if ino >= PRESENT_END:
                 raise past_is_fixed()
+            if not flags & os.O_TRUNC and 0 < row.size <= REGION_BYTES:
+                await self._prepare_writes(ino)
         fh = self._handle(row, flags, ctx)
         if not core.may_keep_reading(ino):  # another mount may delete the file at any time
             with core.rights.contact.limited(0):
@@ -111,6 +115,13 @@ class Files:
                 await self.release(fh)
                 raise
         return Opened(fh, keep_cache=not core.handles.take_bypassed(ino))
+
+    async def _prepare_writes(self, ino: int) -> None:
+        """Load the extents now: the servers may be away at the first write. That write reports any error."""
+        core = self.core
+        if (node := core.rows.node(ino)) is not None and not node.known & EXTENTS:
+            with core.rights.contact.limited(0), suppress(CloudVergeError):
+                await core.loader.load(NotLoaded(extents=ino))
 
     def _row_to_open(self, ino: int) -> Inode:
         self.core.check_readable(ino)

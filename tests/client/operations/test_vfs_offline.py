@@ -7,6 +7,7 @@ import sqlite3
 import pytest
 import trio
 
+from cloudverge_client.metadata.database import EXTENTS
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import Code, NoRoom, Unavailable
 from cloudverge_protocol.messages import BatchReply
@@ -280,3 +281,15 @@ async def test_each_program_with_an_open_file_learns_once_that_its_bytes_were_re
     third = (await vfs.open(ino, os.O_RDWR, root)).fh
     for fh in (first, second, third):
         await vfs.fsync(fh, datasync=False)
+
+
+async def test_a_file_that_was_opened_for_writing_can_be_written_when_the_network_has_gone(mounts) -> None:
+    await mounts.start()
+    ino = (await mounts.file(1, b"log", b"first")).ino
+    await mounts.settle()
+    vfs = await mounts.again()
+    await vfs.lookup(1, b"log")
+    vfs.core.rows.node(ino).known &= ~EXTENTS  # as after a crash, or a change by another device
+    fh = (await vfs.open(ino, os.O_WRONLY, ROOT)).fh
+    leave(mounts)
+    assert await vfs.write(fh, 5, b" second") == 7
