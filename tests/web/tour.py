@@ -16,7 +16,6 @@ PATIENCE_MS = 60_000
 PENDING = """window.pending = 0;
 addEventListener("htmx:before:request", () => window.pending++);
 addEventListener("htmx:finally:request", () => window.pending--);"""
-expect.set_options(timeout=PATIENCE_MS)
 
 
 class Tour:

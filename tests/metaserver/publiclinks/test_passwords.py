@@ -66,9 +66,10 @@ async def test_a_strangers_body_is_small(browser, share, small):
 @pytest.fixture
 def logged_as_in_production() -> Iterator[None]:
     renderers = [structlog.processors.format_exc_info, structlog.processors.JSONRenderer()]
+    before = structlog.get_config()
     structlog.configure(processors=[blank_secrets, *renderers])
     yield
-    structlog.reset_defaults()
+    structlog.configure(**before)
 
 
 @pytest.mark.usefixtures("logged_as_in_production")
