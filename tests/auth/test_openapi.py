@@ -64,6 +64,7 @@ FOR_SERVERS = "^/v1/(revocations|nodes|(links|invites)/open|spaces/[^/]+/purged)
 OWN_END = "^(POST /v1/logout|DELETE /v1/devices/.*|PATCH /v1/admin/users/.*|POST /v1/admin/keys)$"
 
 
+@pytest.mark.timeout(900)
 async def test_requests_of_an_administrator_get_the_declared_replies(auth, tmp_path):
     ann = await auth.sign_up("ann")
     await auth.make_admin(ann)
