@@ -42,7 +42,7 @@ from cloudverge_client.space import offlinestart
 from cloudverge_client.space.unsent import has_unsent
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
-from cloudverge_protocol.ids import ROOT_INODE, InodeId
+from cloudverge_protocol.ids import ROOT_INODE, EntryNumber, InodeId
 from cloudverge_protocol.messages import Purge
 from cloudverge_protocol.operations import ChunkDone, Reap
 from cloudverge_protocol.touched import Touched
@@ -395,8 +395,9 @@ class _Start:
     def _note_high_water(self, core: Core) -> None:
         """Record the committed entries of each incarnation, which the metaserver forgets when it is closed."""
         for incarnation, number in self._rights.high_water.items():
-            if number > 0 and self._verdicts.last_number.get(incarnation, 0) >= number:
-                core.shipper.record_acked(incarnation, number)
+            # After a power cut, the journal can end before the last entry that was sent.
+            if last := min(number, self._verdicts.last_number.get(incarnation, 0)):
+                core.shipper.record_acked(incarnation, EntryNumber(last))
 
     async def _load_root(self, core: Core) -> None:
         while True:

@@ -179,3 +179,23 @@ async def test_a_rename_of_a_file_with_lost_bytes_is_set_aside_and_the_rest_is_s
     assert contents_of(mounts.server, mounts.disk, (await vfs.lookup(1, b"other")).ino) == b"bytes"
     assert any("lost" in reason for reason in vfs.status()["degraded"])
     await assert_same(vfs, mounts.server, mounts.disk)
+
+
+async def test_a_journal_that_a_power_cut_has_shortened_sends_no_committed_change_again(mounts, root) -> None:
+    vfs = await mounts.start()
+    await vfs.setattr(1, SetattrRequest(mode=0o700), root)
+    await vfs.core.disk.sync()
+    folder, old = mounts.folder / "journal", vfs.core.rights.incarnation
+    synced = {path: path.read_bytes() for path in folder.iterdir()}
+    await vfs.mkdir(1, b"sent", 0o755, root)
+    await mounts.settle()
+    mounts.kill()
+    for path, data in synced.items():
+        path.write_bytes(data)
+    await mounts.start()
+    await mounts.settle()
+    mounts.server.close_incarnation(old)  # as the sender does next
+    vfs = await mounts.again()
+    await mounts.settle()
+    assert (mounts.server.refused, vfs.status()["degraded"]) == ([], [])
+    assert await mounts.names(1) == [b".", b"..", b"sent"]
