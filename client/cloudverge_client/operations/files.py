@@ -122,6 +122,7 @@ class Files:
         if (node := core.rows.node(ino)) is not None and not node.known & EXTENTS:
             with core.rights.contact.limited(0), suppress(CloudVergeError):
                 await core.loader.load(NotLoaded(extents=ino))
+            await core.retry(self._row_to_open, ino)  # another device may have deleted it meanwhile
 
     def _row_to_open(self, ino: int) -> Inode:
         self.core.check_readable(ino)

@@ -28,8 +28,6 @@ def grown_elsewhere(size, *, is_open=True):
 def test_an_append_that_a_reader_has_overtaken_overwrites_nothing(flags, size):
     sizes = grown_elsewhere(size)
     assert sizes.is_append(FILE, flags, size, 2 * PAGE - size)
-    sizes.reaches(FILE, 2 * PAGE)
-    assert sizes.is_append(FILE, flags, 2 * PAGE, PAGE)
 
 
 def test_a_page_of_a_map_stays_in_its_place():
@@ -47,3 +45,27 @@ def test_the_end_of_an_append_in_a_file_that_is_longer_elsewhere_can_be_the_star
     sizes.reaches(FILE, 3 * PAGE)
     with pytest.raises(Unavailable):
         sizes.is_append(FILE, BOTH, 3 * PAGE, PAGE)
+
+
+def test_the_page_after_an_append_is_never_taken_for_its_rest():
+    sizes = grown_elsewhere(100)
+    assert sizes.is_append(FILE, BOTH, 100, PAGE - 100)
+    sizes.reaches(FILE, PAGE)
+    with pytest.raises(Unavailable):
+        sizes.is_append(FILE, BOTH, PAGE, PAGE)
+
+
+def test_an_append_overwrites_nothing_after_another_device_has_emptied_and_written_the_file():
+    sizes = grown_elsewhere(100)
+    for size in (0, 300):
+        sizes.shown(Inode(FILE, 0o100644, 0, 0, 1, size, 0, 0, 0, 0))
+    sizes.cached(FILE, 0, 300)
+    with pytest.raises(Unavailable):
+        sizes.is_append(FILE, BOTH, 0, 10)
+
+
+def test_the_doubt_ends_when_the_file_is_closed():
+    sizes = grown_elsewhere(0)
+    del sizes.writers[1]
+    sizes.opened(2, FILE)
+    assert not sizes.is_append(FILE, BOTH, 0, PAGE)

@@ -23,7 +23,6 @@ class _Pages:
 
     read_end: int = 0
     former: tuple[int, ...] = ()
-    rest_at: int = -1  # the kernel can cut an append at the end of its first page
 
 
 class MappedSizes(FileSizes):
@@ -40,6 +39,14 @@ class MappedSizes(FileSizes):
             self._may_have_had(inode.ino, *known)
         self._cut(inode.ino, inode.size)
         super().shown(inode)
+        if inode.size < known[1] and known != UNKNOWN and inode.ino in self.writers.values():
+            self._may_have_had(inode.ino, inode.size)  # it can grow again within the range
+
+    def opened(self, fh: int, ino: int) -> bool:
+        """See ``FileSizes``. Without another writer, no append is under way."""
+        if (pages := self._pages.get(ino)) is not None and ino not in self.writers.values():
+            pages.former = ()
+        return super().opened(fh, ino)
 
     def reaches(self, ino: int, end: int) -> None:
         """See ``FileSizes``."""
@@ -71,7 +78,7 @@ class MappedSizes(FileSizes):
         if flags & os.O_ACCMODE != os.O_RDWR or any(each.ino == ino for each in self._emptying.values()):
             return self.takes_as_append(ino, offset, length)
         pages = self._of(ino)
-        if offset < pages.read_end and not offset % mmap.PAGESIZE and offset != pages.rest_at:
+        if offset < pages.read_end and not offset % mmap.PAGESIZE:
             if offset in pages.former and offset >= self._ranges.get(ino, UNKNOWN)[0]:
                 raise Unavailable(
                     Code.UNAVAILABLE,
@@ -79,10 +86,7 @@ class MappedSizes(FileSizes):
                     "device makes the file longer. Mount without -o fuse=pyfuse3",
                 )
             return False
-        appends = self.takes_as_append(ino, offset, length)
-        if appends:
-            pages.rest_at = offset + length if offset % mmap.PAGESIZE else -1
-        return appends
+        return self.takes_as_append(ino, offset, length)
 
     def _may_have_had(self, ino: int, *sizes: int) -> None:
         pages, least = self._of(ino), self._ranges[ino][0]
