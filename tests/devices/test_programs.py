@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.fixtures.cluster import wait_until
+
 
 def at_once(*tasks: Callable[[], None]) -> None:
     """Run these in threads, and raise the first error."""
@@ -96,14 +98,18 @@ def test_readers_follow_a_log_to_which_two_devices_append(mixed_pair):
         with log.open("ab", buffering=0) as file:
             for line in lines[log]:
                 file.write(line)
-                time.sleep(0.005)  # lets the other device take its turn
+                end = file.tell()
+                wait_until(lambda end=end: len(seen[log]) >= end, 30, "the reader has got this far", 0.002)
 
     def follow(log: Path) -> None:
-        ends_at = time.monotonic() + 100
         with log.open("rb", buffering=0) as file:
-            while len(seen[log]) < size and time.monotonic() < ends_at:
-                seen[log] += file.read(8192)
-                time.sleep(0.001)
+
+            def read_more() -> bytes:
+                seen[log] += (data := file.read(8192))
+                return data
+
+            while len(seen[log]) < size:
+                wait_until(read_more, 30, "the log has grown", 0.001)
 
     at_once(*(partial(task, log) for task in (append, follow) for log in logs))
     assert logs[0].stat().st_size == size
