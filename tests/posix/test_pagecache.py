@@ -236,11 +236,13 @@ def test_appends_go_on_at_the_end_after_a_truncation(path, opened):
     assert stored(path) == b"log".ljust(PAGE, b"\0") + b"\1".ljust(PAGE, b"\0")
 
 
-def test_a_log_that_is_emptied_beside_its_writer_has_all_later_lines_in_order(path, opened):
-    fd, numbers = opened(path, os.O_WRONLY | os.O_APPEND), itertools.count()
+@pytest.mark.parametrize("writer", ["append", "read-append"])
+@pytest.mark.parametrize("digits", [7, PAGE - 1], ids=["lines", "pages"])
+def test_a_log_that_is_emptied_beside_its_writer_has_all_later_lines_in_order(path, opened, writer, digits):
+    fd, numbers = opened(path, WRITERS[writer]), itertools.count()
 
     def append():
-        os.write(fd, b"%07d\n" % (number := next(numbers)))
+        os.write(fd, b"%0*d\n" % (digits, number := next(numbers)))
         return number
 
     with ThreadPoolExecutor(1) as shell:
@@ -252,7 +254,7 @@ def test_a_log_that_is_emptied_beside_its_writer_has_all_later_lines_in_order(pa
             later = [append() for _ in range(10)]
             lines = stored(path).splitlines()
             assert len(lines) >= len(later)
-            assert lines == [b"%07d" % n for n in range(later[-1] + 1 - len(lines), later[-1] + 1)]
+            assert lines == [b"%0*d" % (digits, n) for n in range(later[-1] + 1 - len(lines), later[-1] + 1)]
 
 
 def test_a_map_of_a_descriptor_that_has_emptied_its_file_changes_bytes_in_place(path, opened):
@@ -277,6 +279,26 @@ def test_a_map_changes_bytes_in_place_after_its_program_has_emptied_the_file(pat
             mapped[0] = ord("J")
             mapped.flush()
     assert stored(path) == b"J".ljust(PAGE, b"h")
+
+
+@pytest.mark.parametrize("length", [5, 3 * PAGE], ids=["read", "written"])
+@pytest.mark.parametrize("is_closed", [False, True], ids=["open", "closed"])
+def test_a_map_changes_bytes_in_place_after_another_program_has_emptied_the_file(
+    path, opened, is_closed, length
+):
+    path.write_bytes(b"old contents")
+    with ThreadPoolExecutor(1) as other, other.submit(path.open, "wb").result() as emptied:
+        fd = opened(path, os.O_RDWR | os.O_APPEND)
+        os.write(fd, b"h" * length)
+        with mmap.mmap(fd, 0) as mapped:
+            assert mapped[0] == ord("h")
+            if is_closed:
+                emptied.close()
+            mapped[0] = ord("J")
+            mapped.flush()
+            mapped[-1] = ord("!")
+            os.write(fd, b"more")
+    assert stored(path) == b"J".ljust(length - 1, b"h") + b"!more"
 
 
 def test_a_descriptor_that_has_emptied_its_file_can_stop_appending(path, opened):

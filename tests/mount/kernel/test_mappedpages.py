@@ -60,12 +60,29 @@ def test_an_append_overwrites_nothing_after_another_device_has_emptied_and_writt
     for size in (0, 300):
         sizes.shown(Inode(FILE, 0o100644, 0, 0, 1, size, 0, 0, 0, 0))
     sizes.cached(FILE, 0, 300)
+    sizes.announced(FILE)
     with pytest.raises(Unavailable):
         sizes.is_append(FILE, BOTH, 0, 10)
 
 
 def test_the_doubt_ends_when_the_file_is_closed():
-    sizes = grown_elsewhere(0)
+    sizes = grown_elsewhere(PAGE)
     del sizes.writers[1]
     sizes.opened(2, FILE)
-    assert not sizes.is_append(FILE, BOTH, 0, PAGE)
+    assert not sizes.is_append(FILE, BOTH, PAGE, PAGE)
+
+
+def test_the_doubt_ends_when_the_pages_are_dropped():
+    sizes = grown_elsewhere(0)
+    assert sizes.is_in_doubt(FILE)
+    with sizes.dropping(FILE):
+        assert not sizes.is_append(FILE, BOTH, 0, PAGE)
+    sizes.announced(FILE)
+    assert sizes.is_append(FILE, BOTH, 0, PAGE)
+
+
+def test_a_page_that_is_read_during_the_drop_keeps_the_doubt():
+    sizes = grown_elsewhere(0)
+    with sizes.dropping(FILE):
+        sizes.cached(FILE, 0, PAGE)
+    assert sizes.is_in_doubt(FILE)

@@ -44,6 +44,8 @@ from cloudverge_protocol.inodes import Inode
 BLOCK_BYTES_SHOWN: Final = 64 * 1024  # st_blksize: the size in which programs should read and write
 SECTOR_BYTES: Final = 512  # the unit of st_blocks
 PERMISSION_BITS: Final = 0o7777
+CAPABILITY: Final = b"security.capability"
+READ_APPEND: Final = os.O_RDWR | os.O_APPEND
 SLOW: Final = ("fsync", "fsyncdir")  # they end by their own rule of progress
 
 
@@ -221,7 +223,18 @@ class PyfuseHandlers(pyfuse3.Operations):
         return data
 
     async def getxattr(self, inode: int, name: bytes, ctx: RequestContext) -> bytes:
+        if name == CAPABILITY:
+            await self._prepare_append(inode)
         return await self._files.getxattr(inode, name)
+
+    async def _prepare_append(self, ino: int) -> None:
+        """See ``mappedpages``. The writer has locked no page yet, so the drop does not wait for it."""
+        if self._sizes.is_in_doubt(ino) and any(
+            each == ino and flags & READ_APPEND == READ_APPEND for each, flags in self._opened.values()
+        ):
+            with self._sizes.dropping(ino):
+                await trio.to_thread.run_sync(pyfuse3.invalidate_inode, ino, abandon_on_cancel=True)
+        self._sizes.announced(ino)
 
     async def setxattr(self, inode: int, name: bytes, value: bytes, ctx: RequestContext) -> None:
         await self._files.setxattr(inode, name, value, 0)  # pyfuse3 has checked CREATE and REPLACE
@@ -273,6 +286,8 @@ class PyfuseHandlers(pyfuse3.Operations):
         if flags & (os.O_DIRECT | os.O_DSYNC):
             # The kernel sends no FSYNC after an asynchronous write, and RWF_DSYNC cannot be seen here.
             await self._files.fsync(fh, True)
+        if not flags & os.O_DIRECT:
+            self._sizes.written(ino, off, length)
         self._sizes.reaches(ino, off + length)
         return length
 

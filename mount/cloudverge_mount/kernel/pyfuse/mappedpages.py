@@ -1,13 +1,20 @@
 """Tells the pages of a map from appends. pyfuse3 shows both as writes of a descriptor with O_RDWR and O_APPEND.
 
-A write can only come from a map if it begins at a page that the kernel has read. It can still be an append: the kernel
-chooses that offset first, and may then learn that another device has made the file longer, and read it for another
-program. If both are possible, the write is refused, because each wrong guess damages the file.
+A write can only come from a map if it begins at a page that the kernel has: one that it has read, or wholly written.
+It can still be an append, for two reasons. The kernel chooses that offset first, and may then learn that another device
+has made the file longer, and read it for another program. And an open with O_TRUNC drops the size and the pages at a
+moment that the mount does not see.
+
+The kernel *announces* each write(2), but no page, by asking for ``security.capability``. If that write could look like
+a page, the handlers drop the pages first. If both are still possible, the write is refused, because each wrong guess
+damages the file.
 """
 
 import mmap
 import os
-from dataclasses import dataclass
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import Final
 
 from cloudverge_mount.kernel.filesizes import UNKNOWN, FileSizes
@@ -21,8 +28,14 @@ FORMER_MAX: Final = 64
 class _Pages:
     """``former``: the sizes, in whole pages, from which another device has made the file grow while it was open."""
 
-    read_end: int = 0
+    cached_end: int = 0
     former: tuple[int, ...] = ()
+    leaving_ends: list[int] = field(default_factory=list)  # ``cached_end`` before each running drop
+    is_announced: bool = False
+
+    def may_have(self, offset: int) -> bool:
+        """Whether a page that begins here can be in the kernel."""
+        return not offset % mmap.PAGESIZE and offset < max((self.cached_end, *self.leaving_ends))
 
 
 class MappedSizes(FileSizes):
@@ -62,31 +75,83 @@ class MappedSizes(FileSizes):
 
     def emptying(self, fh: int, ino: int, thread: int) -> None:
         """See ``FileSizes``."""
-        self._pages.pop(ino, None)
+        self._cut(ino, 0)
         super().emptying(fh, ino, thread)
+        self._of(ino).former = ()
+
+    def used(self, fh: int) -> None:
+        """See ``FileSizes``. The pages stay: the kernel can have got them after that open."""
+        if (emptying := self._emptying.pop(fh, None)) is not None:
+            super().ends_before(emptying.ino, 0)
+
+    def resized(self, ino: int, size: int) -> None:
+        """See ``FileSizes``. A truncation is announced like a write, and no write(2) runs beside it."""
+        super().resized(ino, size)
+        if ino in self._pages:
+            self._pages[ino].is_announced = False
 
     def cached(self, ino: int, offset: int, length: int) -> None:
         """The kernel has read these bytes into its pages."""
         if length and ino in self._ranges:
             pages = self._of(ino)
-            pages.read_end = max(pages.read_end, offset + length)
+            pages.cached_end = max(pages.cached_end, offset + length)
+
+    def written(self, ino: int, offset: int, length: int) -> None:
+        """The kernel has written these bytes through its pages. It keeps those pages that they cover."""
+        end = (offset + length) // mmap.PAGESIZE * mmap.PAGESIZE
+        if end - offset >= mmap.PAGESIZE:
+            self.cached(ino, offset, end - offset)
+
+    def is_in_doubt(self, ino: int) -> bool:
+        """Whether the next append could look like a page."""
+        if ino not in self._ranges:
+            return False
+        pages = self._of(ino)
+        return any(pages.may_have(each) and self._may_end_at(ino, each) for each in (0, *pages.former))
+
+    def announced(self, ino: int) -> None:
+        """A write(2) can arrive from now on."""
+        if ino in self._ranges:
+            self._of(ino).is_announced = True
+
+    @contextmanager
+    def dropping(self, ino: int) -> Iterator[None]:
+        """The block makes the kernel write back and drop the pages. Those that it reads meanwhile can stay."""
+        pages = self._of(ino)
+        end, pages.cached_end = pages.cached_end, 0
+        pages.leaving_ends.append(end)
+        try:
+            yield
+        except BaseException:
+            self.cached(ino, 0, end)
+            raise
+        finally:
+            pages.leaving_ends.remove(end)
 
     def is_append(self, ino: int, flags: int, offset: int, length: int) -> bool:
         """Whether this write must go to the end. ``flags``: those of the open. Raises Unavailable in doubt."""
-        if not flags & os.O_APPEND:
-            return False
-        if flags & os.O_ACCMODE != os.O_RDWR or any(each.ino == ino for each in self._emptying.values()):
-            return self.takes_as_append(ino, offset, length)
         pages = self._of(ino)
-        if offset < pages.read_end and not offset % mmap.PAGESIZE:
-            if offset in pages.former and offset >= self._ranges.get(ino, UNKNOWN)[0]:
+        if flags & os.O_ACCMODE == os.O_RDWR and pages.may_have(offset):
+            # Only the first request of a long write(2) is announced.
+            if flags & os.O_APPEND and (offset or pages.is_announced) and self._may_end_at(ino, offset):
                 raise Unavailable(
                     Code.UNAVAILABLE,
                     f"a write to inode {ino} was refused: pyfuse3 cannot tell an append from a map while another "
-                    "device makes the file longer. Mount without -o fuse=pyfuse3",
+                    "device or program changes the size of the file. Mount without -o fuse=pyfuse3",
                 )
             return False
-        return self.takes_as_append(ino, offset, length)
+        pages.is_announced = False
+        if not flags & os.O_APPEND or not self.takes_as_append(ino, offset, length):
+            return False
+        super().ends_before(ino, offset)  # an open with O_TRUNC can have dropped the size
+        return True
+
+    def _may_end_at(self, ino: int, offset: int) -> bool:
+        """Whether the kernel can have chosen the beginning of this page for an append."""
+        least = self._ranges.get(ino, UNKNOWN)[0]
+        if offset:
+            return offset >= least and offset in self._of(ino).former
+        return not least or any(each.ino == ino for each in self._emptying.values())
 
     def _may_have_had(self, ino: int, *sizes: int) -> None:
         pages, least = self._of(ino), self._ranges[ino][0]
@@ -95,7 +160,7 @@ class MappedSizes(FileSizes):
 
     def _cut(self, ino: int, size: int) -> None:
         if (pages := self._pages.get(ino)) is not None:
-            pages.read_end = min(pages.read_end, size)
+            pages.cached_end = min(pages.cached_end, size)
 
     def _of(self, ino: int) -> _Pages:
         if len(self._pages) > len(self._ranges):  # it has forgotten files
