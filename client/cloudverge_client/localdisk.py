@@ -48,12 +48,15 @@ class DiskTrouble:
 
 
 class LocalDisk:
-    """``segments``: the files of the spill and of the journal."""
+    """``segments``: the files of the spill and of the journal. ``other_fault``: that of another sync of them."""
 
-    def __init__(self, segments: Iterable[Segments]) -> None:
+    def __init__(
+        self, segments: Iterable[Segments], other_fault: Callable[[], CloudVergeError | None] = lambda: None
+    ) -> None:
         import trio  # cv status needs only the functions of this module, and must start quickly
 
         self._segments = tuple(segments)
+        self._other_fault = other_fault
         self._in_thread = trio.to_thread.run_sync
         self._synced: set[Path] = set()
         self._syncing = trio.Lock()
@@ -63,9 +66,9 @@ class LocalDisk:
     @property
     def trouble(self) -> str:
         """For ``cv status``; empty if no sync has failed."""
-        if self._fault is None:
+        if (fault := self._fault or self._other_fault()) is None:
             return ""
-        return f"{self._fault.message}; fsync needs the servers until you unmount and mount again"
+        return f"{fault.message}; fsync needs the servers until you unmount and mount again"
 
     async def sync(self) -> None:
         """Wait until all data written before the call is on the disk. Simultaneous callers share one sync."""
@@ -88,6 +91,9 @@ class LocalDisk:
             except OSError as error:
                 self._fault = disk_fault(error, "the cache folder cannot be synced")
                 raise self._fault from error
+            self._fault = self._other_fault()
+            if self._fault is not None:
+                raise self._fault
             self._synced = {path for folder in files for path in folder[:-1]}
             self._done = self._begun
 

@@ -6,7 +6,7 @@ get the owner of their folder. After a change, call ``store`` before the user ge
 
 import os
 import stat
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from typing import Final, TypeVar
 
@@ -15,6 +15,7 @@ import trio
 from cloudverge_client.api.contenttags import NO_SHORT_TAGS, ContentTags, Cutoff
 from cloudverge_client.api.past import Past
 from cloudverge_client.api.treeversions import TreeVersions
+from cloudverge_client.journal.refused import WasSetAside
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.virtualfolders import FILES, SNAPSHOTS
 from cloudverge_client.metadata.workingset import NotLoaded
@@ -23,7 +24,7 @@ from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_client.space.openspace import OpenSpace
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.checksum import Buffer
-from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.errors import Code, NoRoom, Refused
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import RENAME_NOREPLACE
@@ -360,11 +361,19 @@ class Files:
 
         Raises Denied as soon as the right ends, because nothing is sent any more.
         """
-        await self.space.eviction.unless_lost(lambda: self.fs.core.fsync(inode.ino))
+        await self._stored(lambda: self.fs.core.fsync(inode.ino))
 
     async def store_open(self, fh: int) -> None:
         """The same for an open file."""
-        await self.space.eviction.unless_lost(lambda: self.fs.fsync(fh, False))
+        await self._stored(lambda: self.fs.fsync(fh, False))
+
+    async def _stored(self, fsync: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await self.space.eviction.unless_lost(fsync)
+        except WasSetAside as error:
+            if isinstance(error.refusal, NoRoom):  # a quota was lowered: the user can act on that
+                raise error.refusal from error
+            raise
 
 
 def caller_in(inode: Inode) -> Caller:

@@ -78,6 +78,7 @@ def amend(
     more = tuple(_waiting(ledger, *each) for each in enumerate(added, ledger.entries.last_hold + 1))
     record = AsideRecord(gone, gone_held, tuple(new.values()), tuple(new_held.items()), more)
     segment = ledger.journal.append(ASIDE, encode(record))
+    ledger.journal.sync()  # see ``AsideRecord``
     ledger.outbox.replace({key: encode(entry) for key, entry in new.items()})
     ledger.holding.replace(new_held)
     ledger.committed(ledger.outbox.remove({(int(first), int(second)) for first, second in gone}))

@@ -127,6 +127,9 @@ class AsideRecord(Record, frozen=True):
 
     ``new_entries`` and ``new_held`` are sent in a changed form, because of what other devices have done. ``added``
     follow all operations so far.
+
+    This record must be durable before the mount acts on it. After a power cut, a start would otherwise count these
+    entries as committed because later ones are, would lack ``added``, and would look for spilled bytes that are freed.
     """
 
     entries: tuple[tuple[Incarnation, EntryNumber], ...]

@@ -7,13 +7,17 @@ continue, because they share no row with these.
 
 The next fsync of each affected file returns EIO, and the next one through each descriptor that is open now. The bytes
 of files that were written or created are saved beside the lines, because those of a file that does not exist are
-dropped.
+dropped. Nothing is removed until all of this is durable: without space for it, the changes stay in the journal.
 """
 
 import base64
+import itertools
 import json
+import os
+import shutil
 import time
 from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,7 +29,8 @@ from cloudverge_client.journal.order import Held
 from cloudverge_client.journal.outbox import Item, entry_of
 from cloudverge_client.journal.rebuild import Gate, Rebase, describe
 from cloudverge_client.journal.records import ASIDE, AsideRecord, encode
-from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
+from cloudverge_client.localdisk import sync_path
+from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import EntryNumber, Incarnation, InodeId
 from cloudverge_protocol.operations import Entry, Operation, Write
 from cloudverge_protocol.touched import Touched, inodes_met, nothing_touched
@@ -36,8 +41,19 @@ FAILED_MAX: Final = 10_000
 _log = structlog.get_logger()
 
 
+class WasSetAside(Unavailable):
+    """The error of an fsync after changes of its file were set aside. ``refusal`` says why."""
+
+    def __init__(self, reason: str, refusal: CloudVergeError) -> None:
+        super().__init__(Code.INTERNAL, reason)
+        self.refusal = refusal
+
+
 class Aside:
-    """``save_files`` saves bytes that only this device has. ``tell_open_files`` keeps the error for open files."""
+    """``save_files`` durably saves bytes that only this device has, or raises OSError.
+
+    ``tell_open_files`` keeps the error for open files.
+    """
 
     def __init__(
         self,
@@ -146,11 +162,18 @@ class Aside:
     def _record(self, entries: list[tuple[Item, Entry]], held: list[Held], error: CloudVergeError) -> Touched:
         """Save and remove these operations. Returns their rows."""
         numbers = tuple((entry.incarnation, entry.number) for _, entry in entries)
-        path = self._tell(entries, held, error)
         ops: list[Operation] = [entry.op for _, entry in entries] + [waiting.op for waiting in held]
         files = {op.ino if isinstance(op, Write) else InodeId(made(op)) for op in ops} - {InodeId(0)}
-        self._save_files(files, path.with_suffix(""))  # their bytes may be on no server
-        self._ledger.journal.append(ASIDE, encode(AsideRecord(numbers, tuple(h.hold for h in held))))
+        path = self._new_path()
+        try:
+            self._save(path, files, [entry for _, entry in entries], held, error)
+            self._ledger.journal.append(ASIDE, encode(AsideRecord(numbers, tuple(h.hold for h in held))))
+        except CloudVergeError:  # the next attempt saves them again
+            shutil.rmtree(path.with_suffix(""), ignore_errors=True)
+            with suppress(OSError):
+                path.unlink()
+            raise
+        self._ledger.journal.sync()  # see ``AsideRecord``
         self._remove(entries, held)
         touched = nothing_touched()
         for op in ops:
@@ -159,7 +182,7 @@ class Aside:
         reason = self._reason(f"{len(ops)} changes were set aside, first {describe(ops[0], error)}", path)
         _log.error("changes were set aside", count=len(ops), first=describe(ops[0], error), folder=str(path))
         self.reasons = [*self.reasons, reason][-REASONS_MAX:]
-        self.fail(touched.inodes, Unavailable(Code.INTERNAL, reason))
+        self.fail(touched.inodes, WasSetAside(reason, error))
         return touched
 
     def _remove(self, entries: list[tuple[Item, Entry]], held: list[Held]) -> None:
@@ -168,14 +191,26 @@ class Aside:
         ledger.committed(gone)
         ledger.give_up(held)
 
-    def _tell(self, entries: list[tuple[Item, Entry]], held: list[Held], error: CloudVergeError) -> Path:
-        path = self._folder / f"{time.strftime('%Y%m%d-%H%M%S')}-{len(self.reasons):04d}.jsonl"
+    def _new_path(self) -> Path:
+        now = time.strftime("%Y%m%d-%H%M%S")
+        paths = (self._folder / f"{now}-{number:04d}.jsonl" for number in itertools.count(len(self.reasons)))
+        return next(path for path in paths if not any(map(os.path.exists, (path, path.with_suffix("")))))
+
+    def _save(
+        self, path: Path, files: set[InodeId], entries: list[Entry], held: list[Held], error: CloudVergeError
+    ) -> None:
         try:
             self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            write_changes(path, [entry for _, entry in entries], held, error)
+            self._save_files(files, path.with_suffix(""))  # their bytes may be on no server
+            write_changes(path, entries, held, error)
+            for each in (path, self._folder, self._folder.parent):
+                sync_path(each)
         except OSError as failure:
-            _log.error("the recovery folder cannot be written", path=str(path), error=str(failure))
-        return path
+            raise NoRoom(
+                Code.NO_SPACE,
+                f"a change was refused ({error.message}), and cannot be saved in {self._folder} "
+                f"({failure.strerror}). It stays on this device: free some space on that disk",
+            ) from failure
 
 
 def write_changes(path: Path, entries: list[Entry], held: list[Held], error: CloudVergeError) -> None:

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 import structlog
 
 from cloudverge_client.journal.records import HEADER, HeaderRecord, encode, frame, unframe
-from cloudverge_client.localdisk import DiskTrouble
+from cloudverge_client.localdisk import DiskTrouble, disk_fault, sync_path
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, ProtocolFault, Unavailable
 
@@ -65,6 +65,8 @@ class Journal:
         self._offset = 0
         self.valid_end = 0  # end of the valid data in old segments, known after a scan
         self.damaged = False  # a scan found damage, and moved the following segments aside
+        self._synced = 0  # the position up to which ``sync`` has made the records durable
+        self.sync_fault: CloudVergeError | None = None
 
     def _path(self, segment: int) -> Path:
         return self._folder / f"{segment:08d}.log"
@@ -118,6 +120,22 @@ class Journal:
             raise
         self.trouble.write_succeeded()
         return segment
+
+    def sync(self) -> None:
+        """Make all records durable, without suspending. For a rare decision that the caller acts on at once.
+
+        A failure is only kept in ``sync_fault``: on a failing disk, the changes must still reach the servers.
+        """
+        if self._synced == self.end:
+            return
+        try:
+            for segment in self._bytes:
+                if segment >= segment_of(self._synced):
+                    sync_path(self._path(segment))
+            sync_path(self._folder)
+            self._synced = self.end
+        except OSError as error:
+            self.sync_fault = disk_fault(error, "the journal cannot be synced")
 
     def _write(self, data: bytes) -> None:
         try:

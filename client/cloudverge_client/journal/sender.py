@@ -7,7 +7,8 @@
 - If the metaserver is unavailable, or the lease is lost, the same batch is sent again later. Entries have numbers, so
   the metaserver skips those that it has applied.
 - The same holds while the disk of the database is full (see ``fulldisk``). Barriers fail then, with NoRoom.
-- A refused entry is never sent again: ``set_aside`` removes it with all that depend on it. The rest is sent.
+- ``set_aside`` removes a refused entry with all that depend on it, and the rest is sent. If it cannot save them, the
+  entry stays first, and is sent again.
 - An incarnation is closed only when the journal file says that all its entries are committed. The metaserver then
   forgets the numbers of its entries, and refuses new ones.
 - ``barrier`` waits until all current entries are settled: committed, or set aside.
@@ -246,9 +247,10 @@ class Shipper:
             _log.warning("the journal cannot store an acknowledgement", reason=error.message)
 
     def has_recorded_all(self) -> bool:
-        """Whether the journal file contains every acknowledgement. Tries again to write a missing one."""
+        """Whether the journal file contains every acknowledgement. Writes a missing one, and syncs the file."""
         if self._unrecorded is not None:
             self.record_acked(*self._unrecorded)
+        self._ledger.journal.sync()
         return self._unrecorded is None
 
     async def _refused(self, item: Item, error: CloudVergeError) -> None:

@@ -130,7 +130,9 @@ class Core:
         self.cover = ledger.cover
         self.subscribers = ledger.subscribers
         self.pages = FolderPages(ledger.rows)
-        self.disk = LocalDisk((lambda: self.content.spill_files(), ledger.journal.files))
+        self.disk = LocalDisk(
+            (lambda: self.content.spill_files(), ledger.journal.files), lambda: ledger.journal.sync_fault
+        )
         self.device_name = behaviour.device_name or socket.gethostname()
         self.is_strict, self.shows_past = behaviour.is_strict, behaviour.shows_past
         self.has_acls = False  # the kernel checks access control lists, and leaves umasks to this mount

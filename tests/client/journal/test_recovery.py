@@ -1,9 +1,12 @@
 """Recovery at the start of a mount, after a kill, changes by another device, or damage to the cache folder."""
 
+import errno
 import os
 
 import pytest
 
+from cloudverge_client.journal.records import ASIDE
+from cloudverge_client.journal.segments import records_in
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.operations import Create, Entry, Rename, Setattr, Unlink, Write
@@ -199,3 +202,85 @@ async def test_a_journal_that_a_power_cut_has_shortened_sends_no_committed_chang
     await mounts.settle()
     assert (mounts.server.refused, vfs.status()["degraded"]) == ([], [])
     assert await mounts.names(1) == [b".", b"..", b"sent"]
+
+
+@pytest.fixture
+def cut_power(mounts, monkeypatch):
+    """A function that kills the mount, and takes all from its journal that was not synced."""
+    synced, fsync = {}, os.fsync
+
+    def noting(fd):
+        fsync(fd)
+        synced[os.readlink(f"/proc/self/fd/{fd}")] = os.fstat(fd).st_size
+
+    def cut():
+        mounts.kill()
+        for path in (mounts.folder / "journal").iterdir():
+            os.truncate(path, synced.get(str(path), 0))
+        for path in mounts.folder.glob("recovery/*.jsonl"):
+            os.truncate(path, synced.get(str(path), 0))
+
+    monkeypatch.setattr(os, "fsync", noting)
+    return cut
+
+
+async def test_a_refused_change_is_still_saved_after_a_power_cut(mounts, root, cut_power) -> None:
+    vfs = await mounts.start()
+    folder = await vfs.mkdir(1, b"d", 0o755, root)
+    await mounts.settle()
+    await vfs.mkdir(folder.ino, b"refused", 0o755, root)
+    await vfs.mkdir(1, b"sent", 0o755, root)
+    await vfs.core.disk.sync()
+    await vfs.core.writer.write()
+    mounts.server.refuse = lambda entry: (Code.QUOTA, "full") if entry.op.name == b"refused" else None
+    await mounts.settle()
+    cut_power()
+    vfs = await mounts.start()
+    [saved] = mounts.folder.glob("recovery/*.jsonl")
+    assert '"name": "refused"' in saved.read_text()
+    await assert_same(vfs, mounts.server, mounts.disk)
+
+
+async def test_a_change_keeps_its_conflict_name_after_a_power_cut(mounts, root, cut_power) -> None:
+    vfs = await mounts.start()
+    await mounts.file(1, b"f", b"mine")
+    await vfs.core.disk.sync()
+    mounts.kill()
+    by_another(mounts, Create(1, b"f", 5000, 5001, 0o100600, 1, 1, 5))
+    await mounts.start()
+    await mounts.settle()
+    decided = [bytes(each.payload) for each in records_in(mounts.folder / "journal") if each.kind == ASIDE]
+    cut_power()
+    kept = [bytes(each.payload) for each in records_in(mounts.folder / "journal") if each.kind == ASIDE]
+    assert kept == decided != []
+
+
+async def test_changes_of_a_closed_incarnation_are_not_sent_again_after_a_power_cut(
+    mounts, root, cut_power
+) -> None:
+    vfs = await mounts.start()
+    await vfs.setattr(1, SetattrRequest(mode=0o700), root)
+    await vfs.core.disk.sync()
+    await mounts.again()
+    await mounts.settle()
+    assert mounts.server.closed == [1]
+    cut_power()
+    vfs = await mounts.start()
+    await mounts.settle()
+    assert (mounts.server.refused, vfs.status()["degraded"]) == ([], [])
+
+
+async def test_after_a_failed_sync_of_the_journal_changes_are_sent_and_the_disk_is_not_trusted(
+    mounts, root, monkeypatch
+) -> None:
+    def fail(fd):
+        raise OSError(errno.EIO, "Input/output error")
+
+    vfs = await mounts.start()
+    await vfs.mkdir(1, b"d", 0o755, root)
+    with monkeypatch.context() as disk:
+        disk.setattr(os, "fsync", fail)
+        await vfs.ship_rest()
+    assert mounts.server.applied == [(1, 1)]
+    with pytest.raises(CloudVergeError, match="cannot be synced"):
+        await vfs.core.disk.sync()
