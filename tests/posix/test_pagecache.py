@@ -301,6 +301,18 @@ def test_a_map_changes_bytes_in_place_after_another_program_has_emptied_the_file
     assert stored(path) == b"J".ljust(length - 1, b"h") + b"!more"
 
 
+@pytest.mark.parametrize("is_open", [False, True], ids=["before the open", "after the open"])
+def test_a_change_of_the_owner_does_not_disturb_a_map(path, opened, is_open):
+    path.write_bytes(b"old contents")
+    with ThreadPoolExecutor(1) as other, other.submit(path.open, "wb").result():
+        os.write(opened(path, WRITERS["read-append" if is_open else "append"]), b"hello")
+    os.chown(path, os.getuid(), os.getgid())
+    with mmap.mmap(opened(path, WRITERS["read-append"]), 0) as mapped:
+        mapped[0] = ord("J")
+        mapped.flush()
+    assert stored(path) == b"Jello"
+
+
 def test_a_descriptor_that_has_emptied_its_file_can_stop_appending(path, opened):
     path.write_bytes(b"longer old contents")
     fd = opened(path, os.O_WRONLY | os.O_APPEND | os.O_TRUNC)

@@ -8,11 +8,10 @@ A name that came from a server never leads out of the folder. A file that cannot
 saved.
 """
 
-import errno
 import os
-import shutil
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -22,7 +21,7 @@ import structlog
 from cloudverge_client.filedata.content import Content
 from cloudverge_client.filedata.interface import Spilled
 from cloudverge_client.journal.refused import write_changes
-from cloudverge_client.localdisk import ROOM_BYTES, sync_path, sync_tree
+from cloudverge_client.localdisk import sync_path, sync_tree
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
@@ -31,7 +30,6 @@ from cloudverge_protocol.operations import Write
 
 NOT_SHIPPED: Final = "-not-shipped"
 BEFORE_RESTORE: Final = "-pinned-before-restore"
-DISK_BLOCK_BYTES: Final = 4096
 
 _log = structlog.get_logger()
 
@@ -81,27 +79,14 @@ def saved_instead(cache: Path) -> list[str]:
 
 
 def save_files(vfs: Vfs, content: Content, inodes: Collection[InodeId], folder: Path) -> None:
-    """Durably save the bytes of these files that may be on this device only. Raises OSError."""
+    """Save the bytes of these files that may be on this device only."""
     spilled, uploaded, paths = vfs.spilled(), _uploaded(vfs), vfs.known_paths(inodes)
-    # The caller tries again every few seconds, and must not fill the disk each time.
-    needed = ROOM_BYTES + sum(_disk_bytes([*spilled.get(ino, ()), *uploaded.get(ino, ())]) for ino in inodes)
-    if needed > shutil.disk_usage(folder.parent).free:
-        raise OSError(errno.ENOSPC, f"it needs {-(-needed >> 20):,} MiB")
     for ino in inodes:
         pieces = _pieces(vfs, content, ino, spilled, uploaded)
         if (first := next(pieces, None)) is not None:
-            _write_file(folder, paths.of(ino), ino, chain((first,), pieces))
-    sync_tree(folder)
-
-
-def _disk_bytes(ranges: Iterable[Spilled | Extent]) -> int:
-    """The space for a sparse file with these ranges, which may overlap. Pure."""
-    blocks = end = 0
-    for each in sorted(ranges, key=lambda each: each.offset):
-        start = max(end, each.offset // DISK_BLOCK_BYTES)
-        end = max(end, -(-(each.offset + each.length) // DISK_BLOCK_BYTES))
-        blocks += end - start
-    return blocks * DISK_BLOCK_BYTES
+            keep(folder, paths.of(ino), ino, chain((first,), pieces))
+    with suppress(OSError):
+        sync_tree(folder)
 
 
 def _uploaded(vfs: Vfs) -> dict[InodeId, list[Extent]]:
@@ -143,24 +128,20 @@ def _pieces(
 def keep(folder: Path, path: Path, ino: InodeId, pieces: Iterable[tuple[int, bytes]]) -> bool:
     """Write the bytes of a file to ``path`` below ``folder``, or else under its number. Returns whether it could."""
     try:
-        _write_file(folder, path, ino, pieces)
+        try:
+            fd = _create(folder / path)
+        except OSError:  # too long, or another file is there
+            fd = _create(folder / f"inode-{ino}")
+        with open(fd, "wb") as file:
+            for offset, data in pieces:
+                file.seek(offset)
+                file.write(data)
     except OSError as failure:
         _log.error(
             "a file that was not shipped could not be kept", ino=ino, path=str(path), error=str(failure)
         )
         return False
     return True
-
-
-def _write_file(folder: Path, path: Path, ino: InodeId, pieces: Iterable[tuple[int, bytes]]) -> None:
-    try:
-        fd = _create(folder / path)
-    except OSError:  # too long, or another file is there
-        fd = _create(folder / f"inode-{ino}")
-    with open(fd, "wb") as file:
-        for offset, data in pieces:
-            file.seek(offset)
-            file.write(data)
 
 
 def _create(path: Path) -> int:

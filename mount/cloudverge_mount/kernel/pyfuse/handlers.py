@@ -81,6 +81,7 @@ class PyfuseHandlers(pyfuse3.Operations):
         self._reads = SlowReads()
         self._sizes = MappedSizes()
         self._opened: dict[int, tuple[int, int]] = {}  # handle -> inode, flags
+        self._read_appenders: dict[int, int] = {}  # handle -> inode, for those with O_RDWR and O_APPEND
         self._running: set[trio.CancelScope] = set()  # bounded by pyfuse3's max_tasks
         self._is_revoked = False
 
@@ -203,6 +204,8 @@ class PyfuseHandlers(pyfuse3.Operations):
         if request.size is not None:
             self._sizes.used(request.fh)
             self._sizes.resized(inode, changed.size)
+        if fields.update_size or fields.update_uid or fields.update_gid:
+            self._sizes.no_write_follows(inode)  # these calls are announced, too, and exclude writes
         return self._entry(changed)
 
     async def readlink(self, inode: int, ctx: RequestContext) -> bytes:
@@ -229,9 +232,9 @@ class PyfuseHandlers(pyfuse3.Operations):
 
     async def _prepare_append(self, ino: int) -> None:
         """See ``mappedpages``. The writer has locked no page yet, so the drop does not wait for it."""
-        if self._sizes.is_in_doubt(ino) and any(
-            each == ino and flags & READ_APPEND == READ_APPEND for each, flags in self._opened.values()
-        ):
+        if ino not in self._read_appenders.values():
+            return
+        if self._sizes.is_in_doubt(ino):
             with self._sizes.dropping(ino):
                 await trio.to_thread.run_sync(pyfuse3.invalidate_inode, ino, abandon_on_cancel=True)
         self._sizes.announced(ino)
@@ -251,7 +254,7 @@ class PyfuseHandlers(pyfuse3.Operations):
         self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: RequestContext
     ) -> tuple[FileInfo, EntryAttributes]:
         fh, inode = await self._files.create(parent_inode, name, mode, flags, _caller(ctx))
-        self._opened[fh] = inode.ino, flags
+        self._note_open(fh, inode.ino, flags)
         self._sizes.writers[fh] = inode.ino
         self._sizes.heard_from(ctx.pid)
         if flags & os.O_TRUNC:
@@ -260,13 +263,21 @@ class PyfuseHandlers(pyfuse3.Operations):
 
     async def open(self, inode: int, flags: int, ctx: RequestContext) -> FileInfo:
         opened = await self._files.open(inode, flags, _caller(ctx))
-        self._opened[opened.fh], keep_cache = (inode, flags), opened.keep_cache
+        self._note_open(opened.fh, inode, flags)
+        keep_cache = opened.keep_cache
         self._sizes.heard_from(ctx.pid)
         if flags & os.O_TRUNC:
             self._sizes.emptying(opened.fh, inode, ctx.pid)
         if flags & os.O_ACCMODE != os.O_RDONLY and not self._sizes.opened(opened.fh, inode):
             keep_cache = False  # ``MappedSizes`` must see the read of each page that a map can change
         return FileInfo(fh=opened.fh, keep_cache=keep_cache)
+
+    def _note_open(self, fh: int, ino: int, flags: int) -> None:
+        self._opened[fh] = ino, flags
+        if flags & READ_APPEND == READ_APPEND:
+            if ino not in self._read_appenders.values():
+                self._sizes.no_write_follows(ino)
+            self._read_appenders[fh] = ino
 
     async def read(self, fh: int, off: int, size: int) -> bytes:
         self._sizes.used(fh)
@@ -297,6 +308,7 @@ class PyfuseHandlers(pyfuse3.Operations):
 
     async def release(self, fh: int) -> None:
         self._opened.pop(fh, None)
+        self._read_appenders.pop(fh, None)
         self._sizes.used(fh)
         self._sizes.writers.pop(fh, None)
         await self._files.release(fh)

@@ -84,12 +84,6 @@ class MappedSizes(FileSizes):
         if (emptying := self._emptying.pop(fh, None)) is not None:
             super().ends_before(emptying.ino, 0)
 
-    def resized(self, ino: int, size: int) -> None:
-        """See ``FileSizes``. A truncation is announced like a write, and no write(2) runs beside it."""
-        super().resized(ino, size)
-        if ino in self._pages:
-            self._pages[ino].is_announced = False
-
     def cached(self, ino: int, offset: int, length: int) -> None:
         """The kernel has read these bytes into its pages."""
         if length and ino in self._ranges:
@@ -113,6 +107,11 @@ class MappedSizes(FileSizes):
         """A write(2) can arrive from now on."""
         if ino in self._ranges:
             self._of(ino).is_announced = True
+
+    def no_write_follows(self, ino: int) -> None:
+        """The last announcement was of another call."""
+        if ino in self._pages:
+            self._pages[ino].is_announced = False
 
     @contextmanager
     def dropping(self, ino: int) -> Iterator[None]:
