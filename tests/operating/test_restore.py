@@ -1,5 +1,6 @@
 """A cluster loses its database and is restored from a backup, while mounts use it."""
 
+import contextlib
 import os
 import shutil
 import threading
@@ -152,3 +153,39 @@ def test_new_files_never_show_old_bytes(story):
         for number in range(20):
             assert (mount / f"new{number}").read_bytes() == b"%d new" % number * 10_000
     cold.umount(within_s=30)
+
+
+def test_a_mount_shows_a_folder_that_one_restore_has_taken_and_the_next_has_brought_back(make_cluster):
+    cluster = make_cluster()
+    cluster.up()
+    mount = cluster.mount()
+
+    def back_up(name):
+        mount.sync()
+        return program("cv", "backup", "--dir", cluster.home, "--to", cluster.folder / name).split()[-1]
+
+    def restore(backup, wanted):
+        def is_shown():
+            with contextlib.suppress(OSError):
+                return {path.name: path.read_bytes() for path in (mount / "b").iterdir()} == wanted
+
+        program("cv", "restore-backup", backup, "--dir", cluster.home, "--yes", within_s=180)
+        cluster.up()
+        wait_until(is_shown, BACK_WITHIN_S, f"the mount shows {wanted}")
+        mount.sync()
+
+    save(mount / "a", b"first")
+    without = back_up("without")
+    (mount / "b").mkdir()
+    for name in "xy":
+        save(mount / "b" / name, b"saved")
+    whole = back_up("whole")
+    program("cv", "down", "--force", "--dir", cluster.home, within_s=120)
+    wait_until(lambda: mount.status()["is_away"], BACK_WITHIN_S, "the mount knows that it is offline")
+    save(mount / "b" / "x", b"offline")
+    restore(without, {"x": b"offline"})
+    (mount / "a").rename(mount / "renamed")
+    mount.sync()
+    restore(whole, {"x": b"saved", "y": b"saved"})
+    wait_until(lambda: not (mount / "renamed").exists(), BACK_WITHIN_S, "the kernel has forgotten the name")
+    assert (mount / "a").read_bytes() == b"first"

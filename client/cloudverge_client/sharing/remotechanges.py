@@ -354,7 +354,8 @@ class RemoteChanges(Subscriber):
         # A folder that has been loaded meanwhile would count as complete without the dropped names.
         await core.writer.drop(known | changed.keys(), names, lambda: self._check(touched))
         core.loader.generation += 1
-        core.drop_in_kernel(known, names if core.rights.read_only else ())
+        # A recall makes the kernel forget names. But readers get none, and a restore of the servers sends none.
+        core.drop_in_kernel(known, names if core.rights.read_only or not self._has_all_names else ())
         put()
         if len(wanted) < len(known):
             core.loader.forgot(known)

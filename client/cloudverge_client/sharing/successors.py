@@ -2,7 +2,8 @@
 
 That happens if two devices have made the same folder, or if one exists again after others have deleted it. Programs
 can have the old inode as their working directory. So the kernel goes on to use the old number for the new folder, for
-as long as it is mounted. Until there is such a folder, calls are passed on as they are.
+as long as it is mounted, or until a restore of the servers brings the old folder back. Until there is such a folder,
+calls are passed on as they are.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
@@ -55,7 +56,10 @@ class Successors(Subscriber):
         """See ``Subscriber``."""
         if not folders or len(self._new) > FOLDERS_MAX:
             return
-        self._new = {old: folders.get(new, new) for old, new in self._new.items()} | dict(folders)
+        self._translate({old: folders.get(new, new) for old, new in self._new.items()} | dict(folders))
+
+    def _translate(self, folders: dict[int, int]) -> None:
+        self._new = folders
         self._old = {new: old for old, new in reversed(self._new.items())}
 
     def real(self, ino: int) -> int:
@@ -75,6 +79,12 @@ class Successors(Subscriber):
         """The inode with the number that the kernel uses."""
         return replace(inode, ino=InodeId(self._old[inode.ino])) if inode.ino in self._old else inode
 
+    def _found(self, inode: Inode) -> Inode:
+        """``shown`` for an inode that the space has now."""
+        if inode.ino in self._new:
+            self._translate({old: new for old, new in self._new.items() if old != inode.ino})
+        return self.shown(inode)
+
     async def _call(
         self,
         call: Call,
@@ -85,8 +95,8 @@ class Successors(Subscriber):
             *(self.real(each) if at in positions else each for at, each in enumerate(arguments))
         )
         if isinstance(found, list) and found and isinstance(found[0], tuple):
-            return [(name, self.shown(inode), cookie) for name, inode, cookie in found]
-        return self.shown(found) if isinstance(found, Inode) else found
+            return [(name, self._found(inode), cookie) for name, inode, cookie in found]
+        return self._found(found) if isinstance(found, Inode) else found
 
     async def _forget(self, pairs: Sequence[tuple[int, int]]) -> None:
         await self._files.forget([(self.real(ino), count) for ino, count in pairs] if self._new else pairs)
