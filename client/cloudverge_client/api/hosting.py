@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import trio
 
@@ -48,6 +49,7 @@ async def serve_files(
     closed, and the folder is unlocked. When the right to the space ends, the folder is emptied and ``on_lost`` is
     called. ``cutoff_of`` gets the space and its seq; for it and ``number``, see ``Files``.
     """
+    use = replace(use, saves_refused=False)  # each caller waits for its commit, and gets the error
     space, end = OpenSpace(identity, ticket, locate, folder, use), trio.Event()
 
     async def heed_loss() -> None:

@@ -391,6 +391,10 @@ class Content:
         """Clean bytes for a pin, from a cache or the servers. A failure is not one of a program."""
         return b"".join(await self._reader.views(ino, offset, length))
 
+    async def read_extent(self, ino: InodeId, extent: Extent) -> bytes:
+        """The bytes of one extent of this file. This needs no rows, so it also works behind the closed gate."""
+        return b"".join(await self._reader.views_of(ino, extent))
+
     def cached_bytes(self, extents: Extents) -> int:
         """How many bytes of these extents the disk cache has."""
         return sum(self._disk.count(e.chunk, e.chunk_offset, e.chunk_offset + e.length) for e in extents)

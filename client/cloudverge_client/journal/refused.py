@@ -8,6 +8,10 @@ continue, because they share no row with these.
 The next fsync of each affected file returns EIO, and the next one through each descriptor that is open now. The bytes
 of files that were written or created are saved beside the lines, because those of a file that does not exist are
 dropped. Nothing is removed until all of this is durable: without space for it, the changes stay in the journal.
+
+A file that has lost bytes in this way is *incomplete*. Its program may not know that yet, and must not finish its save:
+writes and closes of the open descriptors fail, and so do renames and links (I9). This ends when the file is emptied, or
+when the user deletes the lines.
 """
 
 import base64
@@ -16,7 +20,7 @@ import json
 import os
 import shutil
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -28,11 +32,13 @@ from cloudverge_client.journal.accept import Ledger, made
 from cloudverge_client.journal.order import Held
 from cloudverge_client.journal.outbox import Item, entry_of
 from cloudverge_client.journal.rebuild import Gate, Rebase, describe
+from cloudverge_client.journal.reconcile import content_changed
 from cloudverge_client.journal.records import ASIDE, AsideRecord, encode
 from cloudverge_client.localdisk import sync_path
+from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import EntryNumber, Incarnation, InodeId
-from cloudverge_protocol.operations import Entry, Operation, Write
+from cloudverge_protocol.operations import CloneRange, Entry, Link, Operation, Rename, Unlink
 from cloudverge_protocol.touched import Touched, inodes_met, nothing_touched
 
 REASONS_MAX: Final = 20  # shown in the status
@@ -50,8 +56,9 @@ class WasSetAside(Unavailable):
 
 
 class Aside:
-    """``save_files`` durably saves bytes that only this device has, or raises OSError.
+    """``save_files`` durably saves bytes that only this device has, or raises.
 
+    It is None if each caller waits for its commit and gets the error. Then nothing has to be saved.
     ``tell_open_files`` keeps the error for open files.
     """
 
@@ -61,7 +68,7 @@ class Aside:
         rebase: Rebase,
         gate: Gate,
         folder: Path,
-        save_files: Callable[[Collection[InodeId], Path], None],
+        save_files: Callable[[Collection[InodeId], Path, CloudVergeError], Awaitable[None]] | None,
         tell_open_files: Callable[[Collection[int], CloudVergeError], None],
     ) -> None:
         self._save_files, self._tell_open_files = save_files, tell_open_files
@@ -70,6 +77,7 @@ class Aside:
         self._gate = gate
         self._folder = folder
         self._failed: dict[int, CloudVergeError] = {}
+        self._incomplete: dict[int, CloudVergeError] = {}
         self._saved_in: dict[str, Path] = {}  # by reason
         self.reasons: list[str] = self._told_before()
         self.count = 0  # changes set aside since the start
@@ -104,6 +112,17 @@ class Aside:
             if len(self._failed) < FAILED_MAX:
                 self._failed[ino] = error
 
+    def check_whole(self, ino: int) -> None:
+        """Raise if this file is incomplete."""
+        if (error := self._incomplete.get(ino)) is not None:
+            if self._saved_in[error.message].exists():
+                raise error
+            del self._incomplete[ino]
+
+    def emptied(self, ino: int) -> None:
+        """A program writes this file anew."""
+        self._incomplete.pop(ino, None)
+
     def lost(self, ino: int, error: CloudVergeError) -> None:
         """The local disk has lost bytes of this closed file."""
         self.fail([ino], error)
@@ -124,10 +143,10 @@ class Aside:
         if later := self.with_dependents(refused):
             await self._take_out([], later, error)
 
-    def held_unapplied(self, held: list[Held], error: CloudVergeError) -> None:
+    async def held_unapplied(self, held: list[Held], error: CloudVergeError) -> None:
         """Set aside the result of ``with_dependents``, and leave the rows as they are."""
         if held:
-            self._record([], held, error)
+            await self._record([], held, error)
 
     def with_dependents(self, refused: Iterable[Held]) -> list[Held]:
         """These waiting operations, and those that depend on them."""
@@ -153,22 +172,23 @@ class Aside:
     async def _take_out(
         self, entries: list[tuple[Item, Entry]], held: list[Held], error: CloudVergeError
     ) -> None:
-        touched = self._record(entries, held, error)
+        touched = await self._record(entries, held, error)
         misfits = await self._rebase.rebase(touched)
         self._ledger.subscribers.outdated(list(touched.inodes), list(touched.names))
         if misfits:
             await self.held(misfits, error)
 
-    def _record(self, entries: list[tuple[Item, Entry]], held: list[Held], error: CloudVergeError) -> Touched:
+    async def _record(
+        self, entries: list[tuple[Item, Entry]], held: list[Held], error: CloudVergeError
+    ) -> Touched:
         """Save and remove these operations. Returns their rows."""
         numbers = tuple((entry.incarnation, entry.number) for _, entry in entries)
         ops: list[Operation] = [entry.op for _, entry in entries] + [waiting.op for waiting in held]
-        files = {op.ino if isinstance(op, Write) else InodeId(made(op)) for op in ops} - {InodeId(0)}
-        path = self._new_path()
+        path, first = self._new_path(), self._describe(ops[0], error)
         try:
-            self._save(path, files, [entry for _, entry in entries], held, error)
+            await self._save(path, ops, [entry for _, entry in entries], held, error)
             self._ledger.journal.append(ASIDE, encode(AsideRecord(numbers, tuple(h.hold for h in held))))
-        except CloudVergeError:  # the next attempt saves them again
+        except BaseException:  # the next attempt saves them again
             shutil.rmtree(path.with_suffix(""), ignore_errors=True)
             with suppress(OSError):
                 path.unlink()
@@ -179,11 +199,28 @@ class Aside:
         for op in ops:
             touched.add(op)
         self.count += len(ops)
-        reason = self._reason(f"{len(ops)} changes were set aside, first {describe(ops[0], error)}", path)
-        _log.error("changes were set aside", count=len(ops), first=describe(ops[0], error), folder=str(path))
+        reason = self._reason(f"{len(ops)} changes were set aside, first {first}", path)
+        _log.error("changes were set aside", count=len(ops), first=first, folder=str(path))
         self.reasons = [*self.reasons, reason][-REASONS_MAX:]
-        self.fail(touched.inodes, WasSetAside(reason, error))
+        self.fail(touched.inodes, failure := WasSetAside(reason, error))
+        if entries and self._save_files is not None:
+            self._stop_saves({ino for op in ops for ino in content_changed(op)}, failure)
         return touched
+
+    def _describe(self, op: Operation, error: CloudVergeError) -> str:
+        files = [InodeId(ino) for ino in content_changed(op)]
+        paths = KnownPaths(self._ledger.rows, files)
+        where = "".join(f" in {str(paths.of(ino))!r}" for ino in files)
+        return f"{describe(op)}{where}: {error.message}"
+
+    def _stop_saves(self, files: Iterable[int], failure: CloudVergeError) -> None:
+        """The copies have the dirty bytes. Sent later, these would follow a gap of zeroes or of old bytes."""
+        for ino in files:
+            self._incomplete[ino] = failure
+            if len(self._incomplete) > FAILED_MAX:
+                del self._incomplete[next(iter(self._incomplete))]
+            with suppress(CloudVergeError):  # the journal is full, and the rows must still be rebuilt
+                self._ledger.writes.forget_content(InodeId(ino))
 
     def _remove(self, entries: list[tuple[Item, Entry]], held: list[Held]) -> None:
         ledger = self._ledger
@@ -196,21 +233,48 @@ class Aside:
         paths = (self._folder / f"{now}-{number:04d}.jsonl" for number in itertools.count(len(self.reasons)))
         return next(path for path in paths if not any(map(os.path.exists, (path, path.with_suffix("")))))
 
-    def _save(
-        self, path: Path, files: set[InodeId], entries: list[Entry], held: list[Held], error: CloudVergeError
+    async def _save(
+        self, path: Path, ops: list[Operation], entries: list[Entry], held: list[Held], error: CloudVergeError
     ) -> None:
         try:
             self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            self._save_files(files, path.with_suffix(""))  # their bytes may be on no server
+            await self._save_bytes(ops, path.with_suffix(""), error)
             write_changes(path, entries, held, error)
             for each in (path, self._folder, self._folder.parent):
                 sync_path(each)
         except OSError as failure:
+            if self._save_files is None:
+                _log.error("the recovery folder cannot be written", path=str(path), error=str(failure))
+                return
             raise NoRoom(
                 Code.NO_SPACE,
-                f"a change was refused ({error.message}), and cannot be saved in {self._folder} "
-                f"({failure.strerror}). It stays on this device: free some space on that disk",
+                f"a change was refused ({self._describe(ops[0], error)}), and cannot be saved in {self._folder} "
+                f"({failure.strerror}). It stays on this device: free some space on that disk, or delete the file",
             ) from failure
+
+    async def _save_bytes(self, ops: list[Operation], folder: Path, error: CloudVergeError) -> None:
+        """Without space for all files, those that the user has deleted are left out (I23)."""
+        if self._save_files is None:
+            return
+        files = {InodeId(ino) for op in ops for ino in (*content_changed(op), made(op)) if ino}
+        try:
+            await self._save_files(files, folder, error)
+        except OSError:
+            if not (deleted := files & self._deleted_by(ops)):
+                raise
+            shutil.rmtree(folder, ignore_errors=True)
+            await self._save_files(files - deleted, folder, error)
+
+    def _deleted_by(self, ops: Iterable[Operation]) -> set[InodeId]:
+        """The files whose last name these operations remove, and that they do not copy."""
+        removed, copied = set[InodeId](), set[InodeId]()
+        for op in ops:
+            if isinstance(op, Unlink | Rename):
+                removed.add(op.ino if isinstance(op, Unlink) else op.target)
+            elif isinstance(op, CloneRange | Link):
+                copied.add(op.src if isinstance(op, CloneRange) else op.ino)
+        nodes = {ino: self._ledger.rows.node(ino) for ino in removed - copied}
+        return {ino for ino, node in nodes.items() if node is None or node.row is None or not node.row.nlink}
 
 
 def write_changes(path: Path, entries: list[Entry], held: list[Held], error: CloudVergeError) -> None:

@@ -261,12 +261,12 @@ class Shipper:
         if isinstance(error, Unavailable) and self._hiccups < tries:
             self._hiccups += 1
             raise error
-        self._hiccups = 0
         if type(op) is Reap or (type(op) is ChunkDone and error.code == Code.FENCED):
             # closing the incarnation has done this already
             self._ledger.committed(self._outbox.done(1))
         else:
             await self._set_aside(item, error)
+        self._hiccups = 0
         self._wake()
 
     def retire(self, old: Iterable[int], orphans: Iterable[int]) -> None:

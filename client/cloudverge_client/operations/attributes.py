@@ -165,6 +165,8 @@ def truncate(core: Core, ino: int, size: int, mode: int | None) -> None:
         core.ledger.accept(Truncate(InodeId(ino), size, core.clock_ns(), mode))
     if pending is not None:
         _cut_pending(core, row, pending, size, mode)
+    if not size:
+        core.aside.emptied(ino)
 
 
 def _cut_pending(core: Core, row: Inode, pending: Pending, size: int, mode: int | None) -> None:

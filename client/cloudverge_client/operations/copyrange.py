@@ -53,6 +53,8 @@ class Copying:
     def _copy(self, source: FileHandle, at: int, target: FileHandle, to: int, length: int) -> int:
         core = self.core
         target.check_unfenced()
+        if target.failure is not None:
+            core.aside.check_whole(target.ino)
         from_past = source.ino >= PRESENT_END
         core.check_writable(*(() if from_past else (source.ino,)), target.ino)
         row, into = core.shown(core.row(source.ino)), core.shown(core.row(target.ino))

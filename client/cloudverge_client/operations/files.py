@@ -143,6 +143,8 @@ class Files:
         handle = self.core.handles.file(fh)
         handle.is_written, ino = False, InodeId(handle.ino)
         try:
+            if handle.failure is not None and handle.writable:
+                self.core.aside.check_whole(ino)
             if self.core.content.is_dirty(ino):
                 self.core.content.save_locally(ino)
                 if self.core.rights.contact.is_away and not self.core.content.is_spilled(ino):
@@ -304,6 +306,8 @@ class Files:
         if handle.is_fenced or handle.ino != ino:
             handle.check_unfenced()
             raise _Forked
+        if handle.failure is not None:
+            self.core.aside.check_whole(ino)
         if not self.core.holds(ino):
             raise NotHeld(self.core.units_of((ino,)))
         if end > FILE_BYTES_MAX:

@@ -162,6 +162,8 @@ class Names:
 
     def _sources(self, *inos: int) -> tuple[int, ...]:
         """The dirty files of ``inos``. Their bytes are also saved locally, so that a crash cannot lose them."""
+        for ino in filter(None, inos):
+            self.core.aside.check_whole(ino)
         content = self.core.content
         dirty = tuple(ino for ino in inos if ino and content.is_dirty(InodeId(ino)))
         for ino in dirty:

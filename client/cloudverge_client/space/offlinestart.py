@@ -76,7 +76,7 @@ async def continue_rows(core: Core, replay: Replay, position: int) -> Touched | 
     else:
         wrong = _apply_later(ledger, position, {held.hold: held.op for held in doomed})
     for ino, (error, _) in lost.items():
-        core.aside.held_unapplied([held for held in doomed if core.holding.holds(held)], error)
+        await core.aside.held_unapplied([held for held in doomed if core.holding.holds(held)], error)
         if not _has_ended(core, ino):
             core.aside.lost(ino, error)
     for ino in damaged:

@@ -35,8 +35,9 @@ from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.copiedfolder import Lineage, begin_anew
 from cloudverge_client.space.offlinenotes import OfflineNotes
 from cloudverge_client.space.ondevice import OnDevice
+from cloudverge_client.space.refusedfiles import save_files
 from cloudverge_client.space.revoked import Eviction
-from cloudverge_client.space.salvage import save_files, try_salvage
+from cloudverge_client.space.salvage import try_salvage
 from cloudverge_client.space.seenmark import SeenMark
 from cloudverge_client.space.stalls import Stalls
 from cloudverge_client.space.startup import OwnerPolicy, Sharing, Vfs, open_vfs
@@ -112,6 +113,7 @@ class SpaceUse:
     outlasts_sign_in: bool = False  # unsent changes wait for cv login
     names: tuple[str, ...] = ()
     limits: Mapping[str, int] = field(default_factory=dict)
+    saves_refused: bool = True  # refused files are copied to the recovery folder
 
 
 class OpenSpace:
@@ -326,7 +328,7 @@ class OpenSpace:
             is_strict=use.is_strict,
             shows_past=use.shows_past and not session.confined,
             sharing=None if session.alone else Sharing(session, meta, meta),
-            save_files=lambda vfs, inodes, folder: save_files(vfs, self.content, inodes, folder),
+            save_files=(lambda *each: save_files(self.content, *each)) if use.saves_refused else None,
             is_resumable=bool(use.names),
             spare_ids=spare_ids,
         )

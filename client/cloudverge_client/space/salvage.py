@@ -10,8 +10,7 @@ saved.
 
 import os
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -44,7 +43,7 @@ def try_salvage(
 ) -> tuple[Path | None, bool]:
     """``salvage``, and whether all is on the disk. Only then may the journal and the spill be deleted."""
     entries, held = vfs.unsent()
-    spilled, uploaded = vfs.spilled(), _uploaded(vfs)
+    spilled, uploaded = vfs.spilled(), uploaded_extents(vfs)
     unstored = list(dict.fromkeys((*content.dirty_inodes(), *spilled, *uploaded)))
     if not (entries or held or unstored):
         return None, True
@@ -78,18 +77,7 @@ def saved_instead(cache: Path) -> list[str]:
     ]
 
 
-def save_files(vfs: Vfs, content: Content, inodes: Collection[InodeId], folder: Path) -> None:
-    """Save the bytes of these files that may be on this device only."""
-    spilled, uploaded, paths = vfs.spilled(), _uploaded(vfs), vfs.known_paths(inodes)
-    for ino in inodes:
-        pieces = _pieces(vfs, content, ino, spilled, uploaded)
-        if (first := next(pieces, None)) is not None:
-            keep(folder, paths.of(ino), ino, chain((first,), pieces))
-    with suppress(OSError):
-        sync_tree(folder)
-
-
-def _uploaded(vfs: Vfs) -> dict[InodeId, list[Extent]]:
+def uploaded_extents(vfs: Vfs) -> dict[InodeId, list[Extent]]:
     """The extents of all Writes that are not committed, oldest first."""
     entries, held = vfs.unsent()
     found: dict[InodeId, list[Extent]] = {}
@@ -128,10 +116,7 @@ def _pieces(
 def keep(folder: Path, path: Path, ino: InodeId, pieces: Iterable[tuple[int, bytes]]) -> bool:
     """Write the bytes of a file to ``path`` below ``folder``, or else under its number. Returns whether it could."""
     try:
-        try:
-            fd = _create(folder / path)
-        except OSError:  # too long, or another file is there
-            fd = _create(folder / f"inode-{ino}")
+        fd, _ = create_copy(folder, path, ino)
         with open(fd, "wb") as file:
             for offset, data in pieces:
                 file.seek(offset)
@@ -142,6 +127,14 @@ def keep(folder: Path, path: Path, ino: InodeId, pieces: Iterable[tuple[int, byt
         )
         return False
     return True
+
+
+def create_copy(folder: Path, path: Path, ino: InodeId) -> tuple[int, Path]:
+    """The descriptor and the place of a new file for ``keep``. Raises OSError."""
+    try:
+        return _create(folder / path), folder / path
+    except OSError:  # too long, or another file is there
+        return _create(folder / f"inode-{ino}"), folder / f"inode-{ino}"
 
 
 def _create(path: Path) -> int:

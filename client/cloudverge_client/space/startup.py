@@ -64,7 +64,7 @@ class Sharing(NamedTuple):
     locks: LockSource
 
 
-SaveFiles = Callable[[Vfs, Collection[InodeId], Path], None]
+SaveFiles = Callable[[Vfs, Collection[InodeId], Path, CloudVergeError], Awaitable[None]]
 
 
 async def open_vfs(
@@ -79,7 +79,7 @@ async def open_vfs(
     is_strict: bool = False,
     shows_past: bool = False,
     sharing: Sharing | None = None,
-    save_files: SaveFiles = lambda vfs, inodes, folder: None,
+    save_files: SaveFiles | None = None,
     is_resumable: bool = False,
     spare_ids: range | None = None,
 ) -> Vfs:
@@ -110,7 +110,7 @@ class _Start:
         meta: Meta,
         behaviour: Behaviour,
         sharing: Sharing | None,
-        save_files: SaveFiles,
+        save_files: SaveFiles | None,
     ) -> None:
         self._behaviour, self._sharing, self._save_files = behaviour, sharing, save_files
         self._rights = rights
@@ -269,9 +269,6 @@ class _Start:
             assert vfs.recalls is not None
             return vfs.recalls
 
-        def save_files(inodes: Collection[InodeId], folder: Path) -> None:
-            self._save_files(vfs, inodes, folder)
-
         def purge(inos: tuple[InodeId, ...]) -> Awaitable[object]:
             return self._meta.purge(Purge(self._rights.space, self._rights.session, inos))
 
@@ -280,6 +277,8 @@ class _Start:
         writer = ReplicaWriter(ledger.rows, lambda: self._state(ledger, vfs), ledger.trim, sync)
         loader = Loader(ledger.rows, self._meta, self._rights.space, writer.relief, (owners.uid, owners.gid))
         rebase = Rebase(ledger, loader, writer)
+        save = self._save_files
+        save_files = None if save is None else lambda *each: save(vfs, *each)
         aside = Aside(ledger, rebase, gate, self._cache_dir / "recovery", save_files, handles.fail)
         shipper = Shipper(ledger, self._meta, aside.entry, lambda: vfs.secure())
         shared = (Leases(sharing.session, sharing.leases, holder), sharing.locks) if sharing else None

@@ -120,6 +120,10 @@ class Reader:
                 await trio.sleep(MOVED_PAUSE_S * (attempt + 1))
         raise AssertionError("unreachable")
 
+    async def views_of(self, ino: InodeId, extent: Extent) -> list[Buffer]:
+        """The bytes of one extent of ``ino`` in pieces."""
+        return await self._read_extents((extent,), extent.offset, extent.length, "needed")
+
     async def _read_extents(self, extents: Extents, offset: int, length: int, pattern: str) -> list[Buffer]:
         end = offset + length
         views: list[Buffer] = []

@@ -31,7 +31,7 @@ from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
 from cloudverge_protocol.extents import clip
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, InodeId
-from cloudverge_protocol.inodes import Extent
+from cloudverge_protocol.inodes import Extent, Extents
 
 log = structlog.get_logger(__name__)
 
@@ -107,7 +107,9 @@ class ExactReader:
         deadline, pause_s = trio.current_time() + PATIENCE_S, 0.0
         while True:
             try:
-                return await self._read(ino, offset, length)
+                return await self._read(
+                    ino, await self._sink.file_extents(ino, offset, length), offset, length
+                )
             except CloudVergeError as error:
                 may_pass = isinstance(error, Unavailable) or error.code in MAY_PASS
                 if not may_pass or trio.current_time() + pause_s > deadline:
@@ -119,11 +121,15 @@ class ExactReader:
         """There are only two sizes, because a piece is not found in the memory cache as several smaller ones."""
         return BLOCK_BYTES if self._sources.speed.usable < SLOW_BYTES_PER_S else PIECE_BYTES
 
-    async def _read(self, ino: InodeId, offset: int, length: int) -> list[Buffer]:
+    async def views_of(self, ino: InodeId, extent: Extent) -> list[Buffer]:
+        """The bytes of one extent of ``ino`` in pieces."""
+        return await self._read(ino, (extent,), extent.offset, extent.length)
+
+    async def _read(self, ino: InodeId, extents: Extents, offset: int, length: int) -> list[Buffer]:
         end = offset + length
         parts: list[Buffer] = []
         at = offset
-        for extent in clip(await self._sink.file_extents(ino, offset, length), offset, end):
+        for extent in clip(extents, offset, end):
             for piece in _pieces(ino, extent, at, end, self._piece_bytes()):
                 low = max(at, piece.offset)
                 high = min(end, piece.offset + piece.end - piece.start)
