@@ -75,6 +75,7 @@ _UNTOLD: Final = """
 # A lost server can have had hundreds of thousands of chunks, so the query stops at the first ones. In each round, every
 # chunk is tried once: those that cannot be repaired keep no others waiting. A stale replica has time to come back,
 # unless its server has been gone for that long ($5). Times in the future come from a wrong clock, and delay nothing.
+# A chunk that was complete is skipped for COMPLETE_AGAIN_S, but only while it stays complete.
 _UNWELL: Final = f"""
     select c.chunk from (
         select chunk from meta.replicas where state in (4, 5)
@@ -90,7 +91,11 @@ _UNWELL: Final = f"""
         select chunk from meta.objects where state = 5
     ) unwell join meta.chunks c on c.chunk = unwell.chunk and c.state = 2 and not {NEEDS_NO_REPLICAS}
         and (c.tried_at is null or c.tried_at > clock_timestamp() + interval '{COMPLETE_AGAIN_S} s'
-            or c.tried_at < least($4::timestamptz, clock_timestamp() - $2::float8 * interval '1 s'))
+            or c.tried_at < least($4::timestamptz, clock_timestamp() - $2::float8 * interval '1 s')
+            or c.tried_at > clock_timestamp() and c.wanted_replicas > (
+                select count(*) from meta.replicas r join meta.servers s on s.server = r.server
+                where r.chunk = c.chunk and r.state in (2, 3) and s.removed_at is null
+                    and r.server <> all($1::bigint[])))
     limit $3
 """  # noqa: S608  # our own text
 _CHUNKS: Final = f"""

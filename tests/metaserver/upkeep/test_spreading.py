@@ -123,6 +123,15 @@ async def test_chunks_with_too_few_listed_copies_are_repaired_in_the_first_passe
     assert await machine.settle() == [{one, two}] * 3
 
 
+async def test_a_chunk_that_was_just_found_complete_is_repaired_at_once_when_it_loses_a_copy(world, machine):
+    one, two, three = [await machine.add(f"boot:{number}") for number in range(3)]
+    await seal(world, 1, one, two)
+    await machine.settle()
+    await world.sql("update meta.chunks set tried_at = now() + interval '4 min'")
+    await world.sql("update meta.servers set removed_at = now() where server = $1", one)
+    assert await machine.settle() == [{two, three}]
+
+
 async def test_a_chunk_that_had_no_room_for_its_copy_is_tried_again(world, machine, monkeypatch):
     monkeypatch.setattr(spreading, "RETRY_AFTER_S", 0.0)
     one, two = await machine.add("boot:1"), await machine.add("boot:2", free=LENGTH)
