@@ -114,7 +114,7 @@ def fsck(
 ) -> None:
     """Check names, contents, copies, quotas and logs against each other, while the cluster is in use.
 
-    The exit status is 0 only if everything is right.
+    The exit status is 0 if everything is right, and 1 if it has found a fault.
     """
     cluster = RunningCluster(folder)
     check = run_check(cluster, repair=repair, read_data=read_data)
@@ -123,7 +123,9 @@ def fsck(
     for finding in check.findings:
         typer.echo(str(finding))
     if check.unreadable_files:
-        typer.echo("cv nodes shows which storage servers are away; in a mount, cv doctor lists the files")
+        typer.echo(
+            "in a mount, cv doctor lists the files, and says whether they are damaged or their servers are away"
+        )
     log = cluster.auth("GET", "log/check", LogCheck)
     if log.broken:
         typer.echo(f"{log.broken} changed or missing lines in the log of rights")

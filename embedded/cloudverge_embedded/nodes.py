@@ -325,8 +325,8 @@ def in_words(found: Repairs) -> str:
     told = [f"{lack} too few copies; {in_gigabytes(found.missing_bytes)} are to be copied"]
     if count := found.unavailable_chunks:
         told.append(
-            f"{count} of them {'has' if count == 1 else 'have'} no copy on a running server: "
-            "start the servers that have them"
+            f"{count} of them {'has' if count == 1 else 'have'} no good copy on a running server: "
+            "start the servers that are away. If none is, cv doctor in a mount names the damaged files"
         )
     if found.waits is None:
         return "\n".join([*told, _progress(found.missing_bytes, found.bytes_per_s)])
@@ -352,9 +352,7 @@ def _why(wait: Wait, found: Repairs) -> str:
 
 def _progress(missing_bytes: int, bytes_per_s: float) -> str:
     if not bytes_per_s:
-        return (
-            "nothing was copied in the last minute. If this lasts, the log of the metaserver has the reason"
-        )
+        return "waiting to be copied. If this lasts for more than a minute, the log of the metaserver has the reason"
     speed = f"{bytes_per_s / 1e6:.0f} MB/s" if bytes_per_s >= 1e6 else "less than 1 MB/s"
     return f"{speed} in the last minute: {_about(missing_bytes / bytes_per_s)} left"
 
@@ -371,7 +369,8 @@ def choose(nodes: list[_Server], name: str) -> _Server:
     found = [each for each in nodes if name in each.names]
     if len(found) != 1:
         fault = f"several storage nodes match {name}" if found else f"no storage node matches {name}"
-        known = "; ".join(map(str, found or nodes)) or "none"
+        if not (known := "; ".join(map(str, found or nodes))):
+            raise Refused(Code.NOT_FOUND, f"{fault}. It may be removed already: cv nodes lists the others")
         raise Refused(Code.NOT_FOUND, f"{fault}. Give the number of one of these: {known}")
     return found[0]
 

@@ -182,6 +182,7 @@ def run(limit: Limit = "", folder: ClusterFolder = None) -> None:
         pruned = f", {count_in_words(len(outcome.pruned), 'old backup')} deleted" if outcome.pruned else ""
         sizes = f"{size_in_words(head.content_bytes)} of contents, {size_in_words(head.sent_bytes)} sent"
         typer.echo(f"the backup {head.name} is complete: {sizes}{pruned}")
+        say_some([f"deleted: {each.name}" for each in outcome.pruned])
     if outcome.trouble:
         raise Refused(Code.INVALID, outcome.trouble)
 

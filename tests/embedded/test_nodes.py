@@ -28,7 +28,10 @@ def test_a_storage_node_is_chosen_by_its_number_or_its_address():
             Repairs(0, 9, 6 * 10**9, 50e6),
             "9 chunks have too few copies; 6.0 GB .*\n50 MB/s .* about 2 minutes left",
         ),
-        (Repairs(2, 9, 6 * 10**9, 0.0), "2 of them have no copy on a running server.*\nnothing was copied"),
+        (
+            Repairs(2, 9, 6 * 10**9, 0.0),
+            "2 of them have no good copy on a running server.*\nwaiting to be copied",
+        ),
         (
             Repairs(0, 1, 23 * 10**6, 1e6),
             "1 chunk has too few copies; .*\n1 MB/s .*: less than a minute left$",

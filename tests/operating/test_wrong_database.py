@@ -134,7 +134,7 @@ def test_a_restore_without_the_contents_fails_and_no_command_says_that_all_is_we
     assert "2 files cannot be read" in said
     assert "as it was" not in said
     assert "2 files that cannot be read" in refusal(cluster, "fsck")
-    assert "no copy on a running server" in cv(cluster, "repairs").stdout
+    assert "no good copy on a running server" in cv(cluster, "repairs").stdout
     assert [each["state"] for each in json.loads(cv(cluster, "nodes", "--json").stdout)] == ["silent", "up"]
     told = RunningCluster(cluster.home).metaserver("GET", "servers", dict)
     assert (told["has_unreadable_files"], told["servers"][0]["label"]) == (

@@ -94,7 +94,10 @@ def _servers_away(mount: Status) -> str:
     silent = [name_of(server) for server in servers if server["state"] == "silent"]
     if not silent:
         return ""
-    return f"{len(silent)} of {len(servers)} storage servers do not answer: start {', '.join(silent)} again"
+    return (
+        f"{len(silent)} of {len(servers)} storage servers do not answer: start {', '.join(silent)} again, "
+        "or see cv remove-node --dead if the data is gone"
+    )
 
 
 def _servers_full(mount: Status) -> str:

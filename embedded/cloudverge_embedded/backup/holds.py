@@ -18,12 +18,16 @@ LOST_CHANGES: Final = "lost-changes"
 _RESTORED: Final = "restored "  # the beginning of the name of a restore's row
 _MIB: Final = 1 << 20
 
-# The size is that of whole chunks without a file in use. Other holds may keep the same chunks.
+# The size is that of all unused bytes in the chunks that the backup knows. Other holds may keep the same bytes.
+# ``kept_bytes`` falls as soon as pages are found unused, so it counts only once they are freed.
 _HOLDS: Final = """
     select b.name, b.automatic, b.finished_at is not null, extract(epoch from meta.date_of(b.taken_at))::float8,
         extract(epoch from meta.date_of(least(b.keeps_until, '9000-01-01')))::float8, (
-            select coalesce(sum(coalesce(c.kept_bytes, c.sealed_length)), 0)::bigint from meta.chunks c
-            where c.state in (2, 3) and c.live_bytes = 0 and b.taken_at < c.idle_since + interval '1 min'
+            select coalesce(sum(greatest(0, coalesce(
+                case when not exists (select from meta.unused_pages u where u.chunk = c.chunk) then c.kept_bytes end,
+                c.sealed_length, c.durable_length
+            ) - c.live_bytes)), 0)::bigint from meta.chunks c
+            where c.state <> 4 and (c.state = 1 or c.live_bytes > 0 or b.taken_at < c.idle_since + interval '1 min')
                 and c.created_at < coalesce(b.finished_at, 'infinity')
         )
     from meta.backups b where b.keeps_until > clock_timestamp() and b.open_chunks is null order by b.taken_at
@@ -76,7 +80,7 @@ def _hold_of(row: asyncpg.Record, in_folder: Collection[str]) -> Hold:
     else:
         manual = "manual backup" if name in in_folder else "manual backup in another folder, or off-site run"
         kind, needed_by = "daily backup" if is_automatic else manual, "this backup"
-    size = f"at least {size_bytes // _MIB} MiB"
+    size = f"up to {-(-size_bytes // _MIB)} MiB"
     end = f"until {_shown(until_s)}{', or until the disks are full' if is_automatic else ''}"
     return Hold(
         name,

@@ -46,7 +46,8 @@ def test_all_is_well(mounts, said):
                 "servers": [UP, UP | {"name": "chunkserver:2", "state": "silent"}],
                 "degraded": ["uploading is slow"],
             },
-            "1 of 2 storage servers do not answer: start chunkserver:2 again",
+            "1 of 2 storage servers do not answer: start chunkserver:2 again, "
+            "or see cv remove-node --dead if the data is gone",
         ),
         (
             {"servers": [UP | {"state": "full"}]},

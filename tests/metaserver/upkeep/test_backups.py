@@ -2,11 +2,13 @@
 
 import pytest
 
+from cloudverge_embedded.backup.holds import holds_in
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.database.restored import RAISE_COUNTERS
 from cloudverge_metaserver.upkeep.deadchunks import Deletion
 from cloudverge_protocol.messages import Empty
 from cloudverge_protocol.operations import ChunkDone, Unlink
+from tests.metaserver.upkeep.test_repair import seal
 
 pytestmark = pytest.mark.anyio
 
@@ -143,3 +145,14 @@ async def test_the_hold_of_a_restore_gives_way_but_not_for_bytes_that_lost_chang
     await world.sql("update meta.servers set free_bytes = $1 returning 1", 5 * GIB)
     await delete()
     assert [await is_deleted(world, chunk) for chunk in chunks] == [True, True, False]
+
+
+async def test_the_size_of_a_hold_includes_deleted_files_that_share_their_chunk(world):
+    await seal(world, 1, await world.add_server())
+    await world.sql(
+        "update meta.chunks set limit_bytes = 60 << 20, sealed_length = 60 << 20, live_bytes = 10 << 20"
+    )
+    await world.sql("insert into meta.backups (name, keeps_until) values ('b', now() + interval '1 day')")
+    async with world.database.connection() as connection:
+        [hold] = await holds_in(connection)
+    assert "up to 50 MiB" in hold.what
