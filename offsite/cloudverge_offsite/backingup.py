@@ -16,10 +16,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from cloudverge_client.words.pendingwork import count_in_words
 from cloudverge_embedded.backup.folders import DUMP, Info, OffsiteFiles, load_info
 from cloudverge_embedded.backup.make import client_binaries, make_backup
 from cloudverge_embedded.backup.samebucket import backups_share_a_bucket
+from cloudverge_embedded.diskspace import check_room_for_backup
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.settings import Settings
 from cloudverge_metaserver.access.tickets import TicketDesk
@@ -37,7 +40,7 @@ from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.pruning import Pruning
 from cloudverge_offsite.record import HOLD_S, Record, opened
 from cloudverge_offsite.tables import Dump
-from cloudverge_offsite.targets import Limited, open_target
+from cloudverge_offsite.targets import S3, Limited, open_target
 from cloudverge_offsite.vault import Damaged, Vault
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Refused, file_error
 from cloudverge_protocol.ids import PROTOCOL_VERSION, ChunkId, SpaceId
@@ -144,6 +147,8 @@ class Backup:
         self._hold = ""  # the name of the metadata backup
         self._sent_bytes = self._wanted_bytes = self._content_bytes = 0
         self._lacking: dict[int, list[Range]] = {}
+        self._undecided: dict[int, list[Range]] = {}  # the used bytes of chunks whose copies differ
+        self._disputed: list[str] = []  # the objects with these bytes
 
     async def run(self) -> Outcome:
         """Raises CloudVergeError if no backup was made. The database gets the result in any case."""
@@ -183,16 +188,13 @@ class Backup:
                 faults += await self._confirm_contents(needs, reader)
                 await self._send_contents(needs, reader)
             self._progress.begin("sending the metadata")
-            index = await asyncio.to_thread(self._send_all, formats.encode_index(self._index(needs)))
+            pieces = self._index(needs, await self._record.undecided_chunks())
+            index = await asyncio.to_thread(self._send_all, formats.encode_index(pieces))
         metadata = await asyncio.to_thread(self._send_all, _archive_of(made, self._object_bytes))
         older, wrong = await asyncio.to_thread(self._older_backups)
         outcome = Outcome(await self._finish(load_info(made), metadata, index, older), faults + wrong)
-        if self._lacking:
-            count, outcome.lacking_files = await asyncio.to_thread(files_with, dump, self._lacking)
-            outcome.trouble = (
-                f"the backup {outcome.head.name} is incomplete: {count_in_words(count, 'file')} cannot be read from "
-                "any storage server. Start those that are away (cv nodes), and run it again. No old backup was deleted"
-            )
+        if not outcome.head.is_complete:
+            await asyncio.to_thread(self._name_doubts, outcome, dump)
             return outcome
         await self._record.completed(
             outcome.head.taken_at_s, shares_a_disk(self._folder, self._config.address)
@@ -205,8 +207,8 @@ class Backup:
             outcome.trouble = error.message
         if wrong and not outcome.trouble:
             outcome.trouble = (
-                f"older backups in {self._vault.location} have the bytes of other files ({len(wrong)}): "
-                "cv offsite list marks them. The new backup is complete and right"
+                f"older backups in {self._vault.location} have wrong or disputed contents ({len(wrong)}): "
+                "cv offsite list marks them. The new backup is complete, with the bytes that the cluster has"
             )
         if faults and not outcome.trouble:
             outcome.trouble = (
@@ -214,6 +216,18 @@ class Backup:
                 "without them. Run cv offsite check --all, and replace that disk if it happens again"
             )
         return outcome
+
+    def _name_doubts(self, outcome: Outcome, dump: Dump) -> None:
+        count, outcome.lacking_files = files_with(dump, self._lacking or self._undecided)
+        why = (
+            "cannot be read from any storage server. Start those that are away (cv nodes)"
+            if self._lacking
+            else "can be wrong, because the copies in the cluster differ. Remove the wrong ones (see cv fsck)"
+        )
+        outcome.trouble = (
+            f"the backup {outcome.head.name} is incomplete: {count_in_words(count, 'file')} {why}, and run it again. "
+            "No old backup was deleted"
+        )
 
     def _look_at_target(self) -> list[str]:
         """Bring the catalog up to date, and read some objects back. Returns new faults."""
@@ -314,21 +328,29 @@ class Backup:
         await _several_times_at_once(send)
 
     def _send_piece(self, need: Need, ranges: list[Range], data: bytes) -> None:
-        stored = self._vault.put(data)
+        stored = self._put(data)
         origin = need.identity.born_us, need.identity.fingerprint
         self._catalog.add([Piece(stored.name, stored.size, need.chunk, tuple(ranges), *origin)])
         self._sent_bytes += stored.size
 
-    def _index(self, needs: Needs) -> Iterator[Piece]:
+    def _index(self, needs: Needs, undecided: Collection[int]) -> Iterator[Piece]:
         for need in needs:
             pieces, lacking = cover(need.ranges, usable_pieces(self._catalog, need))
             self._content_bytes += size_of(need.ranges)
             if lacking := common(lacking, need.used):
                 self._lacking[need.chunk] = lacking
+            if need.chunk in undecided:
+                self._undecided[need.chunk] = need.used
+                self._disputed += [piece.name for piece in pieces]
             yield from pieces
 
+    def _put(self, data: bytes) -> Stored:
+        if not (location := self._config.address.location).startswith(S3):
+            check_room_for_backup(self._folder, Path(location), AT_ONCE * len(data))
+        return self._vault.put(data)
+
     def _send_all(self, parts: Iterator[bytes]) -> tuple[Stored, ...]:
-        stored = tuple(map(self._vault.put, parts))
+        stored = tuple(map(self._put, parts))
         self._sent_bytes += sum(each.size for each in stored)
         return stored
 
@@ -339,18 +361,22 @@ class Backup:
         while formats.head_name(at_s) in taken:
             at_s += 1
         last, clock_s = older[-1] if older else None, await self._record.clock_s()
+        disputed = {each.name: each.disputed_objects for each in older}
+        disputed[formats.head_name(at_s)] = tuple(self._disputed)
         head = Head(
             formats.FORMAT, formats.head_name(at_s), info.cluster, info.taken_at_s, info.software, metadata, index,
             self._content_bytes, self._sent_bytes, sum(map(size_of, self._lacking.values())),
-            number=last.number + 1 if last else 1,
+            number=1 + max((each.number for each in older), default=0),
+            follows=tuple(each.name for each in older if not each.number),
             clock_s=clock_s, counted_s=keeping.counted_time(last, info.taken_at_s, clock_s),
             wrong_backups={each.name: each.wrong_objects for each in older if each.wrong_objects},
+            disputed_backups={name: objects for name, objects in disputed.items() if objects},
         )  # fmt: skip
         await self._writing.leave_mark()  # a snapshot that was taken during this run has the first mark
         await asyncio.to_thread(self._vault.put_head, head)
         self._catalog.note_reported()
         self._files.last_backup.touch()
-        return head
+        return replace(head, disputed_objects=tuple(self._disputed))
 
 
 async def _several_times_at_once(work: Callable[[], Coroutine[None, None, None]]) -> None:

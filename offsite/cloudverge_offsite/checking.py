@@ -6,8 +6,11 @@ from dataclasses import dataclass, field
 from cloudverge_offsite import wrongbackups
 from cloudverge_offsite.catalog import Catalog
 from cloudverge_offsite.formats import Head, Piece, Stored, cover
+from cloudverge_offsite.identities import Identity
 from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.vault import Damaged, Vault
+from cloudverge_protocol.ids import SpaceId
+from cloudverge_protocol.messages import Digest
 
 
 @dataclass
@@ -66,10 +69,8 @@ def check(vault: Vault, catalog: Catalog, progress: Progress, *, everything: boo
 
 
 def _is_replaced(catalog: Catalog, lost: Piece) -> bool:
-    others = (
-        each for each in catalog.pieces(lost.chunk) if lost.born_us in (0, each.born_us) or not each.born_us
-    )
-    return not cover(lost.ranges, others)[1]
+    identity = Identity(lost.born_us, lost.fingerprint, Digest(SpaceId(0), 0, ()))
+    return not cover(lost.ranges, filter(identity.admits, catalog.pieces(lost.chunk)))[1]
 
 
 def _objects_of(vault: Vault, head: Head, found: Findings | None = None) -> Iterator[Stored]:

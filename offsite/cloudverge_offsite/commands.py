@@ -212,6 +212,7 @@ def list_(
             "content_bytes": head.content_bytes,
             "sent_bytes": head.sent_bytes,
             "has_wrong_contents": bool(head.wrong_objects),
+            "has_disputed_contents": bool(head.disputed_objects),
         }
         for head in heads
     ]
@@ -241,6 +242,8 @@ def list_(
 def _condition(head: Head) -> str:
     if head.wrong_objects:
         return "has wrong contents: see cv offsite check"
+    if head.disputed_objects:
+        return "has disputed contents: see cv offsite check"
     return "complete" if head.is_complete else f"lacks {size_in_words(head.lacking_bytes)}"
 
 
@@ -302,9 +305,17 @@ def _check_whole(location: str, heads: list[Head]) -> None:
     """Raise unless there are backups, none has wrong contents, and the newest one is complete."""
     if not heads:
         raise Refused(Code.NOT_FOUND, f"{location} has no backup yet: cv offsite run makes one")
-    if wrong := [head for head in heads if head.wrong_objects]:
-        say_some([wrongbackups.in_words(head) for head in wrong])
-        newest = "cv offsite run makes a right one" if heads[-1].wrong_objects else "the newest one is right"
+    wrong = [head for head in heads if head.wrong_objects]
+    say_some([wrongbackups.in_words(head) for head in wrong])
+    if disputed := [head for head in heads if head.disputed_objects]:
+        say_some([wrongbackups.dispute_in_words(head) for head in disputed])
+        raise ChunkFault(
+            Code.DAMAGED,
+            f"disputed contents are in {len(disputed)} of {count_in_words(len(heads), 'backup')}. When the cluster "
+            f"has the right files, give such a backup up by deleting the file with its name in {location}/{HEADS}",
+        )
+    if wrong:
+        newest = "the newest one is right" if heads[-1].is_complete else "cv offsite run makes a right one"
         raise ChunkFault(
             Code.DAMAGED,
             f"wrong contents are in {len(wrong)} of {count_in_words(len(heads), 'backup')}; {newest}. To give a "

@@ -7,7 +7,7 @@ from cloudverge_chunkserver.blockchecks import Span
 from cloudverge_chunkserver.chunks import View
 from cloudverge_chunkserver.digesting import Digesting
 from cloudverge_protocol import digests
-from cloudverge_protocol.checksum import Buffer
+from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.ids import BLOCK_BYTES, SpaceId
 from cloudverge_protocol.messages import Digest, ReadReply
 from cloudverge_protocol.ranges import Ranges, common, merged, without
@@ -34,6 +34,19 @@ def reply_differs(expected: Digest, reply: ReadReply, size: int) -> bool:
     return digests.differ(
         expected, Digest(expected.space, reply.start + size, before + reply.crcs, reply.unused)
     )
+
+
+def parts_differ(expected: Digest, parts: Iterable[tuple[int, memoryview]]) -> bool:
+    """Whether a whole block in these parts has another checksum."""
+    cleaned = digests.by_block(expected.unused, expected.length)
+    for start, data in parts:
+        for block in range(-(-start // BLOCK_BYTES), len(expected.crcs)):
+            first, last = block * BLOCK_BYTES - start, min((block + 1) * BLOCK_BYTES, expected.length) - start
+            if last > len(data):
+                break
+            if block not in cleaned and crc32c(data[first:last]) != expected.crcs[block]:
+                return True
+    return False
 
 
 class Image:

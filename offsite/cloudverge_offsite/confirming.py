@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from cloudverge_offsite.catalog import Catalog
 from cloudverge_offsite.clusterreader import ClusterReader
-from cloudverge_offsite.comparing import Image, parts_of
+from cloudverge_offsite.comparing import Image, parts_differ, parts_of
 from cloudverge_offsite.formats import Piece
 from cloudverge_offsite.needs import Need
 from cloudverge_offsite.vault import Damaged, Vault
@@ -17,7 +17,15 @@ from cloudverge_protocol.ranges import common, size_of, without
 
 
 def usable_pieces(catalog: Catalog, need: Need) -> list[Piece]:
-    """The objects that may have bytes of a chunk. One that could not be compared is no mismatch."""
+    """The objects that a new backup may list for a chunk.
+
+    One of an earlier release that could not be compared shares only the id. It stays in the target, because an
+    incomplete backup deletes no older one.
+    """
+    return [piece for piece in _candidates(catalog, need) if piece.born_us or not need.identity.born_us]
+
+
+def _candidates(catalog: Catalog, need: Need) -> list[Piece]:
     identity = need.identity
     return [piece for piece in catalog.pieces(need.chunk, identity.born_us) if identity.admits(piece)]
 
@@ -25,7 +33,7 @@ def usable_pieces(catalog: Catalog, need: Need) -> list[Piece]:
 def doubtful_pieces(catalog: Catalog, needs: Iterable[Need]) -> Iterator[tuple[Need, Piece]]:
     """Those that must be compared."""
     for need in needs:
-        for piece in usable_pieces(catalog, need):
+        for piece in _candidates(catalog, need):
             if not need.identity.vouches_for(piece) and common(piece.ranges, need.ranges):
                 yield need, piece
 
@@ -44,8 +52,12 @@ async def confirm(vault: Vault, catalog: Catalog, reader: ClusterReader, need: N
     rest = await reader.read(
         need, without(common(piece.ranges, [(0, need.length)]), [(0, need.ranges[-1][1])])
     )
-    if Image(stored).contradicts([*parts_of(found, data), *parts_of(*rest)]):
+    if Image(stored).contradicts([*parts_of(found, data), *parts_of(*rest)]) or (
+        not found and parts_differ(identity.digest, stored)
+    ):
         catalog.refute(piece.name, identity.born_us)
     elif size_of(found) == size_of(needed):
         catalog.confirm(piece.name, identity.born_us, identity.fingerprint)
+    elif found and not piece.born_us:  # the next run compares the rest
+        catalog.confirm(piece.name, identity.born_us, "")
     return ""

@@ -2,16 +2,16 @@
 
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from typing import Final, Protocol, TypeVar
 
 from cloudverge_offsite import wrongbackups
 from cloudverge_offsite.catalog import Catalog
-from cloudverge_offsite.comparing import parts_of
+from cloudverge_offsite.comparing import parts_differ, parts_of
 from cloudverge_offsite.formats import Head, Piece, cover
-from cloudverge_offsite.identities import Identify
+from cloudverge_offsite.identities import Identify, Identity
 from cloudverge_offsite.vault import Damaged, Vault
 from cloudverge_protocol.ranges import Ranges, without
 
@@ -41,11 +41,13 @@ class BackupContents:
 
     def __init__(self, vault: Vault, head: Head, identify: Identify) -> None:
         self._vault, self._head, self._identify, self._catalog = vault, head, identify, Catalog()
+        self._others = Catalog()  # the objects of the other backups
         self._has_others, self._lock = False, threading.Lock()
         self.faults: list[str] = []
         self._heads = vault.heads()[0]
         if not wrongbackups.are_examined(self._heads):
-            until = [each for each in self._heads if each.name <= head.name]
+            names = [*(each.name for each in self._heads), head.name]
+            until = self._heads[: names.index(head.name) + 1]
             self._heads[: len(until)] = wrongbackups.find_wrong(vault, until, {}) if until[1:] else until
         head = next((each for each in self._heads if each.name == head.name), head)
         self._wrong = frozenset(head.wrong_objects)
@@ -58,36 +60,44 @@ class BackupContents:
     def close(self) -> None:
         """Free its disk space."""
         self._catalog.close()
+        self._others.close()
 
     def read(self, chunk: int, ranges: Ranges) -> Parts:
-        while ranges:
-            pieces, lacking = cover(ranges, self._pieces(chunk))
-            if lacking and self._load_others():
-                continue
-            if not pieces:
-                return
+        ranges = yield from self._read_from(self._catalog, chunk, ranges)
+        if ranges:
+            self._load_others()
+            yield from self._read_from(self._others, chunk, ranges)
+
+    def _read_from(
+        self, catalog: Catalog, chunk: int, ranges: Ranges
+    ) -> Generator[tuple[int, memoryview], None, Ranges]:
+        """Returns the ranges that these objects lack."""
+        identity = self._identify(chunk)
+        while ranges and (pieces := cover(ranges, self._pieces(catalog, chunk, identity))[0]):
             for piece in pieces:
                 try:
-                    data = self._vault.get(piece.name)
+                    parts = parts_of(piece.ranges, self._vault.get(piece.name))
                 except Damaged as fault:
-                    self._catalog.note_read(piece.name, is_good=False)
+                    for each in (self._catalog, self._others):
+                        each.note_read(piece.name, is_good=False)
                     self.faults.append(fault.message)
                     continue
-                yield from parts_of(piece.ranges, data)
+                # A snapshot with a writer's memory gives one chunk two contents.
+                if catalog is self._others and identity and parts_differ(identity.digest, parts):
+                    catalog.note_read(piece.name, is_good=False)
+                    continue
+                yield from parts
                 ranges = without(ranges, piece.ranges)
+        return ranges
 
-    def _pieces(self, chunk: int) -> list[Piece]:
-        identity, pieces = self._identify(chunk), self._catalog.pieces(chunk)
+    def _pieces(self, catalog: Catalog, chunk: int, identity: Identity | None) -> list[Piece]:
         return [
             each
-            for each in pieces
+            for each in catalog.pieces(chunk)
             if each.name not in self._wrong and (identity is None or identity.admits(each))
         ]
 
-    def _load_others(self) -> bool:
-        """Returns False if they were known before this call."""
-        if self._has_others:
-            return False
+    def _load_others(self) -> None:
         with self._lock:
             heads = [] if self._has_others else self._heads
             for head in (
@@ -95,9 +105,8 @@ class BackupContents:
             ):
                 if head.cluster == self._head.cluster and head.name != self._head.name:
                     with suppress(Damaged):
-                        self._catalog.add(wrongbackups.right_pieces(self._vault, head))
+                        self._others.add(wrongbackups.right_pieces(self._vault, head))
             self._has_others = True
-        return True
 
 
 def in_threads(work: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:

@@ -1,6 +1,7 @@
 """The records in a target, and their names. Pure. docs/backup-format.md is their specification."""
 
 import gzip
+import math
 import re
 import time
 from collections.abc import Iterable, Iterator
@@ -59,7 +60,9 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
 
     ``number`` rises with each backup in a target; it is 0 in those of earlier releases. ``clock_s``, ``counted_s``: see
     ``keeping``. ``wrong_backups``: by the name of an older backup, the objects that have other bytes than its files.
-    ``wrong_objects`` is never stored: it is what later heads say so about this one.
+    ``wrong_objects`` is never stored: it is what later heads say so about this one. ``disputed_backups`` and
+    ``disputed_objects``: the same for objects that differ from another copy, if nothing tells which one is right.
+    ``follows``: the backups without a number that existed before this one; None: all.
     """
 
     format: int
@@ -78,11 +81,14 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
     counted_s: float = 0.0
     wrong_backups: dict[str, tuple[str, ...]] = {}
     wrong_objects: tuple[str, ...] = ()
+    disputed_backups: dict[str, tuple[str, ...]] = {}
+    disputed_objects: tuple[str, ...] = ()
+    follows: tuple[str, ...] | None = None
 
     @property
     def is_complete(self) -> bool:
         """Whether it has all contents."""
-        return not self.lacking_bytes and not self.wrong_objects
+        return not (self.lacking_bytes or self.wrong_objects or self.disputed_objects)
 
 
 class Writer(msgspec.Struct, frozen=True):
@@ -103,9 +109,25 @@ class Writer(msgspec.Struct, frozen=True):
 
 def in_order(heads: Iterable[Head]) -> list[Head]:
     """The oldest first, whatever their dates are, each with what the others have found wrong in it."""
-    ordered = sorted(heads, key=lambda head: (head.number, head.name))
+    ordered = list(heads)
+    numbered = [head for head in ordered if head.number]
+
+    def place(head: Head) -> tuple[float, bool, str]:
+        # After an upgrade was rolled back, an earlier release goes on without numbers.
+        later = (each.number for each in numbered if each.follows is None or head.name in each.follows)
+        return head.number or min(later, default=math.inf), bool(head.number), head.name
+
+    ordered.sort(key=place)
     wrong = {name: objects for head in ordered for name, objects in head.wrong_backups.items()}
-    return [replace(head, wrong_objects=wrong.get(head.name, head.wrong_objects)) for head in ordered]
+    disputed = {name: objects for head in ordered for name, objects in head.disputed_backups.items()}
+    return [
+        replace(
+            head,
+            wrong_objects=wrong.get(head.name, head.wrong_objects),
+            disputed_objects=disputed.get(head.name, head.disputed_objects),
+        )
+        for head in ordered
+    ]
 
 
 def head_name(at_s: float) -> str:

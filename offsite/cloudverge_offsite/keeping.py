@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from itertools import product
 from typing import Final
 
-from cloudverge_offsite.formats import Head
+from cloudverge_offsite.formats import Head, in_order
 from cloudverge_protocol.errors import Code, Refused
 
 DEFAULT: Final = {"last": 3, "daily": 7, "weekly": 4, "monthly": 12, "yearly": 0}
@@ -50,8 +50,9 @@ def counted_time(last: Head | None, taken_at_s: float, clock_s: float) -> float:
 
 def expired(heads: Sequence[Head], rules: Mapping[str, int]) -> list[Head]:
     """The backups to delete. An incomplete one never takes the place of a complete one."""
-    newest_first = sorted(heads, key=lambda head: (-head.number, -head.taken_at_s))
-    kept = set[str]()
+    newest_first = in_order(heads)[::-1]
+    # A disputed object may be the only right copy, so the newest backup with it stays.
+    kept = {*{each: head.name for head in reversed(newest_first) for each in head.disputed_objects}.values()}
     for candidates in (newest_first, [head for head in newest_first if head.is_complete]):
         kept.update(head.name for head in candidates[:1])
         for (rule, count), is_counted in product(rules.items(), (False, True)):

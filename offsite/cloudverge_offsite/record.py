@@ -126,6 +126,11 @@ class Record:
         """The cluster's clock, which does not follow leaps of the date."""
         return float((await self._rows("select extract(epoch from now())"))[0][0])
 
+    async def undecided_chunks(self) -> set[int]:
+        """Those whose copies have different contents, of which a read can get any."""
+        query = "select chunk from meta.differing_copies except select chunk from meta.digests"
+        return {row[0] for row in await self._rows(query)}
+
     async def note_same_bucket(self, is_same: bool) -> None:
         """Whether the target is in a bucket that has contents, too."""
         await self._rows(NOTE_SAME_BUCKET, is_same)

@@ -40,7 +40,8 @@ from cloudverge_offsite.reapplying import Reapplying
 from cloudverge_offsite.restoring import Restore
 from cloudverge_offsite.tables import Dump
 from cloudverge_offsite.vault import Damaged, Vault
-from cloudverge_protocol.errors import Code, Refused
+from cloudverge_offsite.wrongbackups import dispute_in_words
+from cloudverge_protocol.errors import ChunkFault, Code, Refused
 
 Backup = Annotated[
     str,
@@ -145,6 +146,13 @@ def restore_backup(
             say_some(names)
             raise _incomplete(cluster.root, count)
         commands.report_restore(cluster, backup, old)
+    _report_dispute(head)
+
+
+def _report_dispute(head: Head) -> None:
+    """The backup's own bytes were written, but that is no success yet."""
+    if head.disputed_objects:
+        raise ChunkFault(Code.DAMAGED, dispute_in_words(head))
 
 
 def _incomplete(root: Path, files: int) -> Refused:
@@ -232,6 +240,8 @@ def export(
         with Progress() as progress:
             done = exporting.export(Dump(backup / DUMP), source, selection, to, progress)
     _report(done, source, to, info.taken_at_s, from_disks=from_disks)
+    if not from_disks:
+        _report_dispute(head)
 
 
 def _own_storage(

@@ -1,8 +1,10 @@
 """Finds backups of earlier releases that list another chunk's bytes for a file.
 
 After a rollback, such a release gave a chunk id out again, and took the target's objects of the lost chunk for those of
-the new one. Two things show that. The backup that first listed an object has another chunk under that id. Or a run
-has compared the object with the cluster's bytes, and has *refuted* it.
+the new one. An object is *wrong* in a backup if the backup that first listed it has another chunk under that id.
+
+If a run has only found that the cluster has other bytes, the object is *disputed*: a restore or a bucket of such a
+release can have given the cluster the wrong ones. Each backup then keeps its own version, and the operator decides.
 """
 
 import tempfile
@@ -29,37 +31,54 @@ def are_examined(heads: Sequence[Head]) -> bool:
 
 
 def find_wrong(vault: Vault, heads: Sequence[Head], refuted: Mapping[str, int]) -> list[Head]:
-    """The same heads, the oldest first, with all their ``wrong_objects``. It reads the metadata of each.
+    """The same heads, the oldest first, with their wrong and disputed objects. It reads the metadata of each.
 
     ``refuted``: by the name of an object, the ``born_us`` of a chunk whose bytes it does not have.
     """
     found = []
     with closing(scratch_database(_SCHEMA)) as first:
         for head in heads:
-            wrong = set(head.wrong_objects)
+            wrong, disputed = set(head.wrong_objects), set(head.disputed_objects)
             with suppress(Damaged):  # a check reports it
                 for piece, is_proven in _pieces_with_births(vault, head):
                     first.execute("insert or ignore into first values (?, ?)", (piece.name, piece.born_us))
                     (born_us,) = first.execute(
                         "select born from first where name = ?", (piece.name,)
                     ).fetchone()
-                    if not is_proven and (born_us != piece.born_us or refuted.get(piece.name) == born_us):
+                    if not is_proven and born_us != piece.born_us:
                         wrong.add(piece.name)
-            found.append(replace(head, wrong_objects=tuple(sorted(wrong))))
+                    elif not is_proven and refuted.get(piece.name) == born_us:
+                        disputed.add(piece.name)
+            found.append(
+                replace(
+                    head, wrong_objects=tuple(sorted(wrong)), disputed_objects=tuple(sorted(disputed - wrong))
+                )
+            )
     return found
 
 
 def right_pieces(vault: Vault, head: Head) -> Iterator[Piece]:
-    """The pieces of a backup, each with the ``born_us`` of its chunk, without the wrong ones. Raises Damaged."""
-    wrong = set(head.wrong_objects)
+    """The pieces of a backup, each with the ``born_us`` of its chunk, without doubtful ones. Raises Damaged."""
+    wrong = {*head.wrong_objects, *head.disputed_objects}
     return (piece for piece, _ in _pieces_with_births(vault, head) if piece.name not in wrong)
 
 
 def in_words(head: Head) -> str:
     """What is wrong with a backup."""
+    if not head.wrong_objects:
+        return dispute_in_words(head)
     return (
         f"the backup {head.name} has the bytes of other files in {count_in_words(len(head.wrong_objects), 'object')}, "
         "because the cluster had been rolled back or copied. These are never used; cv export --at names the files"
+    )
+
+
+def dispute_in_words(head: Head) -> str:
+    """What is in doubt in a backup."""
+    return (
+        f"the backup {head.name} has {count_in_words(len(head.disputed_objects), 'object')} for which the cluster had "
+        "other bytes, because it had been rolled back or copied. It is not known which are right: compare the files "
+        f"of cv export --at {head.name} with those in a mount"
     )
 
 

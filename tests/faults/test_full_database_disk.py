@@ -14,6 +14,7 @@ from cloudverge_embedded.diskspace import wal_mb
 from cloudverge_embedded.folder import Folder
 from cloudverge_protocol.fulldisk import MIB, Limits
 from tests.fixtures.cluster import Cluster, Mount, assert_consistent, program, try_program, wait_until
+from tests.offsite.backups import Site
 
 PIECE = os.urandom(MIB)
 FREED_WITHIN_S = 90.0
@@ -143,3 +144,18 @@ def test_holds_are_listed_and_that_of_a_new_history_gives_way_to_a_rename_that_w
     assert (small.remount_cold(mount) / "new").read_bytes() == PIECE
     assert cv(small, "backups", "--release", "lost-changes", "--yes").returncode == 0
     assert "lost-changes" not in cv(small, "backups").stdout
+
+
+def test_an_off_site_backup_to_this_disk_leaves_the_space_that_deletions_need(small):
+    with_films(small).umount()
+    site, limits = Site(small), Limits(wal_mb(Folder(small.home)) * MIB)
+    site.set()
+    occupy(small, limits.growth + 40 * MIB)
+    assert "the database on the same disk needs the space" in site.refusal("run")
+    assert free(small) >= limits.before_deletion
+
+
+def test_the_status_names_the_full_disk_of_the_database_before_a_change_is_refused(small):
+    mount = small.mount()
+    occupy(small, 40 * MIB)
+    assert any("takes no new files" in each for each in mount.status()["problems"])

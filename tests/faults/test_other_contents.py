@@ -4,6 +4,7 @@ import os
 
 from tests.fixtures.cluster import assert_consistent, program, try_program, wait_until
 from tests.fixtures.images import bytes_of, give_other_contents, holders_of
+from tests.offsite.backups import Site
 
 SIZE = 300_000
 QUICK = {"CLOUDVERGE_METASERVER_SETTLE_S": "0"}
@@ -71,3 +72,40 @@ def test_a_check_says_whether_it_has_read_the_contents_and_finds_one_flipped_bit
     assert_consistent(lambda: fsck(cluster, "--read-data"))
     cluster.kill(second.name)
     assert "1 copies that were not read" in fsck(cluster, "--read-data").stdout
+
+
+def test_a_stale_copy_of_an_old_chunk_is_compared_while_another_holder_is_dead(make_cluster):
+    cluster = make_cluster(3, 3, QUICK | {"CLOUDVERGE_METASERVER_LOST_AFTER_S": "15"})
+    cluster.up()
+    _, chunk = saved(cluster, "old")
+    _, dead, stale = holders_of(cluster, chunk)
+    cluster.kill(stale.name)
+    give_other_contents(stale, chunk)
+    cluster.up()
+    cluster.kill(dead.name)
+    ((server,),) = cluster.sql("select server from meta.servers where folder = $1", stale.name)
+    cluster.sql(
+        """with d as (delete from meta.digests where chunk = $1),
+        c as (update meta.chunks set has_unique_id = false, needs_digest = true where chunk = $1)
+        update meta.replicas set state = 5 where chunk = $1 and server = $2""",
+        chunk, server,
+    )  # fmt: skip
+    differing = "select server, state from meta.differing_copies join meta.replicas using (chunk, server)"
+    wait_until(lambda: cluster.sql(differing), 120, "the difference is found", 0.5)
+    assert [tuple(row) for row in cluster.sql(differing)] == [(server, 5)]
+
+
+def test_a_backup_names_the_files_whose_copies_differ_and_is_not_complete(make_cluster):
+    cluster = make_cluster(2, 2, QUICK)
+    cluster.up()
+    _, chunk = saved(cluster, "thesis")
+    cluster.sql("with d as (delete from meta.digests) update meta.chunks set has_unique_id = false")
+    cluster.down()
+    give_other_contents(holders_of(cluster, chunk)[0], chunk)
+    cluster.up()
+    cluster.sql("update meta.chunks set needs_digest = true")
+    wait_until(lambda: "different contents" in fsck(cluster).stdout, 120, "the difference is found", 1)
+    site = Site(cluster)
+    site.set()
+    assert "thesis" in site.refusal("run")
+    assert [(row["is_complete"], row["has_disputed_contents"]) for row in site.listed()] == [(False, True)]

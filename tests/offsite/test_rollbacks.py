@@ -1,14 +1,16 @@
 """The whole machine returns to an image. Backups, restores and devices never give the bytes of another file."""
 
 import os
-import shutil
+import subprocess
+import sys
 
 import pytest
 
+from cloudverge_embedded.backup.folders import DAILY_KEPT
 from tests.fixtures.cluster import assert_consistent, program, try_program, wait_until
 from tests.fixtures.images import give_other_contents, holders_of, return_to, take_image
 from tests.offsite.backups import MIB, WITHIN_S, Site, save
-from tests.releases.installed import CURRENT, Device, install
+from tests.releases.installed import CURRENT, Device
 
 DAYS = {name: os.urandom(MIB) for name in ("sunday", "monday", "tuesday")}
 
@@ -187,40 +189,38 @@ def test_a_restore_moves_replicas_with_other_contents_aside(make_cluster, has_di
 
 
 @pytest.mark.timeout(900)
-def test_wrong_backups_of_the_last_release_are_named_and_the_next_one_is_right(make_cluster, tmp_path):
-    cluster = make_cluster(2, 2)
-    old, site = Device(cluster.new_path("old"), install("df46313", tmp_path)), Site(cluster)
-    here, image = ("--dir", cluster.home), cluster.new_path("image")
-    old.environment["CLOUDVERGE_WEB"] = "0"
-
-    def back_up(name):
-        old.cv("up", *here, "--chunkservers", 2)
-        with old.mounted("--cluster", cluster.home, "--cache-dir", cluster.new_path("cache")) as cloud:
-            save(cloud / "file", DAYS[name])
-        old.cv("offsite", "run", *here)
-        old.cv("down", "--force", *here)
-
-    old.cv("up", *here, "--chunkservers", 2)
-    old.cv("offsite", "set", site.target, "--key-file", site.key, *here)
-    old.cv("down", "--force", *here)
-    os.spawnlp(os.P_WAIT, "cp", "cp", "-a", cluster.home, image)
-    back_up("monday")
-    shutil.rmtree(cluster.home)
-    image.rename(cluster.home)
-    back_up("tuesday")
-
-    def file_in(name):
-        to, done = site.try_export("--at", name)
-        return None if done.returncode else next(to.glob("*/file")).read_bytes()
-
-    monday, tuesday = (row["name"] for row in site.listed())
-    assert f"the backup {tuesday} has the bytes of other files" in site.refusal("check", "--all")
-    assert (file_in(monday), file_in(tuesday)) == (DAYS["monday"], None)
-
-    (site.target / "backups" / monday).unlink()  # now only the contents can tell
+def test_a_device_is_a_witness_if_the_lost_time_has_begun_a_new_history(make_cluster):
+    cluster = make_cluster(1, 1)
     cluster.up()
-    assert f"the backup {tuesday} has the bytes of other files" in site.refusal("run")
-    wrong, right = site.listed()
-    assert (wrong["is_complete"], wrong["has_wrong_contents"], right["is_complete"]) == (False, True, True)
-    assert file_in(right["name"]) == file_in(tuesday) == DAYS["tuesday"]
-    assert site.run()["is_complete"]
+    cache = put(cluster, "sunday").cache
+    image = take_image(cluster)
+    program("cv", "new-history", "--dir", cluster.home, within_s=WITHIN_S)
+    cluster.up()
+    mount = cluster.mount(user="ann", cache=cache)
+    save(mount / "monday", DAYS["monday"])
+    os.listdir(mount.path)
+    ((history,),) = cluster.sql("select history from public.cluster")
+    wait_until(lambda: history in (cache / "mark").read_text(), WITHIN_S, "the device has a new mark")
+    mount.umount()
+    return_to(cluster, image)
+    mount = cluster.mount(user="ann", cache=cache)
+    assert "a device has seen later changes" in cv(cluster, "fsck").stdout
+    assert sorted(os.listdir(mount.path)) == ["monday", "sunday"]
+
+
+def test_daily_backups_of_the_lost_time_stay_while_there_is_a_witness(make_cluster):
+    cluster = make_cluster(1, 1)
+    cluster.options = "--backups", str(place := cluster.new_path("nas"))
+    cluster.up()
+    site = Site(cluster)
+    site.set()
+    daily = [sys.executable, "-P", "-m", "cloudverge_embedded.backup.make", cluster.home]
+    image = take_image(cluster)
+    site.run()
+    subprocess.run(daily, check=True)
+    lost = set(place.glob("[0-9]*"))
+    return_to(cluster, image)
+    assert "was rolled back" in site.refusal("run")
+    for _ in range(DAILY_KEPT):
+        subprocess.run(daily, check=True)
+    assert set() < lost < set(place.iterdir())
