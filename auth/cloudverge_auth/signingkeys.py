@@ -151,6 +151,7 @@ class SigningKeys:
     async def rotate_if_older(self, age: timedelta) -> None:
         """Replace the keys if the newest one has this age."""
         async with connection(self._pool) as connected:
+            await connected.execute(_BRING_FORWARD)
             is_due = await connected.fetchval(
                 "select max(created_at) < auth.cluster_time() - $1::interval from signing_keys", age
             )
@@ -175,6 +176,12 @@ order by signs_from desc, kid
 _IDS = """
 select kid, retired_at is null or retired_at > auth.cluster_time() - $1::interval as is_published
 from signing_keys order by created_at, kid
+"""
+# Earlier releases stored dates here. A key of a date that was far ahead would stop all rotation until then.
+_BRING_FORWARD = """
+update signing_keys set created_at = least(created_at, t.now), signs_from = least(signs_from, t.now),
+    retired_at = case when retired_at > t.now then t.now else retired_at end
+from (select auth.cluster_time() as now) t where greatest(signs_from, retired_at) > t.now + interval '1 day'
 """
 _DROP_WAITING = "delete from auth.signing_keys where signs_from > auth.cluster_time() + $1::interval"
 _DROP_OLDER = """

@@ -46,6 +46,7 @@ _IDLE_TICK_S = 1.0
 _LOGS_EVERY_S = 5.0
 _COPIES_EVERY_S = 5.0
 _CERTIFICATES_EVERY_S = 6 * 3600.0
+_LEAP_S = 60.0
 
 log = structlog.get_logger("supervisor")
 
@@ -89,6 +90,7 @@ class Supervisor:
         self._logs_due_s = 0.0
         self._backups = daily_backups(folder)
         self._certificates_due_s = time.monotonic() + _CERTIFICATES_EVERY_S
+        self._date_offset_s = time.time() - time.monotonic()
 
     def run(self) -> None:
         """Run until SIGTERM."""
@@ -199,6 +201,9 @@ class Supervisor:
 
     def _renew_certificates(self) -> None:
         """A cluster may run for years. Its servers load renewed certificates by themselves."""
+        offset_s = time.time() - time.monotonic()
+        if abs(offset_s - self._date_offset_s) > _LEAP_S:  # those of a wrong date are not valid now
+            self._date_offset_s, self._certificates_due_s = offset_s, 0.0
         if self._settings is None or not self._settings.tls or time.monotonic() < self._certificates_due_s:
             return
         self._certificates_due_s = time.monotonic() + _CERTIFICATES_EVERY_S

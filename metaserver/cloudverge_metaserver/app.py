@@ -189,6 +189,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
             _consistency(database, servers, Calls(links, desk), audit, health),
             revocations.lately, meter=RequestMeter(settings.tls_certificate), certify=authority.certify,
             continuity=continuity, bar=barring.bar_servers,
+            disk=DatabaseDisk(settings.database_dir, settings.database_wal_mb),
         )  # fmt: skip
         chunks, marks = Chunks(database, servers, desk), DeviceMarks(database, continuity, join_token)
         leasing, routes = _frame_routes(settings, cluster, chunks, barring, marks)
@@ -313,9 +314,8 @@ def _frame_routes(
     leasing = Leasing(database, settings.lease_s, barring.check)
     cluster.lease_metrics = leasing.meter.text
     sessions = Sessions(database, settings.lease_s, settings.replicas, marks)
-    disk = DatabaseDisk(settings.database_dir, settings.database_wal_mb)
     routes = FrameRoutes(
-        database, sessions, chunks, Reading(database), leasing, barring.check, cluster.meter, disk
+        database, sessions, chunks, Reading(database), leasing, barring.check, cluster.meter, cluster.disk
     )
     routes.add(FrameType.PURGE, Purging(database, leasing.logged).purge)
     return leasing, routes

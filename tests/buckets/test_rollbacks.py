@@ -82,3 +82,25 @@ def check_warning_of_one_bucket(site, s3):
     words = "offsite", "set", *target, "--key-file", site.cluster.folder / "key", "--dir", site.cluster.home
     assert WARNING in try_program("cv", *words).stderr
     assert site.cluster.mount().status()["backup"]["is_same_bucket"]
+
+
+def test_objects_of_the_lost_time_stay_until_their_hold_is_released(make_cluster):
+    cluster = make_cluster(1, 1, QUICK)
+    cluster.up()
+    with garage() as s3:
+        site = Site(cluster, s3)
+        site.add("--after", "0", "--settle", "0")
+        older = take_image(cluster)
+        site.written({"monday": os.urandom(MIB)})
+        site.until_moved()
+        lost = site.objects()
+        return_to(cluster, older)
+        site.until("select exists (select from meta.witnesses)")
+        site.cv("new-history")
+        cluster.up()
+        site.cv("bucket", "adopt", NAME, "--yes")
+        try_program("cv", "fsck", "--dir", cluster.home, within_s=180)  # it lists the bucket
+        site.until("select exists (select from meta.objects where state = 6)")
+        assert site.objects() == lost
+        site.cv("backups", "--release", "lost-changes", "--yes")
+        wait_until(lambda: not site.objects(), 120, "the objects are deleted", 0.5)

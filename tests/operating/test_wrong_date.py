@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.fixtures.clock import Clock
-from tests.fixtures.cluster import program, wait_until
+from tests.fixtures.cluster import program, try_program, wait_until
 
 HOUR_S, DAY_S, YEAR_S = 3600, 86_400, 365 * 86_400
 WITH_THE_CLOCK = ("env",)  # commands then start as programs of their own, which load its library
@@ -92,3 +92,33 @@ def test_a_wrong_date_and_a_late_restore_delete_nothing_and_retention_goes_on(cl
     )
     clock.advance(HOUR_S)
     wait_until(lambda: home.trash() == {"behind"}, 120, "the next one expires", 0.5)
+
+
+def test_tls_works_again_when_a_wrong_date_of_the_start_is_corrected(clock, make_cluster):
+    cluster = Home(make_cluster(1, 1, tls=True)).cluster
+    cluster.down()
+    clock.advance(YEAR_S, only_the_date=True)
+    cluster.up()
+    clock.advance(-YEAR_S, only_the_date=True)
+    fsck = "cv", "fsck", "--dir", cluster.home
+    wait_until(lambda: not try_program(*fsck, enter=WITH_THE_CLOCK).returncode, 120, "the servers answer", 1)
+
+
+def test_a_new_history_under_a_date_far_ahead_uses_up_no_ids(clock, make_cluster):
+    home = Home(make_cluster(1, 1))
+    with home as path:
+        (path / "before").write_text("first")
+    home.cluster.down()
+    clock.advance(75 * YEAR_S, only_the_date=True)
+    home.cv("new-history", "--dir", home.cluster.home)
+    home.cluster.up()
+    home.cluster.down()
+    clock.advance(-75 * YEAR_S, only_the_date=True)
+    home.cluster.up()
+    with home as path:
+        (path / "after").write_text("second")
+    with home as path:
+        assert {each.name: each.read_text() for each in path.iterdir()} == {
+            "before": "first",
+            "after": "second",
+        }

@@ -47,13 +47,17 @@ class ClusterIds:
     history: str
 
 
-def raised(counter: str, per_s: int = IDS_PER_S) -> str:
+def raised(counter: str, per_s: int = IDS_PER_S, limit: int = 1 << 62, jump: int = _JUMP) -> str:
     """SQL: a value that a counter has never had. It follows the clock, since one backup can be restored twice.
 
-    ``per_s``: the counter never grows faster than this for long.
+    ``per_s``: the counter never grows faster than this for long. A date that is far ahead must not use it up for good.
+    So near its ``limit``, the clock only varies the size of the ``jump``.
     """
-    by_clock = f"((extract(epoch from pg_catalog.now()) - {_BEGAN_S}) * {per_s})::bigint"
-    return f"greatest({counter} + {_JUMP}, {by_clock})"
+    by_clock = f"((extract(epoch from pg_catalog.now())::numeric - {_BEGAN_S}) * {per_s})"
+    return (
+        f"(case when {by_clock} < {limit // 4 * 3} then greatest({counter} + {jump}, {by_clock}) "
+        f"else {counter} + {jump} + mod({by_clock}, {8 * jump}) end)::bigint"
+    )
 
 
 async def ensure_cluster(database: Database, wanted: str = "") -> ClusterIds:

@@ -43,6 +43,8 @@ _OTHERS: Final = """
 _RELEASE: Final = "update meta.backups set keeps_until = clock_timestamp() where name = $1"
 _RELEASE_LOST: Final = """
     update meta.lost_chunks set since = 'epoch';
+    update meta.objects o set due_at = clock_timestamp()
+    where state = 6 and not exists (select from meta.chunks c where c.chunk = o.chunk);
     update meta.backups set keeps_until = clock_timestamp() where open_chunks is not null
 """
 

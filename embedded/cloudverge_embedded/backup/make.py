@@ -286,6 +286,15 @@ async def _tell(folder: Folder, statement: str, *arguments: object) -> None:
         await connection.execute(statement, *arguments)
 
 
+async def _has_witness(folder: Folder) -> bool:
+    async with connected(read_dsn(folder, "owner")) as connection:
+        query = "select exists (select from meta.witnesses join public.cluster using (history))"
+        try:
+            return bool(await connection.fetchval(query))
+        except asyncpg.UndefinedTableError:  # the servers of an earlier release still run
+            return False
+
+
 def main(arguments: list[str]) -> None:
     """Make the daily backup of the cluster in a folder, and delete old ones."""
     folder = Folder(Path(arguments[0]))
@@ -294,7 +303,8 @@ def main(arguments: list[str]) -> None:
     place = place_of(folder, settings)
     try:
         made = make_backup(folder, settings, place, KEEP_DAYS, automatic=True)
-        drop_old_backups(place, settings.cluster)
+        if not asyncio.run(_has_witness(folder)):  # the others may be those of a lost time (I19)
+            drop_old_backups(place, settings.cluster)
     except CloudVergeError as error:
         _note_result(folder, error.message)
         sys.exit(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {error.message}")

@@ -24,6 +24,7 @@ from cloudverge_metaserver.upkeep.backups import complete_backups, newest_backup
 from cloudverge_metaserver.upkeep.consistency import Consistency
 from cloudverge_protocol.ids import ChunkId, Epoch, ServerId, SpaceId
 from cloudverge_wire.clusterid import ClusterIds
+from cloudverge_wire.databasedisk import DatabaseDisk
 from cloudverge_wire.metrics import RequestMeter
 
 HURRIED_HEARTBEAT_S: Final = 0.5  # while a key is about to end
@@ -69,6 +70,7 @@ class Cluster:
     continuity: Continuity | None = None
     bar: Callable[[tuple[ServerId, ...]], Awaitable[None]] = _tell_nobody  # has removed servers refused
     metaservers: Callable[[], tuple[Member, ...]] = tuple  # all that serve, if they are several
+    disk: DatabaseDisk = field(default_factory=DatabaseDisk)
 
     def __post_init__(self) -> None:
         self._hosts = SharedQuery(self._read_hosts)

@@ -97,6 +97,8 @@ async def _protection(cluster: Cluster, rows: list[ServerRow]) -> dict[str, obje
     async with cluster.database.connection() as connection:
         problems = [await rollback_problem(connection)]
     problems.append(await differing_problem(cluster.database))
+    if not cluster.disk.allows_growth():
+        problems.append(cluster.disk.refusal("files or accounts").message)
     return {
         "backup": asdict(backup),
         "problems": [problem for problem in problems if problem],

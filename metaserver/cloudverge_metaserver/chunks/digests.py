@@ -121,7 +121,7 @@ class Digests:
             return True
         copy, expected = _Copy(OBJECT if is_object else place.server, place), _expected(row)
         found = await self._ask(place, chunk, expected)
-        if found is not None and digests.differ(expected, found):
+        if found is not None and (digests.differ(expected, found) or await self._is_odd(row, copy, found)):
             await self._reject(row, [copy])
             return False
         if row["packed"] is not None:
@@ -129,14 +129,22 @@ class Digests:
         async with self._database.connection() as connection:
             return not await connection.fetchval(_IS_NOTED, chunk, copy.holder)
 
+    async def _is_odd(self, row: asyncpg.Record, copy: _Copy, found: Digest) -> bool:
+        """Whether an unlisted copy differs from the listed ones. They give no digest while one of them is away."""
+        if row["packed"] is not None or not row["is_sealed"]:
+            return False
+        listed = [each for each in await self._copies(row) if each.is_listed]
+        if any(each.holder == copy.holder for each in listed):
+            return False
+        answers = await self._ask_all(listed, row["chunk"], _expected(row))
+        return any(other is not None and digests.differ(other, found) for other in answers.values())
+
     async def examine(self, chunk: ChunkId) -> bool:
         """Compare all copies of a sealed chunk, and store or renew its digest; returns whether that is finished."""
         row = await self._chunk(chunk)
         if row is None or not row["is_sealed"]:
             return True
-        async with self._database.connection() as connection:
-            records = await connection.fetch(_COPIES, chunk) if row["length"] else []
-        copies = [_Copy(r["holder"], Place(*r[2:5]), r["is_listed"], r["runs"]) for r in records]
+        copies = await self._copies(row)
         answers = await self._ask_all(copies, chunk, _expected(row))
         has_all = len(answers) == len(copies)
         if row["packed"] is not None:
@@ -148,6 +156,11 @@ class Digests:
             async with self._database.connection() as connection:
                 await connection.execute(_DONE, chunk)
         return is_done
+
+    async def _copies(self, row: asyncpg.Record) -> list[_Copy]:
+        async with self._database.connection() as connection:
+            records = await connection.fetch(_COPIES, row["chunk"]) if row["length"] else []
+        return [_Copy(r["holder"], Place(*r[2:5]), r["is_listed"], r["runs"]) for r in records]
 
     async def _chunk(self, chunk: ChunkId) -> asyncpg.Record | None:
         async with self._database.connection() as connection:

@@ -3,6 +3,8 @@
 Such a device would take the numbers of other changes for those that it knows, and show stale or mixed files. So it
 stays offline, with all that it has, until the operator has decided. Marks are signed, because a witness pauses the
 backups of everybody: a user must not be able to make one up.
+
+A mark also names the latest histories that had ended. So a rollback to the time before a restore is noticed, too.
 """
 
 import hmac
@@ -18,6 +20,8 @@ from cloudverge_protocol.ids import SpaceId
 from cloudverge_wire.marks import Mark
 
 SPACES_MAX: Final = 10_000
+ENDED_MAX: Final = 12  # devices keep 256 bytes
+HISTORY_DIGITS: Final = 10
 AHEAD: Final = (
     "this device has seen changes that the servers lack: they were rolled back to an older state, or are a copy. "
     f"The device keeps its files and waits for the administrator. {ADVICE}"
@@ -32,8 +36,8 @@ class DeviceMarks:
         self._key = hmac.digest(secret.encode(), b"cloudverge marks of devices", "sha256")
         self._given: LRUCache[SpaceId, tuple[int, str]] = LRUCache(SPACES_MAX)
 
-    def _signed(self, mark: Mark) -> str:
-        return f"{mark}:{hmac.digest(self._key, str(mark).encode(), 'sha256').hex()[:32]}"
+    def _signed(self, text: str) -> str:
+        return f"{text}:{hmac.digest(self._key, text.encode(), 'sha256').hex()[:32]}"
 
     async def covering(self, space: SpaceId, seq: int) -> str:
         """A signed mark from after the commit of this seq; "" while the database is in doubt."""
@@ -41,7 +45,8 @@ class DeviceMarks:
             return ""
         covered, signed = self._given.get(space, (-1, ""))
         if covered < seq:
-            signed = self._signed(await self._continuity.mark_now())
+            ended = (each[:HISTORY_DIGITS] for each in self._continuity.ended[-ENDED_MAX:])
+            signed = self._signed(":".join((str(await self._continuity.mark_now()), *ended)))
             self._given[space] = seq, signed
         return signed
 
@@ -50,12 +55,12 @@ class DeviceMarks:
 
         The signature is all the right that this needs: a rollback also takes away the sign-ins of the lost time.
         """
-        mark = Mark.parse(shown.partition(":")[0])
-        if mark is None or not hmac.compare_digest(
-            self._signed(mark).encode(), shown.encode(errors="replace")
-        ):
+        text = shown.rpartition(":")[0]
+        first, *ended = text.split(":")
+        mark = Mark.parse(first)
+        if mark is None or not shown.isascii() or not hmac.compare_digest(self._signed(text), shown):
             return
-        if await self._continuity.lacks(mark):
+        if self._continuity.mark.history[:HISTORY_DIGITS] in ended or await self._continuity.lacks(mark):
             async with self._database.connection() as connection:
                 await note_witness(connection, Witness.DEVICE)
             raise Unavailable(Code.OLDER_STATE, AHEAD)

@@ -18,9 +18,9 @@ from cloudverge_protocol.moments import MOMENT_MAX
 from cloudverge_wire.clusterid import raised
 
 # Terms must stay below 2^31, see ``leasing``. They grow much more slowly than by one in a second.
-_TERM: Final = "greatest(home_epoch + 65536, extract(epoch from pg_catalog.now())::bigint - 1796083200)"
-# Ids of names must stay below 2^44, because mounts pack them into cookies of listings. This suffices until 2043.
-_NEXT_ID: Final = raised("next_id", 1 << 15)
+_TERM: Final = raised("home_epoch", 1, 1 << 31, 1 << 16)
+# Ids of names must stay below 2^44, because mounts pack them into cookies of listings.
+_NEXT_ID: Final = raised("next_id", 1 << 15, 1 << 44)
 RAISE_COUNTERS: Final = f"""
     update meta.spaces set lost_ids = next_id, lost_ids_count = {_NEXT_ID} - next_id,
         next_id = {_NEXT_ID}, seq = {raised("seq")}, feed_from = {raised("seq")} + 1,
