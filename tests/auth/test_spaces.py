@@ -207,6 +207,15 @@ class TestSigningKeys:
         with pytest.raises(Refused):
             await keys.rotate()
 
+    async def test_a_key_with_a_date_far_ahead_stops_no_rotation(self, auth):
+        ann, keys = await auth.sign_up(), auth.services.keys
+        await auth.services.pool.execute(
+            "update signing_keys set created_at = now() + '1 year', signs_from = now() + '1 year'"
+        )
+        await keys.rotate_if_older(timedelta(days=30))
+        assert await keys.rotate() in keys.ring
+        assert await ann.is_in()
+
     async def test_keys_in_memory_stay_in_use_while_the_database_is_away(self, auth, postgres):
         keys: SigningKeys = auth.services.keys
         kid = keys.signer.kid
