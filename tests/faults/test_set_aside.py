@@ -11,6 +11,7 @@ import pytest
 
 from cloudverge_client import connect
 from tests.fixtures.cluster import wait_until
+from tests.fixtures.sharing import Sharer
 
 MIB = 1 << 20
 FILM = os.urandom(12 * MIB)
@@ -52,7 +53,7 @@ def overtaken_by_a_lower_quota(cluster, mount):
 
 
 def copies(mount):
-    return [(path.name, path.read_bytes()) for path in mount.cache.glob("recovery/*/*")]
+    return [(path.name, path.read_bytes()) for path in sorted(mount.cache.glob("recovery/*/*"))]
 
 
 @pytest.fixture
@@ -99,6 +100,12 @@ def test_a_refused_save_replaces_nothing_and_its_copy_is_whole_without_a_cache(c
     for step in (lambda: file.write(b"more"), file.close, lambda: (mount / "new").rename(mount / "doc")):
         with pytest.raises(OSError, match="Input/output"):
             step()
+    mount.kill()
+    mount = cluster.mount_again(mount)
+    with pytest.raises(OSError, match="Input/output"):
+        (mount / "new").rename(mount / "doc")
+    with (mount / "new").open("r+b") as file, pytest.raises(OSError, match="Input/output"):
+        os.pwrite(file.fileno(), b"after a gap", len(FILM))
     assert (mount / "doc").read_bytes() == b"old"
     assert copies(mount) == [("new", FILM)]
     (mount / "new").write_bytes(b"shorter")
@@ -113,7 +120,10 @@ def test_the_copy_of_a_large_file_has_only_its_refused_bytes_and_says_so(cluster
     with overtaken_by_a_lower_quota(cluster, mount), (mount / "disk").open("ab") as file:
         file.write(b"refused")
     wait_for(mount, "were set aside")
-    assert copies(mount) == [("disk.partial", bytes(len(stored)) + b"refused")]
+    assert copies(mount) == [
+        ("disk.missing", b"0 %d\n" % len(stored)),
+        ("disk.partial", bytes(len(stored)) + b"refused"),
+    ]
     for path in mount.cache.glob("recovery/*.jsonl"):
         path.unlink()
     assert (mount / "disk").rename(mount / "renamed").read_bytes() == stored
@@ -133,3 +143,19 @@ def test_a_program_gets_the_error_of_a_quota_that_was_just_lowered_and_goes_on(c
         assert not list(tmp_path.glob("**/recovery/*/*"))
         space.mkdir("later")
         assert space.read_bytes("a") == b"old"
+
+
+def test_the_refused_file_of_a_guest_without_a_cache_waits_for_a_larger_quota(cluster):
+    ann, bob = Sharer(cluster, "ann"), Sharer(cluster, "bob")
+    own = ann.mount()
+    (own / "given").mkdir()
+    own.sync()
+    mount = bob.mount("--grant", ann.give(own, "given", bob, rw=True), "-o", "cache=1M")
+    with (mount / "film").open("wb", buffering=0) as file:
+        os.fsync(file.fileno())
+        with overtaken_by_a_lower_quota(cluster, own):
+            file.write(FILM)
+        wait_for(mount, "ask for a larger quota")
+    set_quota(cluster, own, 0)
+    wait_until(lambda: mount.pending() == (0, 0, 0), 120, "the file is sent")
+    assert (own / "given" / "film").read_bytes() == FILM

@@ -10,8 +10,8 @@ of files that were written or created are saved beside the lines, because those 
 dropped. Nothing is removed until all of this is durable: without space for it, the changes stay in the journal.
 
 A file that has lost bytes in this way is *incomplete*. Its program may not know that yet, and must not finish its save:
-writes and closes of the open descriptors fail, and so do renames and links (I9). This ends when the file is emptied, or
-when the user deletes the lines.
+writes and closes of the open descriptors fail, and so do renames, links (I9), and writes that would leave a gap. This
+ends when the user deletes the lines. Emptying the file ends it until the next start.
 """
 
 import base64
@@ -22,11 +22,13 @@ import shutil
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 import structlog
+import trio
 
 from cloudverge_client.journal.accept import Ledger, made
 from cloudverge_client.journal.order import Held
@@ -43,6 +45,8 @@ from cloudverge_protocol.touched import Touched, inodes_met, nothing_touched
 
 REASONS_MAX: Final = 20  # shown in the status
 FAILED_MAX: Final = 10_000
+REST: Final = 5  # after a failed attempt, the gate stays open so many times as long as it was closed
+UNFINISHED: Final = "unfinished"  # the folder of copies that are being written
 
 _log = structlog.get_logger()
 
@@ -79,12 +83,23 @@ class Aside:
         self._failed: dict[int, CloudVergeError] = {}
         self._incomplete: dict[int, CloudVergeError] = {}
         self._saved_in: dict[str, Path] = {}  # by reason
+        self._postponed: tuple[float, CloudVergeError] | None = None  # until when, and why
+        shutil.rmtree(folder / UNFINISHED, ignore_errors=True)
         self.reasons: list[str] = self._told_before()
         self.count = 0  # changes set aside since the start
 
     def _told_before(self) -> list[str]:
         files = sorted(self._folder.glob("*.jsonl")) if self._folder.exists() else []
-        return [self._reason("changes were set aside", path) for path in files[-REASONS_MAX:]]
+        reasons = {path: self._reason("changes were set aside", path) for path in files[-FAILED_MAX:]}
+        for path, reason in reasons.items():
+            self._note_incomplete(_incomplete_in(path), Unavailable(Code.INTERNAL, reason))
+        return [*reasons.values()][-REASONS_MAX:]
+
+    def _note_incomplete(self, files: Iterable[int], failure: CloudVergeError) -> None:
+        for ino in files:
+            self._incomplete[ino] = failure
+            if len(self._incomplete) > FAILED_MAX:
+                del self._incomplete[next(iter(self._incomplete))]
 
     def _reason(self, text: str, path: Path) -> str:
         reason = f"{text}; they are saved in {path}: delete this file when you do not need them"
@@ -130,13 +145,20 @@ class Aside:
 
     async def entry(self, item: Item, error: CloudVergeError) -> None:
         """Set aside the first entry of the outbox, which the metaserver has refused."""
+        began_at = trio.current_time()
+        if self._postponed is not None and began_at < self._postponed[0]:
+            raise self._postponed[1].with_traceback(None)
         async with self._gate.shut():
             ledger = self._ledger
             first = entry_of(item)
             met = set(inodes_met(first.op))
             entries = self._later_entries(item, met)
             held = ledger.holding.after(met)
-            await self._take_out(entries, held, error)
+            try:
+                await self._take_out(entries, held, error)
+            except NoRoom as failure:
+                self._postponed = began_at + (1 + REST) * (trio.current_time() - began_at), failure
+                raise
 
     async def held(self, refused: Iterable[Held], error: CloudVergeError) -> None:
         """Set aside these waiting operations, and those that depend on them."""
@@ -184,12 +206,18 @@ class Aside:
         """Save and remove these operations. Returns their rows."""
         numbers = tuple((entry.incarnation, entry.number) for _, entry in entries)
         ops: list[Operation] = [entry.op for _, entry in entries] + [waiting.op for waiting in held]
+        is_saving = entries and self._save_files is not None
+        incomplete = sorted({ino for op in ops for ino in content_changed(op)}) if is_saving else []
+        write = partial(
+            write_changes, entries=[entry for _, entry in entries], held=held, incomplete=incomplete
+        )
         path, first = self._new_path(), self._describe(ops[0], error)
         try:
-            await self._save(path, ops, [entry for _, entry in entries], held, error)
+            await self._save(path, ops, error, partial(write, path, error=error))
             self._ledger.journal.append(ASIDE, encode(AsideRecord(numbers, tuple(h.hold for h in held))))
         except BaseException:  # the next attempt saves them again
-            shutil.rmtree(path.with_suffix(""), ignore_errors=True)
+            for folder in (self._folder / UNFINISHED, path.with_suffix("")):
+                shutil.rmtree(folder, ignore_errors=True)
             with suppress(OSError):
                 path.unlink()
             raise
@@ -203,8 +231,7 @@ class Aside:
         _log.error("changes were set aside", count=len(ops), first=first, folder=str(path))
         self.reasons = [*self.reasons, reason][-REASONS_MAX:]
         self.fail(touched.inodes, failure := WasSetAside(reason, error))
-        if entries and self._save_files is not None:
-            self._stop_saves({ino for op in ops for ino in content_changed(op)}, failure)
+        self._stop_saves(incomplete, failure)
         return touched
 
     def _describe(self, op: Operation, error: CloudVergeError) -> str:
@@ -213,12 +240,10 @@ class Aside:
         where = "".join(f" in {str(paths.of(ino))!r}" for ino in files)
         return f"{describe(op)}{where}: {error.message}"
 
-    def _stop_saves(self, files: Iterable[int], failure: CloudVergeError) -> None:
+    def _stop_saves(self, files: Collection[int], failure: CloudVergeError) -> None:
         """The copies have the dirty bytes. Sent later, these would follow a gap of zeroes or of old bytes."""
+        self._note_incomplete(files, failure)
         for ino in files:
-            self._incomplete[ino] = failure
-            if len(self._incomplete) > FAILED_MAX:
-                del self._incomplete[next(iter(self._incomplete))]
             with suppress(CloudVergeError):  # the journal is full, and the rows must still be rebuilt
                 self._ledger.writes.forget_content(InodeId(ino))
 
@@ -234,32 +259,37 @@ class Aside:
         return next(path for path in paths if not any(map(os.path.exists, (path, path.with_suffix("")))))
 
     async def _save(
-        self, path: Path, ops: list[Operation], entries: list[Entry], held: list[Held], error: CloudVergeError
+        self, path: Path, ops: list[Operation], error: CloudVergeError, write_lines: Callable[[], None]
     ) -> None:
         try:
             self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            await self._save_bytes(ops, path.with_suffix(""), error)
-            write_changes(path, entries, held, error)
+            await self._save_bytes(ops, self._folder / UNFINISHED, error)
+            with suppress(FileNotFoundError):  # no file has bytes
+                (self._folder / UNFINISHED).rename(path.with_suffix(""))
+            write_lines()
             for each in (path, self._folder, self._folder.parent):
                 sync_path(each)
+            return
         except OSError as failure:
-            if self._save_files is None:
-                _log.error("the recovery folder cannot be written", path=str(path), error=str(failure))
-                return
+            why, advice = failure.strerror, "free some space on that disk"
+        except Unavailable as failure:
+            why, advice = failure.message, "ask for a larger quota"
+        if self._save_files is not None:
             raise NoRoom(
                 Code.NO_SPACE,
                 f"a change was refused ({self._describe(ops[0], error)}), and cannot be saved in {self._folder} "
-                f"({failure.strerror}). It stays on this device: free some space on that disk, or delete the file",
-            ) from failure
+                f"({why}). It waits in the mount: {advice}, or delete the file",
+            )
+        _log.error("the recovery folder cannot be written", path=str(path), error=why)
 
     async def _save_bytes(self, ops: list[Operation], folder: Path, error: CloudVergeError) -> None:
-        """Without space for all files, those that the user has deleted are left out (I23)."""
+        """If not all files can be saved, those that the user has deleted are left out (I23)."""
         if self._save_files is None:
             return
         files = {InodeId(ino) for op in ops for ino in (*content_changed(op), made(op)) if ino}
         try:
             await self._save_files(files, folder, error)
-        except OSError:
+        except (OSError, Unavailable):
             if not (deleted := files & self._deleted_by(ops)):
                 raise
             shutil.rmtree(folder, ignore_errors=True)
@@ -277,10 +307,25 @@ class Aside:
         return {ino for ino, node in nodes.items() if node is None or node.row is None or not node.row.nlink}
 
 
-def write_changes(path: Path, entries: list[Entry], held: list[Held], error: CloudVergeError) -> None:
+def _incomplete_in(path: Path) -> list[int]:
+    """The files that these lines name as incomplete. Those of earlier releases name none."""
+    try:
+        with path.open("rb") as file:
+            return [int(ino) for ino in json.loads(file.readline())["refused"]["incomplete"]]
+    except (OSError, ValueError, LookupError, TypeError):
+        return []
+
+
+def write_changes(
+    path: Path,
+    entries: list[Entry],
+    held: list[Held],
+    error: CloudVergeError,
+    incomplete: Collection[int] = (),
+) -> None:
     """Write the reason and then the operations as lines of JSON. Raises OSError."""
     head: dict[str, Any] = {"code": error.code.name, "message": error.message, "time": time.time()}
-    lines = [{"refused": head}]
+    lines = [{"refused": head | {"incomplete": list(incomplete)}}]
     lines += [_line(entry.op, entry.incarnation, entry.number) for entry in entries]
     lines += [_line(waiting.op, Incarnation(0), EntryNumber(0)) for waiting in held]
     with path.open("a", encoding="utf-8") as file:

@@ -53,11 +53,11 @@ class Copying:
     def _copy(self, source: FileHandle, at: int, target: FileHandle, to: int, length: int) -> int:
         core = self.core
         target.check_unfenced()
-        if target.failure is not None:
-            core.aside.check_whole(target.ino)
         from_past = source.ino >= PRESENT_END
         core.check_writable(*(() if from_past else (source.ino,)), target.ino)
         row, into = core.shown(core.row(source.ino)), core.shown(core.row(target.ino))
+        if target.failure is not None or to > into.size:
+            core.aside.check_whole(target.ino)
         length = _clipped(row, at, into, to, length)
         if not length:
             return 0

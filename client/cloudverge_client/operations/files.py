@@ -306,7 +306,7 @@ class Files:
         if handle.is_fenced or handle.ino != ino:
             handle.check_unfenced()
             raise _Forked
-        if handle.failure is not None:
+        if handle.failure is not None or end - length > size:
             self.core.aside.check_whole(ino)
         if not self.core.holds(ino):
             raise NotHeld(self.core.units_of((ino,)))

@@ -1,11 +1,12 @@
 """Copies the files of refused changes to the recovery folder, before the mount drops their bytes.
 
 A copy has the file as this device shows it. Bytes that were uploaded come from the caches or from the chunkservers. The
-mount answers no call meanwhile, so only a limited amount of committed bytes is copied. A copy that lacks any bytes has
-zeroes in their place, and its name ends in ``.partial``.
+mount answers no call meanwhile, so committed bytes are copied only within limits of size and time. A copy that lacks
+bytes has zeroes in their place. Its name ends in ``.partial``, and a ``.missing`` file beside it lists these ranges.
 """
 
 import errno
+import os
 import shutil
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -13,6 +14,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 import structlog
+import trio
 
 from cloudverge_client.filedata.content import Content
 from cloudverge_client.filedata.interface import Spilled
@@ -21,21 +23,25 @@ from cloudverge_client.localdisk import ROOM_BYTES, sync_tree
 from cloudverge_client.metadata.workingset import LocalSet, NotLoaded
 from cloudverge_client.space.salvage import create_copy, uploaded_extents
 from cloudverge_client.space.vfs import Vfs
-from cloudverge_protocol.errors import CloudVergeError, NoRoom, Unavailable
+from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.extents import clip
-from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId
+from cloudverge_protocol.ids import FILE_BYTES_MAX, NAME_MAX, InodeId
 from cloudverge_protocol.inodes import Extent
 
 COMMITTED_BYTES_MAX: Final = 64 << 20  # for all files of one refusal
-READ_BYTES: Final = 4 << 20
+COMMITTED_WITHIN_S: Final = 20.0
+READ_BYTES: Final = 256 << 10
+READ_WITHIN_S: Final = 10.0
 DISK_BLOCK_BYTES: Final = 4096
-PARTIAL: Final = ".partial"
 
 _log = structlog.get_logger()
 
 
 class _Plan(NamedTuple):
-    """What to copy of one file. ``ranges``: where it gets bytes. ``is_whole``: all others are holes."""
+    """What to copy of one file. ``ranges``: where it gets bytes. ``is_whole``: all others are holes.
+
+    ``uploaded``: the ranges of its uncommitted Writes.
+    """
 
     ino: InodeId
     size: int
@@ -43,12 +49,13 @@ class _Plan(NamedTuple):
     spilled: Sequence[Spilled]
     ranges: Ranges
     is_whole: bool
+    uploaded: Ranges
 
 
 async def save_files(
     content: Content, vfs: Vfs, inodes: Collection[InodeId], folder: Path, refusal: CloudVergeError
 ) -> None:
-    """Durably copy these files. Raises OSError, or Unavailable if a later attempt can get more bytes."""
+    """Durably copy these files. Raises OSError, or Unavailable if refused bytes cannot be read now."""
     plans, paths = list(_plans(content, vfs, inodes)), vfs.known_paths(inodes)
     if not plans:
         return
@@ -57,15 +64,15 @@ async def save_files(
     if needed > shutil.disk_usage(folder.parent).free:
         raise OSError(errno.ENOSPC, f"it needs {-(-needed >> 20):,} MiB")
     # Any other refusal can mean that the chunkservers have lost the bytes for good.
-    copier = _Copier(content, waits_for_servers=isinstance(refusal, NoRoom))
+    copier = _Copier(content, needs_uploaded=isinstance(refusal, NoRoom))
     incomplete = []
     for plan in plans:
         fd, path = create_copy(folder, paths.of(plan.ino), plan.ino)
         with open(fd, "wb") as file:  # noqa: ASYNC230  nothing else may run meanwhile
-            if not await copier.copy(plan, file):
-                incomplete.append((path, plan.ino))
-    for path, ino in incomplete:
-        _name_partial(path, ino)
+            if missing := await copier.copy(plan, file):
+                incomplete.append((path, plan.ino, missing))
+    for each in incomplete:
+        _mark_partial(*each)
     sync_tree(folder)
 
 
@@ -89,7 +96,8 @@ def _plans(content: Content, vfs: Vfs, inodes: Iterable[InodeId]) -> Iterator[_P
             for each in source:
                 ranges.add(each.offset, each.end)
         if ends := [end for _, end in ranges]:
-            yield _Plan(ino, size or ends[-1], extents, records, ranges, is_whole)
+            own = Ranges((each.offset, each.end) for each in uploaded.get(ino, ()))
+            yield _Plan(ino, size or ends[-1], extents, records, ranges, is_whole, own)
 
 
 def _disk_bytes(ranges: Ranges) -> int:
@@ -98,24 +106,28 @@ def _disk_bytes(ranges: Ranges) -> int:
     return DISK_BLOCK_BYTES * sum(end - start for start, end in blocks)
 
 
-def _name_partial(path: Path, ino: InodeId) -> None:
-    with suppress(OSError):  # the name is too long
-        if not (wanted := path.with_name(path.name + PARTIAL)).exists():
-            path.rename(wanted)
-            return
-    path.rename(path.with_name(f"inode-{ino}{PARTIAL}"))
+def _mark_partial(path: Path, ino: InodeId, missing: Iterable[tuple[int, int]]) -> None:
+    endings = ".partial", ".missing"
+    if any(len(os.fsencode(path.name + end)) > NAME_MAX or os.path.exists(f"{path}{end}") for end in endings):
+        name = f"inode-{ino}"
+    else:
+        name = path.name
+    copy, listing = (path.with_name(name + end) for end in endings)
+    path.rename(copy)
+    listing.write_text("".join(f"{start} {end - start}\n" for start, end in missing))
 
 
 class _Copier:
-    """Writes the copies. It asks for no chunk again that it could not read."""
+    """Writes the copies of one refusal. ``needs_uploaded``: it fails if a copy would lack uploaded bytes."""
 
-    def __init__(self, content: Content, *, waits_for_servers: bool) -> None:
+    def __init__(self, content: Content, *, needs_uploaded: bool) -> None:
         self._content = content
-        self._waits_for_servers = waits_for_servers
-        self._unreadable: set[int] = set()
+        self._needs_uploaded = needs_uploaded
+        self._has_servers = not content.is_recovering
+        self._committed_until = trio.current_time() + COMMITTED_WITHIN_S
 
-    async def copy(self, plan: _Plan, file: BinaryIO) -> bool:
-        """Returns whether the copy has all bytes."""
+    async def copy(self, plan: _Plan, file: BinaryIO) -> list[tuple[int, int]]:
+        """Returns the ranges that the copy lacks."""
         mapped = Ranges((each.offset, each.end) for each in plan.extents)
         done = Ranges(mapped.gaps(0, plan.size) if plan.is_whole else ())
 
@@ -126,7 +138,7 @@ class _Copier:
 
         for extent in plan.extents:
             for start in range(extent.offset, extent.end, READ_BYTES):
-                for piece in await self._read(plan.ino, clip((extent,), start, start + READ_BYTES)[0]):
+                for piece in await self._read(plan, clip((extent,), start, start + READ_BYTES)[0]):
                     put(*piece)
         newer = Ranges(done)  # the spill can have an earlier save of these ranges
         for offset, data in self._content.unstored_pieces(plan.ino, plan.spilled):
@@ -135,21 +147,28 @@ class _Copier:
         for piece in self._content.unstored_pieces(plan.ino, ()):
             put(*piece)
         file.truncate(plan.size)
-        return not done.gaps(0, plan.size)
+        return done.gaps(0, plan.size)
 
-    async def _read(self, ino: InodeId, extent: Extent) -> list[tuple[int, bytes]]:
+    async def _read(self, plan: _Plan, extent: Extent) -> list[tuple[int, bytes]]:
         """The bytes of an extent that can be had, with their offsets in the file."""
         start, content = extent.chunk_offset, self._content
         found = content.cached_pieces(extent.chunk, start, start + extent.length)
         cached = [(extent.offset + at - start, data) for at, data in found]
-        is_cached = not Ranges((at, at + len(data)) for at, data in cached).gaps(extent.offset, extent.end)
-        if is_cached or content.is_recovering or extent.chunk in self._unreadable:
-            return cached
+        gaps = Ranges((at, at + len(data)) for at, data in cached).gaps(extent.offset, extent.end)
+        is_only_copy = any(plan.uploaded.meets(*gap) for gap in gaps)
+        is_worth_it = is_only_copy or (gaps and trio.current_time() < self._committed_until)
+        if is_worth_it and self._has_servers and (whole := await self._download(plan.ino, extent)):
+            return [(extent.offset, whole)]
+        if is_only_copy and self._needs_uploaded:  # a guest can read only committed bytes
+            raise Unavailable(Code.UNAVAILABLE, "its bytes cannot be read back from the servers")
+        return cached
+
+    async def _download(self, ino: InodeId, extent: Extent) -> bytes:
+        """Empty after a failure. Servers that do not answer are not asked again."""
         try:
-            return [(extent.offset, await content.read_extent(ino, extent))]
-        except CloudVergeError as error:
-            if self._waits_for_servers and isinstance(error, Unavailable):
-                raise
-            _log.warning("bytes of a refused file cannot be downloaded", ino=ino, reason=error.message)
-            self._unreadable.add(extent.chunk)
-            return cached
+            with trio.fail_after(READ_WITHIN_S):
+                return await self._content.read_extent(ino, extent)
+        except (CloudVergeError, trio.TooSlowError) as error:
+            _log.warning("bytes of a refused file cannot be downloaded", ino=ino, reason=repr(error))
+            self._has_servers = not isinstance(error, Unavailable | trio.TooSlowError)
+            return b""
