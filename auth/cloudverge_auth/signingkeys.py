@@ -95,6 +95,7 @@ class SigningKeys:
         """
         fresh = SigningKey.generate()
         async with locked(self._pool) as connected:
+            await connected.execute(_BRING_FORWARD)
             if await connected.fetchval(
                 "select exists (select from auth.signing_keys where signs_from > auth.cluster_time())"
             ):
@@ -179,7 +180,7 @@ from signing_keys order by created_at, kid
 """
 # Earlier releases stored dates here. A key of a date that was far ahead would stop all rotation until then.
 _BRING_FORWARD = """
-update signing_keys set created_at = least(created_at, t.now), signs_from = least(signs_from, t.now),
+update auth.signing_keys set created_at = least(created_at, t.now), signs_from = least(signs_from, t.now),
     retired_at = case when retired_at > t.now then t.now else retired_at end
 from (select auth.cluster_time() as now) t where greatest(signs_from, retired_at) > t.now + interval '1 day'
 """

@@ -188,8 +188,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
             ids, database, keys, signing.ring, desk, servers, join_token, settings.replicas, suspicions.suspect,
             _consistency(database, servers, Calls(links, desk), audit, health),
             revocations.lately, meter=RequestMeter(settings.tls_certificate), certify=authority.certify,
-            continuity=continuity, bar=barring.bar_servers,
-            disk=DatabaseDisk(settings.database_dir, settings.database_wal_mb),
+            continuity=continuity, bar=barring.bar_servers, disk=_database_disk(settings),
         )  # fmt: skip
         chunks, marks = Chunks(database, servers, desk), DeviceMarks(database, continuity, join_token)
         leasing, routes = _frame_routes(settings, cluster, chunks, barring, marks)
@@ -305,6 +304,10 @@ def _consistency(
         database, Inventory(database, calls.links, calls.desk, servers), audit.check, servers, health,
         comparing.Comparing(database, digests, lambda: servers.copies_changed()), FullRead(database, calls, digests),
     )  # fmt: skip
+
+
+def _database_disk(settings: MetaSettings) -> DatabaseDisk:
+    return DatabaseDisk(settings.database_dir, settings.database_wal_mb)
 
 
 def _frame_routes(

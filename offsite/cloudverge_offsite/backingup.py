@@ -182,13 +182,14 @@ class Backup:
         await self._writing.leave_mark()
         faults = await asyncio.to_thread(self._look_at_target)
         self._progress.begin("reading the database")
+        undecided = await self._record.undecided_chunks()  # a digest can come too late for the dump
         made, dump = await asyncio.to_thread(self._back_up_metadata)
         with closing(await asyncio.to_thread(Needs, dump)) as needs:
             async with self._reader() as reader:
                 faults += await self._confirm_contents(needs, reader)
                 await self._send_contents(needs, reader)
             self._progress.begin("sending the metadata")
-            pieces = self._index(needs, await self._record.undecided_chunks())
+            pieces = self._index(needs, undecided | await self._record.undecided_chunks())
             index = await asyncio.to_thread(self._send_all, formats.encode_index(pieces))
         metadata = await asyncio.to_thread(self._send_all, _archive_of(made, self._object_bytes))
         older, wrong = await asyncio.to_thread(self._older_backups)
@@ -220,7 +221,8 @@ class Backup:
     def _name_doubts(self, outcome: Outcome, dump: Dump) -> None:
         count, outcome.lacking_files = files_with(dump, self._lacking or self._undecided)
         why = (
-            "cannot be read from any storage server. Start those that are away (cv nodes)"
+            "cannot be read from any storage server. Start those that are away (cv nodes). If none is, get the files "
+            "from an older backup (cv export --at), then purge them in the cluster, save them anew"
             if self._lacking
             else "can be wrong, because the copies in the cluster differ. Remove the wrong ones (see cv fsck)"
         )
@@ -252,10 +254,11 @@ class Backup:
     def _older_backups(self) -> tuple[list[Head], list[str]]:
         """Their heads with all that is known to be wrong, and a message about each that was not known before."""
         known, refuted = self._vault.heads()[0], self._catalog.newly_refuted()
-        if wrongbackups.are_examined(known) and not refuted:
+        undecided = set(self._disputed).difference(*(each.disputed_objects for each in known))
+        if wrongbackups.are_examined(known) and not refuted and not undecided:
             return known, []
         self._progress.begin("examining the older backups")
-        found = wrongbackups.find_wrong(self._vault, known, refuted)
+        found = wrongbackups.find_wrong(self._vault, known, refuted, undecided)
         return found, [
             wrongbackups.in_words(new) for old, new in zip(known, found, strict=True) if new != old
         ]

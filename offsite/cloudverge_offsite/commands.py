@@ -311,7 +311,7 @@ def _check_whole(location: str, heads: list[Head]) -> None:
         say_some([wrongbackups.dispute_in_words(head) for head in disputed])
         raise ChunkFault(
             Code.DAMAGED,
-            f"disputed contents are in {len(disputed)} of {count_in_words(len(heads), 'backup')}. When the cluster "
+            f"disputed contents are in {len(disputed)} of {count_in_words(len(heads), 'backup')}. When a new backup "
             f"has the right files, give such a backup up by deleting the file with its name in {location}/{HEADS}",
         )
     if wrong:

@@ -55,6 +55,11 @@ class Identity(NamedTuple):
         return len(both) == 1 or any(not each or each.startswith(_SEALED_AT) for each in both)
 
 
+def has_no_digest(piece: Piece) -> bool:
+    """Whether it is from a sealed chunk whose copies were not known to agree."""
+    return piece.fingerprint.startswith(_SEALED_AT)
+
+
 # None: the dump does not have this chunk. Any thread may call it.
 Identify = Callable[[int], Identity | None]
 

@@ -8,7 +8,7 @@ release can have given the cluster the wrong ones. Each backup then keeps its ow
 """
 
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from cloudverge_client.words.pendingwork import count_in_words
 from cloudverge_embedded.backup.folders import DUMP
 from cloudverge_offsite.formats import Head, Piece
-from cloudverge_offsite.identities import Identities
+from cloudverge_offsite.identities import Identities, has_no_digest
 from cloudverge_offsite.tables import Dump, scratch_database
 from cloudverge_offsite.vault import Damaged, Vault
 
@@ -30,10 +30,13 @@ def are_examined(heads: Sequence[Head]) -> bool:
     return not heads or bool(heads[-1].number)
 
 
-def find_wrong(vault: Vault, heads: Sequence[Head], refuted: Mapping[str, int]) -> list[Head]:
+def find_wrong(
+    vault: Vault, heads: Sequence[Head], refuted: Mapping[str, int], undecided: Collection[str] = ()
+) -> list[Head]:
     """The same heads, the oldest first, with their wrong and disputed objects. It reads the metadata of each.
 
     ``refuted``: by the name of an object, the ``born_us`` of a chunk whose bytes it does not have.
+    ``undecided``: the objects of chunks whose copies in the cluster differ.
     """
     found = []
     with closing(scratch_database(_SCHEMA)) as first:
@@ -47,7 +50,9 @@ def find_wrong(vault: Vault, heads: Sequence[Head], refuted: Mapping[str, int]) 
                     ).fetchone()
                     if not is_proven and born_us != piece.born_us:
                         wrong.add(piece.name)
-                    elif not is_proven and refuted.get(piece.name) == born_us:
+                    elif piece.name in undecided or (
+                        refuted.get(piece.name) == born_us and (not is_proven or has_no_digest(piece))
+                    ):
                         disputed.add(piece.name)
             found.append(
                 replace(

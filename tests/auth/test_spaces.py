@@ -212,7 +212,6 @@ class TestSigningKeys:
         await auth.services.pool.execute(
             "update signing_keys set created_at = now() + '1 year', signs_from = now() + '1 year'"
         )
-        await keys.rotate_if_older(timedelta(days=30))
         assert await keys.rotate() in keys.ring
         assert await ann.is_in()
 

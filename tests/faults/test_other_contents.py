@@ -42,7 +42,7 @@ def test_a_digest_from_the_time_of_writing_replaces_a_copy_and_without_one_both_
     done = fsck(cluster)
     assert done.returncode == 1
     assert "copies with different contents, which are kept" in done.stdout
-    assert f"chunk {old_chunk:016x} on storage node 2" in done.stdout
+    assert f"chunk {old_chunk:016x} on storage node 2 (chunkserver-" in done.stdout
     assert "have different contents" in cluster.mount(user="ann").status()["problems"][0]
     program("cv", "copies", "1", "--dir", cluster.home)
     wait_until(lambda: len(holders_of(cluster, new_chunk)) == 1, 120, "the surplus is removed", 0.5)
@@ -103,9 +103,12 @@ def test_a_backup_names_the_files_whose_copies_differ_and_is_not_complete(make_c
     cluster.down()
     give_other_contents(holders_of(cluster, chunk)[0], chunk)
     cluster.up()
-    cluster.sql("update meta.chunks set needs_digest = true")
-    wait_until(lambda: "different contents" in fsck(cluster).stdout, 120, "the difference is found", 1)
     site = Site(cluster)
     site.set()
+    site.run()  # before the copies are compared
+    cluster.sql("update meta.chunks set needs_digest = true")
+    wait_until(lambda: "different contents" in fsck(cluster).stdout, 120, "the difference is found", 1)
     assert "thesis" in site.refusal("run")
-    assert [(row["is_complete"], row["has_disputed_contents"]) for row in site.listed()] == [(False, True)]
+    assert [(row["is_complete"], row["has_disputed_contents"]) for row in site.listed()] == [
+        (False, True)
+    ] * 2

@@ -37,7 +37,6 @@ _WRITE: Final = """
 """
 _UNMARK: Final = "delete from meta.marks where run = $1"
 _SERVERS: Final = "select receipt_key from meta.servers where removed_at is null"
-_ENDED: Final = "select history from meta.histories where history <> $1 order by number"
 _HAS: Final = "select exists (select from meta.marks where run = $1 and number >= $2)"
 _LACKS_COMMITS: Final = """
     select exists (
@@ -74,7 +73,8 @@ class Continuity:
         self._database, self._file, self._stop, self._accept = database, file, stop, accept
         self._of_others = 0  # grows with each mark of another metaserver
         self.mark = Mark(history, secrets.token_hex(16), 0)
-        self.ended: tuple[str, ...] = ()  # the histories before this one, the latest last
+        # The histories that have ended here, the latest last. A restore into an empty folder ends none.
+        self.ended = file.seen.after(self.mark).ended if file is not None else ()
         self._run_began_s, self._writing = time.monotonic(), asyncio.Lock()
         self._begun = self._written = 0  # the count of attempts to write a mark, and the last good one
         self._unmarked: dict[SpaceId, int] = {}  # the seq of commits that were confirmed after the mark
@@ -96,10 +96,6 @@ class Continuity:
                 raise Unavailable(Code.UNAVAILABLE, OLDER)
             ((self._last_chunk, self._began_at),) = await connection.fetch(_LAST_CHUNK)
             self._awaited = {row["receipt_key"] for row in await connection.fetch(_SERVERS)}
-            ended = [row["history"] for row in await connection.fetch(_ENDED, self.mark.history)]
-        # A restored database does not know the history that it has replaced.
-        replaced = self._file.seen.after(self.mark).ended if self._file is not None else ()
-        self.ended = (*(each for each in ended if each not in replaced), *replaced)
         if self._file is not None and self._file.seen.mark is not None:
             self._confirmed_at_s = time.monotonic()
         await self._write_mark()

@@ -87,7 +87,8 @@ _CHUNKS: Final = """
 _DAMAGED: Final = "select chunk from meta.chunks where state = 3 and live_bytes > 0 order by chunk"
 _DIFFERING: Final = """
     select d.chunk, d.server, count(*) over () as number,
-        coalesce((select bucket from meta.objects o where o.chunk = d.chunk and d.server = 0), '') as bucket
+        coalesce((select bucket from meta.objects o where o.chunk = d.chunk and d.server = 0), '') as bucket,
+        (select concat_ws(' at ', nullif(folder, ''), host) from meta.servers s where s.server = d.server) as place
     from meta.differing_copies d join meta.chunks c on c.chunk = d.chunk and c.state <> 4
     order by d.chunk, d.server limit $1
 """
@@ -218,7 +219,9 @@ class Consistency:
             progress.rollback = await rollback_problem(connection)
             rows = await connection.fetch(_DIFFERING, EXAMPLES)
         if rows:
-            shown = tuple(copy_in_words(row["chunk"], row["server"], row["bucket"]) for row in rows)
+            shown = tuple(
+                copy_in_words(row["chunk"], row["server"], row["bucket"], row["place"]) for row in rows
+            )
             progress.findings.append(Finding(SpaceId(0), DIFFERING, rows[0]["number"], shown))
 
     async def _check_files(self, spaces: list[SpaceId], progress: Progress) -> None:

@@ -73,9 +73,10 @@ class ReadProgress:
             found.examples.append(copy_in_words(copy["chunk"], copy["server"], copy["bucket"]))
 
 
-def copy_in_words(chunk: int, server: int, bucket: str) -> str:
-    """The id has the form of the names of its files and its object."""
-    return f"chunk {chunk:016x} " + (f"in the bucket {bucket}" if bucket else f"on storage node {server}")
+def copy_in_words(chunk: int, server: int, bucket: str, place: str | None = None) -> str:
+    """The id has the form of the names of its files and its object. A node's number is not that of its folder."""
+    node = f"storage node {server} ({place})" if place else f"storage node {server}"
+    return f"chunk {chunk:016x} " + (f"in the bucket {bucket}" if bucket else f"on {node}")
 
 
 class FullRead:
