@@ -14,19 +14,11 @@ writes and closes of the open descriptors fail, and so do renames, links (I9), a
 ends when the user deletes the lines. Emptying the file ends it until the next start.
 """
 
-import base64
-import itertools
-import json
-import os
-import shutil
-import time
-from collections.abc import Awaitable, Callable, Collection, Iterable
-from contextlib import suppress
-from functools import partial
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-import msgspec
 import structlog
 import trio
 
@@ -36,17 +28,16 @@ from cloudverge_client.journal.outbox import Item, entry_of
 from cloudverge_client.journal.rebuild import Gate, Rebase, describe
 from cloudverge_client.journal.reconcile import content_changed
 from cloudverge_client.journal.records import ASIDE, AsideRecord, encode
-from cloudverge_client.localdisk import sync_path
+from cloudverge_client.journal.recoveryfolder import RecoveryFolder, incomplete_in
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
-from cloudverge_protocol.ids import EntryNumber, Incarnation, InodeId
+from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import CloneRange, Entry, Link, Operation, Rename, Unlink
 from cloudverge_protocol.touched import Touched, inodes_met, nothing_touched
 
 REASONS_MAX: Final = 20  # shown in the status
 FAILED_MAX: Final = 10_000
 REST: Final = 5  # after a failed attempt, the gate stays open so many times as long as it was closed
-UNFINISHED: Final = "unfinished"  # the folder of copies that are being written
 
 _log = structlog.get_logger()
 
@@ -79,20 +70,19 @@ class Aside:
         self._ledger = ledger
         self._rebase = rebase
         self._gate = gate
-        self._folder = folder
+        self._folder = RecoveryFolder(folder)
         self._failed: dict[int, CloudVergeError] = {}
         self._incomplete: dict[int, CloudVergeError] = {}
         self._saved_in: dict[str, Path] = {}  # by reason
         self._postponed: tuple[float, CloudVergeError] | None = None  # until when, and why
-        shutil.rmtree(folder / UNFINISHED, ignore_errors=True)
         self.reasons: list[str] = self._told_before()
         self.count = 0  # changes set aside since the start
 
     def _told_before(self) -> list[str]:
-        files = sorted(self._folder.glob("*.jsonl")) if self._folder.exists() else []
+        files = self._folder.lists()
         reasons = {path: self._reason("changes were set aside", path) for path in files[-FAILED_MAX:]}
         for path, reason in reasons.items():
-            self._note_incomplete(_incomplete_in(path), Unavailable(Code.INTERNAL, reason))
+            self._note_incomplete(incomplete_in(path), Unavailable(Code.INTERNAL, reason))
         return [*reasons.values()][-REASONS_MAX:]
 
     def _note_incomplete(self, files: Iterable[int], failure: CloudVergeError) -> None:
@@ -111,8 +101,8 @@ class Aside:
         shown = [each for each in self.reasons if each not in self._saved_in or self._saved_in[each].exists()]
         if len(self.reasons) >= REASONS_MAX:
             named = {self._saved_in.get(each) for each in shown}
-            if any(path not in named for path in self._folder.glob("*.jsonl")):
-                more = f"earlier changes were set aside, too; they are saved in {self._folder}"
+            if any(path not in named for path in self._folder.lists()):
+                more = f"earlier changes were set aside, too; they are saved in {self._folder.path}"
                 return [f"{more}: delete its other files when you do not need them", *shown]
         return shown
 
@@ -131,7 +121,7 @@ class Aside:
         """Raise if this file is incomplete."""
         if (error := self._incomplete.get(ino)) is not None:
             if self._saved_in[error.message].exists():
-                raise error
+                raise error.with_traceback(None)
             del self._incomplete[ino]
 
     def emptied(self, ino: int) -> None:
@@ -208,18 +198,14 @@ class Aside:
         ops: list[Operation] = [entry.op for _, entry in entries] + [waiting.op for waiting in held]
         is_saving = entries and self._save_files is not None
         incomplete = sorted({ino for op in ops for ino in content_changed(op)}) if is_saving else []
-        write = partial(
-            write_changes, entries=[entry for _, entry in entries], held=held, incomplete=incomplete
-        )
-        path, first = self._new_path(), self._describe(ops[0], error)
+        path, first = self._folder.new_list(len(self.reasons)), self._describe(ops[0], error)
         try:
-            await self._save(path, ops, error, partial(write, path, error=error))
+            with self._explaining(first):
+                await self._save_bytes(ops, error)
+                self._folder.finish(path, [entry for _, entry in entries], held, error, incomplete)
             self._ledger.journal.append(ASIDE, encode(AsideRecord(numbers, tuple(h.hold for h in held))))
         except BaseException:  # the next attempt saves them again
-            for folder in (self._folder / UNFINISHED, path.with_suffix("")):
-                shutil.rmtree(folder, ignore_errors=True)
-            with suppress(OSError):
-                path.unlink()
+            self._folder.discard(path)
             raise
         self._ledger.journal.sync()  # see ``AsideRecord``
         self._remove(entries, held)
@@ -253,22 +239,11 @@ class Aside:
         ledger.committed(gone)
         ledger.give_up(held)
 
-    def _new_path(self) -> Path:
-        now = time.strftime("%Y%m%d-%H%M%S")
-        paths = (self._folder / f"{now}-{number:04d}.jsonl" for number in itertools.count(len(self.reasons)))
-        return next(path for path in paths if not any(map(os.path.exists, (path, path.with_suffix("")))))
-
-    async def _save(
-        self, path: Path, ops: list[Operation], error: CloudVergeError, write_lines: Callable[[], None]
-    ) -> None:
+    @contextmanager
+    def _explaining(self, change: str) -> Iterator[None]:
+        """Tell the user what to do if the block cannot save this refused change."""
         try:
-            self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            await self._save_bytes(ops, self._folder / UNFINISHED, error)
-            with suppress(FileNotFoundError):  # no file has bytes
-                (self._folder / UNFINISHED).rename(path.with_suffix(""))
-            write_lines()
-            for each in (path, self._folder, self._folder.parent):
-                sync_path(each)
+            yield
             return
         except OSError as failure:
             why, advice = failure.strerror, "free some space on that disk"
@@ -277,13 +252,14 @@ class Aside:
         if self._save_files is not None:
             raise NoRoom(
                 Code.NO_SPACE,
-                f"a change was refused ({self._describe(ops[0], error)}), and cannot be saved in {self._folder} "
+                f"a change was refused ({change}), and cannot be saved in {self._folder.path} "
                 f"({why}). It waits in the mount: {advice}, or delete the file",
             )
-        _log.error("the recovery folder cannot be written", path=str(path), error=why)
+        _log.error("the recovery folder cannot be written", path=str(self._folder.path), error=why)
 
-    async def _save_bytes(self, ops: list[Operation], folder: Path, error: CloudVergeError) -> None:
+    async def _save_bytes(self, ops: list[Operation], error: CloudVergeError) -> None:
         """If not all files can be saved, those that the user has deleted are left out (I23)."""
+        folder = self._folder.begin()
         if self._save_files is None:
             return
         files = {InodeId(ino) for op in ops for ino in (*content_changed(op), made(op)) if ino}
@@ -292,8 +268,7 @@ class Aside:
         except (OSError, Unavailable):
             if not (deleted := files & self._deleted_by(ops)):
                 raise
-            shutil.rmtree(folder, ignore_errors=True)
-            await self._save_files(files - deleted, folder, error)
+            await self._save_files(files - deleted, self._folder.begin(), error)
 
     def _deleted_by(self, ops: Iterable[Operation]) -> set[InodeId]:
         """The files whose last name these operations remove, and that they do not copy."""
@@ -305,44 +280,3 @@ class Aside:
                 copied.add(op.src if isinstance(op, CloneRange) else op.ino)
         nodes = {ino: self._ledger.rows.node(ino) for ino in removed - copied}
         return {ino for ino, node in nodes.items() if node is None or node.row is None or not node.row.nlink}
-
-
-def _incomplete_in(path: Path) -> list[int]:
-    """The files that these lines name as incomplete. Those of earlier releases name none."""
-    try:
-        with path.open("rb") as file:
-            return [int(ino) for ino in json.loads(file.readline())["refused"]["incomplete"]]
-    except (OSError, ValueError, LookupError, TypeError):
-        return []
-
-
-def write_changes(
-    path: Path,
-    entries: list[Entry],
-    held: list[Held],
-    error: CloudVergeError,
-    incomplete: Collection[int] = (),
-) -> None:
-    """Write the reason and then the operations as lines of JSON. Raises OSError."""
-    head: dict[str, Any] = {"code": error.code.name, "message": error.message, "time": time.time()}
-    lines = [{"refused": head | {"incomplete": list(incomplete)}}]
-    lines += [_line(entry.op, entry.incarnation, entry.number) for entry in entries]
-    lines += [_line(waiting.op, Incarnation(0), EntryNumber(0)) for waiting in held]
-    with path.open("a", encoding="utf-8") as file:
-        file.writelines(json.dumps(line, default=_readable) + "\n" for line in lines)
-
-
-def _line(op: Operation, incarnation: Incarnation, number: EntryNumber) -> dict[str, Any]:
-    fields = {name: getattr(op, name) for name in op.__struct_fields__}
-    return {"operation": type(op).__name__, "entry": [incarnation, number], **fields}
-
-
-def _readable(value: object) -> object:
-    if isinstance(value, bytes):
-        try:
-            return value.decode("utf-8")
-        except UnicodeDecodeError:
-            return {"base64": base64.b64encode(value).decode()}
-    if isinstance(value, msgspec.Struct):
-        return {name: getattr(value, name) for name in value.__struct_fields__}
-    return str(value)

@@ -19,7 +19,7 @@ import structlog
 
 from cloudverge_client.filedata.content import Content
 from cloudverge_client.filedata.interface import Spilled
-from cloudverge_client.journal.refused import write_changes
+from cloudverge_client.journal.recoveryfolder import write_changes
 from cloudverge_client.localdisk import sync_path, sync_tree
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError

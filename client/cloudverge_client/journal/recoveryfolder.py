@@ -1,0 +1,107 @@
+"""The folder ``recovery``. Each refusal has a list of its changes, and a folder of the same name with its files."""
+
+import base64
+import itertools
+import json
+import os
+import shutil
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from cloudverge_client.journal.order import Held
+from cloudverge_client.localdisk import sync_path
+from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.ids import EntryNumber, Incarnation
+from cloudverge_protocol.operations import Entry, Operation
+
+
+class RecoveryFolder:
+    """Copies get their final place only when they are durable, so a kill leaves none that is cut short."""
+
+    def __init__(self, path: Path) -> None:
+        self.path, self._unfinished = path, path / "unfinished"
+        shutil.rmtree(self._unfinished, ignore_errors=True)
+
+    def lists(self) -> list[Path]:
+        """The oldest first."""
+        return sorted(self.path.glob("*.jsonl"))
+
+    def new_list(self, first_number: int) -> Path:
+        """A name that no list and no folder has."""
+        now = time.strftime("%Y%m%d-%H%M%S")
+        paths = (self.path / f"{now}-{number:04d}.jsonl" for number in itertools.count(first_number))
+        return next(path for path in paths if not any(map(os.path.exists, (path, path.with_suffix("")))))
+
+    def begin(self) -> Path:
+        """Returns the place for the copies, which does not exist yet. Raises OSError."""
+        self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
+        shutil.rmtree(self._unfinished, ignore_errors=True)
+        return self._unfinished
+
+    def finish(
+        self,
+        path: Path,
+        entries: list[Entry],
+        held: list[Held],
+        error: CloudVergeError,
+        incomplete: Collection[int],
+    ) -> None:
+        """Give the copies their place, and durably write their list. Raises OSError."""
+        with suppress(FileNotFoundError):  # no file has bytes
+            self._unfinished.rename(path.with_suffix(""))
+        write_changes(path, entries, held, error, incomplete)
+        for each in (path, self.path, self.path.parent):
+            sync_path(each)
+
+    def discard(self, path: Path) -> None:
+        """Delete what a failed attempt has written."""
+        for folder in (self._unfinished, path.with_suffix("")):
+            shutil.rmtree(folder, ignore_errors=True)
+        with suppress(OSError):
+            path.unlink()
+
+
+def incomplete_in(path: Path) -> list[int]:
+    """The files that these lines name as incomplete. Those of earlier releases name none."""
+    try:
+        with path.open("rb") as file:
+            return [int(ino) for ino in json.loads(file.readline())["refused"]["incomplete"]]
+    except (OSError, ValueError, LookupError, TypeError):
+        return []
+
+
+def write_changes(
+    path: Path,
+    entries: list[Entry],
+    held: list[Held],
+    error: CloudVergeError,
+    incomplete: Collection[int] = (),
+) -> None:
+    """Write the reason and then the operations as lines of JSON. Raises OSError."""
+    head: dict[str, Any] = {"code": error.code.name, "message": error.message, "time": time.time()}
+    lines = [{"refused": head | {"incomplete": list(incomplete)}}]
+    lines += [_line(entry.op, entry.incarnation, entry.number) for entry in entries]
+    lines += [_line(waiting.op, Incarnation(0), EntryNumber(0)) for waiting in held]
+    with path.open("a", encoding="utf-8") as file:
+        file.writelines(json.dumps(line, default=_readable) + "\n" for line in lines)
+
+
+def _line(op: Operation, incarnation: Incarnation, number: EntryNumber) -> dict[str, Any]:
+    fields = {name: getattr(op, name) for name in op.__struct_fields__}
+    return {"operation": type(op).__name__, "entry": [incarnation, number], **fields}
+
+
+def _readable(value: object) -> object:
+    if isinstance(value, bytes):
+        try:
+            return value.decode("utf-8")
+        except UnicodeDecodeError:
+            return {"base64": base64.b64encode(value).decode()}
+    if isinstance(value, msgspec.Struct):
+        return {name: getattr(value, name) for name in value.__struct_fields__}
+    return str(value)
