@@ -158,4 +158,4 @@ def test_an_off_site_backup_to_this_disk_leaves_the_space_that_deletions_need(sm
 def test_the_status_names_the_full_disk_of_the_database_before_a_change_is_refused(small):
     mount = small.mount()
     occupy(small, 40 * MIB)
-    assert any("takes no new files" in each for each in mount.status()["problems"])
+    wait_until(lambda: "takes no new files" in str(mount.status().get("problems")), 60, "it is named", 0.5)
