@@ -3,6 +3,8 @@
 import os
 
 from cloudverge_embedded.backup.samebucket import WARNING
+from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.settings import Settings
 from tests.buckets.site import MIB, NAME, QUICK, WITHIN_S, Site
 from tests.fixtures.cluster import assert_consistent, try_program, wait_until
 from tests.fixtures.garage import garage
@@ -51,6 +53,11 @@ def test_an_object_that_differs_from_the_digest_of_its_chunk_is_replaced(make_cl
         (chunk,) = site.chunks_of(ann)
         site.until("select state = 2 from meta.objects where chunk = $1", chunk)
         site.rules(1e9)
+        # The object is away meanwhile, or repair could take it for the last copy while its replica's server is down.
+        stored = site.store.get(path := f"chunks/{chunk:016x}").bytes()
+        for name in Settings.load(Folder(cluster.home)).gateways:
+            cluster.kill(name)
+        site.store.delete(path)
         cluster.kill("chunkserver-1")
         (holder,) = holders_of(cluster, chunk)
         data = give_other_contents(holder, chunk)  # as if the chunk had gone on differently after a rollback
@@ -58,6 +65,7 @@ def test_an_object_that_differs_from_the_digest_of_its_chunk_is_replaced(make_cl
         cluster.sql("update meta.chunks set needs_digest = true")
         cluster.up()
         site.until("select exists (select from meta.digests where chunk = $1)", chunk)
+        site.store.put(path, bytes(stored))
         cluster.sql(
             "insert into meta.objects (chunk, bucket, state, size_bytes) values ($1, $2, 1, 0) "
             "on conflict (chunk) do update set state = 1, due_at = null",

@@ -210,7 +210,8 @@ def test_a_pinned_folder_follows_other_devices_and_own_changes(cluster):
     laptop.sync()
     expected = contents(desktop / "journey")
     wait_until(lambda: laptop.status()["pinned"]["is_complete"], 20, "the pins are complete")
-    assert {row["path"] for row in json.loads(program("cv", "pin", "--json"))} == {
+    pins = {row["path"] for row in json.loads(program("cv", "pin", "--json"))}  # of all clusters
+    assert {path for path in pins if path.startswith(str(cluster.folder))} == {
         str(laptop / "journey"),
         str(laptop / "other" / "note"),
     }
