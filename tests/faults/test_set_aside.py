@@ -108,6 +108,7 @@ def test_a_refused_save_replaces_nothing_and_its_copy_is_whole_without_a_cache(c
         os.pwrite(file.fileno(), b"after a gap", len(FILM))
     assert (mount / "doc").read_bytes() == b"old"
     assert copies(mount) == [("new", FILM)]
+    assert says(mount, "first copy them back")
     (mount / "new").write_bytes(b"shorter")
     (mount / "new").rename(mount / "doc")
     assert (cluster.mount(user=mount.user) / "doc").read_bytes() == b"shorter"

@@ -93,6 +93,10 @@ class Aside:
 
     def _reason(self, text: str, path: Path) -> str:
         reason = f"{text}; they are saved in {path}: delete this file when you do not need them"
+        if (copies := path.with_suffix("")).exists():
+            reason += (
+                f". Files in the mount can be incomplete or missing, so first copy them back from {copies}"
+            )
         self._saved_in[reason] = path
         return reason
 
