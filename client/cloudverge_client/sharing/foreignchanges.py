@@ -47,7 +47,11 @@ class ForeignChanges(Subscriber):
         self._counts: Counter[int] = Counter()  # changes by folder
         self._crowded: set[int] = set()
         self._places: dict[int, Place] = {}  # where folders and watched files were found last
+        self._late: set[Place | int] = (
+            set()
+        )  # of the names, inodes and crowded folders: changed since ``looking``
         self._is_ready = trio.Event()
+        self._are_rows_old = False
 
     # --- collecting --------------------------------------------------------------------------------------
 
@@ -55,6 +59,9 @@ class ForeignChanges(Subscriber):
         """These rows are about to change."""
         if len(touched.inodes) + len(touched.names) > TOUCHED_MAX:
             return
+        self._are_rows_old = True
+        if self._is_ready.is_set():
+            self._is_ready = trio.Event()
         rows = self._core.rows
         known = rows.known_among(touched.inodes)
         for key in touched.names:
@@ -67,9 +74,12 @@ class ForeignChanges(Subscriber):
             node = rows.node(ino)
             if node is not None and node.row is not None:
                 self._inodes[ino] = self._core.shown(node.row)
+        self._late.update(Place(*key) for key in touched.names if key in self._names)
+        self._late.update(known & self._inodes.keys(), known & self._crowded)
 
     def taken_in(self) -> None:
         """The rows are as new as the noted changes."""
+        self._are_rows_old = False
         if self._names or self._inodes or self._crowded:
             self._is_ready.set()
 
@@ -97,6 +107,10 @@ class ForeignChanges(Subscriber):
 
     # --- comparing ---------------------------------------------------------------------------------------
 
+    def looking(self) -> None:
+        """A search for watchers begins. It can miss a program that starts to watch before a later change."""
+        self._late.clear()
+
     def concern(self, watched: set[int]) -> bool:
         """Whether a noted change is of a watched file, or in a watched folder.
 
@@ -113,8 +127,14 @@ class ForeignChanges(Subscriber):
     async def events(self, watched: set[int], *, is_all: bool) -> list[Event]:
         """What has happened to watched files, and in watched folders. Raises CloudVergeError.
 
-        The other changes are forgotten if ``is_all``. Otherwise they stay until it is known who else watches.
+        The other changes stay until it is known who else watches. ``is_all``: that is known for those from before
+        ``looking``.
         """
+        with trio.move_on_after(SETTLED_WITHIN_S):
+            while self._are_rows_old:
+                await self.arrived()
+        if self._are_rows_old:
+            return []
         before, inodes, crowded = self._names, self._inodes, self._crowded
         self._forget(watched, is_all=is_all)
         if not watched:
@@ -136,8 +156,10 @@ class ForeignChanges(Subscriber):
         self._counts.clear()
         self._is_ready = trio.Event()
         if is_all:
-            self._names, self._inodes, self._crowded = {}, {}, set()
-            return
+            self._names = {place: was for place, was in self._names.items() if place in self._late}
+            self._inodes = {ino: was for ino, was in self._inodes.items() if ino in self._late}
+            self._crowded = self._crowded & self._late
+        self._late.clear()
         self._names = {place: was for place, was in self._names.items() if place.folder not in watched}
         self._inodes = {
             ino: was for ino, was in self._inodes.items() if watched.isdisjoint((ino, was.parent))

@@ -120,6 +120,7 @@ class InotifyReplay:
                 await trio.sleep(PAUSE_S)
                 continue
             if must_look:
+                self._changes.looking()
                 watched = set(map(self._vfs.successors.real, await caller.ask({"kind": "look"})))
                 looked_at = trio.current_time()
                 next_look_at = looked_at + min((looked_at - now) / LOOK_SHARE, LOOK_EVERY_S)

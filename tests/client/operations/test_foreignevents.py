@@ -3,11 +3,13 @@
 import stat
 
 import pytest
+import trio.testing
 from msgspec.structs import replace
 
 from cloudverge_client.sharing.foreignchanges import PAGE, ForeignChanges
 from cloudverge_client.sharing.foreignevents import Event, Kind, Place, difference, events_between
 from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.touched import Touched
 from tests.fixtures.openfiles import ROOT
 
 FILE = Inode(10, stat.S_IFREG | 0o644, 0, 0, 1, 5, 0, 0, 0, 0, parent=1)
@@ -101,3 +103,39 @@ async def test_the_way_to_a_folder_is_found_among_many_others(mounts) -> None:
     way = await ForeignChanges(vfs.core).way_to(made[-1])
     assert way is not None
     assert [place.name for place, _ in way] == [b"%d" % (PAGE + 9)]
+
+
+@pytest.mark.trio
+async def test_a_change_is_not_compared_before_its_rows_have_arrived(mounts):
+    vfs = await mounts.start()
+    await vfs.mkdir(1, b"other", 0o755, ROOT)
+    changes, told = ForeignChanges(vfs.core), []
+    changes.note(Touched({1}, {A}))
+    changes.taken_in()
+    changes.note(Touched({1}, {B}))
+
+    async def compare():
+        told.extend(await changes.events({1}, is_all=True))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(compare)
+        await trio.testing.wait_all_tasks_blocked()
+        await vfs.mkdir(*B, 0o755, ROOT)
+        changes.taken_in()
+    told.extend(await changes.events({1}, is_all=True))
+    assert [(event.kind, event.place) for event in told] == [(Kind.CREATED, B)]
+
+
+@pytest.mark.trio
+async def test_a_change_during_the_search_for_watchers_waits_for_the_next_search(mounts):
+    vfs = await mounts.start()
+    await vfs.mkdir(1, b"other", 0o755, ROOT)
+    changes = ForeignChanges(vfs.core)
+    for place in (A, B):
+        changes.looking()
+        changes.note(Touched({1}, {place}))
+        await vfs.mkdir(*place, 0o755, ROOT)
+        changes.taken_in()
+    assert await changes.events(set(), is_all=True) == []
+    changes.looking()
+    assert [event.place for event in await changes.events({1}, is_all=True)] == [B]
