@@ -13,7 +13,7 @@ import httpx
 
 from tests.fixtures.cluster import wait_until
 from tests.life.edits import NAMES, Author, Edit, remove, save
-from tests.life.oracle import DAY_S, Memory, check_reconciled, check_restored
+from tests.life.oracle import DAY_S, OPLOG_S, Memory, check_reconciled, check_restored
 from tests.life.tree import build, differing, expect_equal, files, node_at, scan, without_times
 from tests.life.world import SETTLED_WITHIN_S, ZONES
 
@@ -150,6 +150,7 @@ class Life:
     def idle(self, gaps_s=SHORT_GAPS_S + LONG_GAPS_S):
         print(f"  idle for {(gap_s := self._pick(gaps_s))} s")
         self._world.idle(gap_s)
+        return gap_s
 
     def work_after_a_holiday(self):
         device, path = self.device(), self.file()
@@ -226,11 +227,11 @@ class Life:
         if all(same.paths[0] in files(tree) or same.paths[0] not in tree for tree in (offline, self.tree)):
             self.edit(desktop, same)
             offline = self.do(laptop, same, offline)
-        self.idle()
+        in_doubt = favourites if self.idle() > OPLOG_S else ()
         with self.changing(laptop, by_product=True) as online:
             self._come_back(after_a_crash=self._chance.random() < 0.3)
         has_moves = any(edit.action is os.rename for edit in edits)
-        check_reconciled(base, offline, online, self.tree, has_moves=has_moves)
+        check_reconciled(base, offline, online, self.tree, has_moves=has_moves, in_doubt=in_doubt)
         laptop.cv("conflicts", "--json")
 
     def _come_back(self, *, after_a_crash=False):

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from tests.life.tree import contents, differing, expect_equal, files, is_within, without_folder_times
 
 DAY_S = 86_400
+OPLOG_S = 90 * DAY_S
 LASTING_S = 100  # the promise is a minute; the rest is for the time between a change and the look at it
 MARGIN_S = 600
 
@@ -104,10 +105,13 @@ def _unlinked_by_both(base, offline, online):
     return found
 
 
-def check_reconciled(base, offline, online, result, *, has_moves):
-    """Two devices have made ``offline`` and ``online`` of ``base``, and have met again."""
+def check_reconciled(base, offline, online, result, *, has_moves, in_doubt=()):
+    """Two devices have made ``offline`` and ``online`` of ``base``, and have met again.
+
+    ``in_doubt``: paths whose changes have left the oplog. The returning device must assume new contents there.
+    """
     base, offline, online, result = map(without_folder_times, (base, offline, online, result))
-    mine, theirs = differing(base, offline), differing(base, online)
+    mine, theirs = differing(base, offline), [*differing(base, online), *in_doubt]
     if not any(is_within(a, b) or is_within(b, a) for a in mine for b in theirs):
         merged = {path: (offline if path in mine else online).get(path) for path in {*offline, *online}}
         expect_equal(
@@ -123,10 +127,10 @@ def check_reconciled(base, offline, online, result, *, has_moves):
     ]
     assert not temporary, f"temporary names are back: {temporary}"
     if not has_moves:
-        _check_places(base, offline, online, result)
+        _check_places(base, offline, online, result, in_doubt)
 
 
-def _check_places(base, offline, online, result):
+def _check_places(base, offline, online, result, in_doubt):
     """Each save is at its own path with its attributes, or beside it if the other device has taken the path."""
     counts = Counter(node.data for node in result.values())
     for own, other in ((offline, online), (online, offline)):
@@ -137,7 +141,7 @@ def _check_places(base, offline, online, result):
                 continue
             places = [at for at, each in result.items() if each.data == node.data]
             is_contested = rival and rival.data != node.data and rival.data not in contents(base)
-            if is_contested and own is offline:
+            if (is_contested or path in in_doubt) and own is offline:
                 assert os.path.dirname(path) in map(os.path.dirname, places), f"{path} went to {places}"
             else:
                 assert path in places, f"{path} went to {places}"
