@@ -17,7 +17,7 @@ from cloudverge_client.words.units import show_when
 from cloudverge_embedded.accesskeys import CredentialsFile, Endpoint, Region
 from cloudverge_embedded.backup import commands
 from cloudverge_embedded.backup.folders import DUMP, load_info
-from cloudverge_embedded.backup.restore import restore_database
+from cloudverge_embedded.backup.restore import restore_metadata
 from cloudverge_embedded.folder import Folder, chosen_folder, default_root
 from cloudverge_offsite import exporting, formats
 from cloudverge_offsite.bucketcontents import BucketContents, Sources, bucket_files
@@ -123,7 +123,7 @@ def restore_backup(
     if not _is_offsite(saved):
         _refuse_options(saved, at=at, key_file=key_file, endpoint=endpoint, disk=disks)
         backup = Path(saved).expanduser().absolute()
-        return commands.report_restore(cluster, backup, replace(backup, None, restore_database))
+        return commands.report_restore(cluster, backup, replace(backup, None, restore_metadata))
     address = address_for(cluster, saved, endpoint, region, credentials_file)
     vault = vault_at(cluster, address, key_file)
     head = chosen_head(vault, at)

@@ -60,7 +60,7 @@ class Story:
         numbering = Numbering(self.mount / "numbers")
         wait_until(lambda: numbering.count >= NUMBERS_BEFORE, 30, "some files exist")
         self.counts.append(numbering.count)
-        said = program("cv", "backup", "--dir", self.cluster.home)
+        said = program("cv", "backup", "--keep", "100", "--dir", self.cluster.home)
         self.counts.append(numbering.count + 1)  # one more may have been finished before it was counted
         wait_until(lambda: numbering.count > self.counts[1] + 5, 30, "more files exist")
         numbering.stop()
@@ -123,6 +123,15 @@ def test_a_backup_under_load_contains_every_file_up_to_one_moment(story):
 def test_files_that_were_changed_or_deleted_since_are_as_they_were(story):
     for name in ("changed", "deleted", "untouched"):
         assert (story.mount / name).read_bytes() == name.encode() + RANDOM
+
+
+def test_a_restored_backup_keeps_its_contents_for_as_long_as_it_was_made_for(story):
+    assert "manual backup: up to" in program("cv", "backups", "--dir", story.cluster.home)
+    query = """
+        select extract(day from keeps_until - taken_at)::int from meta.backups
+        where not automatic and open_chunks is null and finished_at > (select min(created_at) from meta.chunks)
+    """
+    assert [row[0] for row in story.cluster.sql(query)] == [100]
 
 
 def test_what_was_saved_while_the_servers_were_away_is_not_lost(story):

@@ -12,7 +12,7 @@ from typing import Annotated, Final
 
 import typer
 
-from cloudverge_embedded.backup.folders import backups_in, load_info, place_of
+from cloudverge_embedded.backup.folders import MANUAL_KEEP_DAYS, backups_in, load_info, place_of
 from cloudverge_embedded.backup.holds import (
     LOST_CHANGES,
     Hold,
@@ -23,7 +23,7 @@ from cloudverge_embedded.backup.holds import (
     release_hold,
 )
 from cloudverge_embedded.backup.make import connected, make_backup
-from cloudverge_embedded.backup.restore import check_backup, execute, only_postgres, restore_database
+from cloudverge_embedded.backup.restore import check_backup, execute, only_postgres, restore_metadata
 from cloudverge_embedded.backup.upgrade import move_database
 from cloudverge_embedded.binaries import find_binaries, installed
 from cloudverge_embedded.bucketstate import await_state, buckets_of
@@ -38,7 +38,7 @@ from cloudverge_embedded.secretfiles import EXTERNAL_DSN_VARIABLE, external_dsn,
 from cloudverge_embedded.settings import Settings, Wish
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 
-KEEP_DAYS: Final = 30.0
+KEEP_DAYS: Final = MANUAL_KEEP_DAYS
 _SYNC_CLIENTS: Final = (
     "Programs that synchronize a folder (Nextcloud's apps, WebDAV) may delete or replace their newer files after a "
     "restore. Have their users pause them and copy these folders first."
@@ -130,7 +130,7 @@ def restore_backup(
     """
     saved = saved.expanduser().absolute()
     cluster = chosen_folder(folder)
-    report_restore(cluster, saved, replace_cluster(cluster, saved, listen, yes, restore_database))
+    report_restore(cluster, saved, replace_cluster(cluster, saved, listen, yes, restore_metadata))
 
 
 def replace_cluster(

@@ -17,6 +17,7 @@ from cloudverge_wire.handover import take_back
 INFO: Final = "backup.json"
 DUMP: Final = "database.dump"
 DAILY_KEPT: Final = 7
+MANUAL_KEEP_DAYS: Final = 30.0
 MAKING_LIMIT_S: Final = 6 * 3600.0  # a backup that takes longer has failed
 
 
@@ -31,6 +32,8 @@ class Info(msgspec.Struct, frozen=True):
     number: int = (
         0  # higher than those of all earlier backups in its folder, whatever the date; 0: not recorded
     )
+    name: str = ""  # of its row in the database, also if the folder is renamed; empty: not recorded
+    keep_days: float = MANUAL_KEEP_DAYS
 
 
 class OffsiteFiles:

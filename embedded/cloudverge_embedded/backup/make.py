@@ -110,7 +110,7 @@ def make_backup(
             readable(str(each.resolve())) for each in folder.root.glob("chunkserver-*") if each.is_symlink()
         )
         number = next_number(place, settings.cluster)
-        info = Info(settings.cluster, now_s, version("cloudverge"), automatic, disks, number)
+        info = Info(settings.cluster, now_s, version("cloudverge"), automatic, disks, number, name, keep_days)
         write_json(unfinished / INFO, info)
         size_bytes = sum(path.stat().st_size for path in unfinished.rglob("*") if path.is_file())
         for path in (*unfinished.rglob("*"), unfinished):

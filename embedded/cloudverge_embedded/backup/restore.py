@@ -37,6 +37,15 @@ from cloudverge_protocol.errors import Code, Refused, Unavailable
 _POLL_S: Final = 0.05
 _STOP_GRACE_S: Final = 60.0
 _OPTIONS: Final = ("--exit-on-error", "--jobs=2")
+# A dump has the row of its own backup as it was before the end. The schema can be that of any release.
+_FINISH_OWN_ROW: Final = """
+    update meta.backups set keeps_until = taken_at + $2::float8 * interval '24 hours',
+        finished_at = greatest(taken_at, (select max(created_at) from meta.chunks)) + interval '1 us'
+    where name = (
+        select name from meta.backups where finished_at is null and not automatic
+        order by name = $1 desc, taken_at desc limit 1
+    )
+"""
 
 
 def check_backup(folder: Folder, backup: Path) -> None:
@@ -93,6 +102,24 @@ def restore_database(
         adjust(read_dsn(folder, "owner"))
     folder.unfinished_restore.unlink(missing_ok=True)
     return old
+
+
+def restore_metadata(
+    folder: Folder, backup: Path, wish: Wish, adjust: Callable[[str], None] = lambda dsn: None
+) -> Path | None:
+    """``restore_database`` for a backup without contents. The cluster keeps these for as long as was promised."""
+    info = load_info(backup)
+
+    async def hold(dsn: str) -> None:
+        async with connected(dsn) as connection:
+            await connection.execute(_FINISH_OWN_ROW, info.name or backup.name, info.keep_days)
+
+    def adjust_all(dsn: str) -> None:
+        if not info.automatic:  # the hold of the restore itself is that of a daily backup
+            asyncio.run(hold(dsn))
+        adjust(dsn)
+
+    return restore_database(folder, backup, wish, adjust_all)
 
 
 def settled(folder: Folder, wish: Wish) -> Settings:

@@ -8,8 +8,8 @@ usable (``lost_ids``), and so do the incarnations that began after it (``ADOPT``
 
 A row in ``meta.backups`` keeps the contents of files that users delete within a week, so that this backup, or a newer
 one, can be restored again. It gives way on full disks, like a daily backup, and replaces the rows of backups that were
-running, such as the restored one. What the lost changes have stored never gives way. It is in chunks that this database
-does not list (``lost_chunks``), and at the end of those that were open, which a second row keeps.
+running, such as a restored daily one. What the lost changes have stored never gives way. It is in chunks that this
+database does not list (``lost_chunks``), and at the end of those that were open, which a second row keeps.
 """
 
 from typing import Final
