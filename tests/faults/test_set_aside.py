@@ -146,7 +146,7 @@ def test_a_program_gets_the_error_of_a_quota_that_was_just_lowered_and_goes_on(c
         assert space.read_bytes("a") == b"old"
 
 
-def test_the_refused_file_of_a_guest_without_a_cache_waits_for_a_larger_quota(cluster):
+def guest_with_a_refused_film(cluster):
     ann, bob = Sharer(cluster, "ann"), Sharer(cluster, "bob")
     own = ann.mount()
     (own / "given").mkdir()
@@ -157,6 +157,18 @@ def test_the_refused_file_of_a_guest_without_a_cache_waits_for_a_larger_quota(cl
         with overtaken_by_a_lower_quota(cluster, own):
             file.write(FILM)
         wait_for(mount, "ask for a larger quota")
+    return own, mount
+
+
+@pytest.mark.parametrize("command", ["ln film b && rm b film", "truncate -s 0 film"])
+def test_a_guest_ends_the_wait_by_giving_up_the_refused_bytes(cluster, command):
+    _, mount = guest_with_a_refused_film(cluster)
+    subprocess.run(["sh", "-c", command], cwd=mount.path, check=False)
+    wait_until(lambda: mount.pending() == (0, 0, 0), 120, "nothing waits")
+
+
+def test_the_refused_file_of_a_guest_without_a_cache_waits_for_a_larger_quota(cluster):
+    own, mount = guest_with_a_refused_film(cluster)
     set_quota(cluster, own, 0)
     wait_until(lambda: mount.pending() == (0, 0, 0), 120, "the file is sent")
     assert (own / "given" / "film").read_bytes() == FILM

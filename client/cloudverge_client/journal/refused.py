@@ -14,7 +14,7 @@ writes and closes of the open descriptors fail, and so do renames, links (I9), a
 ends when the user deletes the lines. Emptying the file ends it until the next start.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -32,7 +32,7 @@ from cloudverge_client.journal.recoveryfolder import RecoveryFolder, incomplete_
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import InodeId
-from cloudverge_protocol.operations import CloneRange, Entry, Link, Operation, Rename, Unlink
+from cloudverge_protocol.operations import CloneRange, Entry, Link, Operation, Rename, Truncate, Unlink
 from cloudverge_protocol.touched import Touched, inodes_met, nothing_touched
 
 REASONS_MAX: Final = 20  # shown in the status
@@ -204,7 +204,7 @@ class Aside:
         incomplete = sorted({ino for op in ops for ino in content_changed(op)}) if is_saving else []
         path, first = self._folder.new_list(len(self.reasons)), self._describe(ops[0], error)
         try:
-            with self._explaining(first):
+            with self._explaining(first, error):
                 await self._save_bytes(ops, error)
                 self._folder.finish(path, [entry for _, entry in entries], held, error, incomplete)
             self._ledger.journal.append(ASIDE, encode(AsideRecord(numbers, tuple(h.hold for h in held))))
@@ -244,7 +244,7 @@ class Aside:
         ledger.give_up(held)
 
     @contextmanager
-    def _explaining(self, change: str) -> Iterator[None]:
+    def _explaining(self, change: str, refusal: CloudVergeError) -> Iterator[None]:
         """Tell the user what to do if the block cannot save this refused change."""
         try:
             yield
@@ -252,7 +252,10 @@ class Aside:
         except OSError as failure:
             why, advice = failure.strerror, "free some space on that disk"
         except Unavailable as failure:
-            why, advice = failure.message, "ask for a larger quota"
+            why, advice = (
+                failure.message,
+                "ask for a larger quota" if isinstance(refusal, NoRoom) else "wait for the servers",
+            )
         if self._save_files is not None:
             raise NoRoom(
                 Code.NO_SPACE,
@@ -274,13 +277,23 @@ class Aside:
                 raise
             await self._save_files(files - deleted, self._folder.begin(), error)
 
-    def _deleted_by(self, ops: Iterable[Operation]) -> set[InodeId]:
-        """The files whose last name these operations remove, and that they do not copy."""
-        removed, copied = set[InodeId](), set[InodeId]()
-        for op in ops:
-            if isinstance(op, Unlink | Rename):
-                removed.add(op.ino if isinstance(op, Unlink) else op.target)
-            elif isinstance(op, CloneRange | Link):
-                copied.add(op.src if isinstance(op, CloneRange) else op.ino)
-        nodes = {ino: self._ledger.rows.node(ino) for ino in removed - copied}
-        return {ino for ino, node in nodes.items() if node is None or node.row is None or not node.row.nlink}
+    def _deleted_by(self, ops: Sequence[Operation]) -> set[InodeId]:
+        """The files that these operations delete or leave empty, and that they copy to no file that stays."""
+        removed = {
+            op.ino if isinstance(op, Unlink) else op.target for op in ops if isinstance(op, Unlink | Rename)
+        }
+        linked = {op.ino for op in ops if isinstance(op, Link)}
+        emptied = {op.ino for op in ops if isinstance(op, Truncate) and op.size == 0}
+        gone = set[InodeId]()
+        for ino in removed | emptied:
+            node = self._ledger.rows.node(ino)
+            if node is None or node.row is None:
+                is_gone = ino in removed and (node is not None or ino not in linked)
+            else:
+                size = (self._ledger.pendings.get(ino) or node.row).size
+                is_gone = (ino in removed and not node.row.nlink) or (ino in emptied and not size)
+            gone.update((ino,) if is_gone else ())
+        for op in reversed(ops):
+            if isinstance(op, CloneRange) and not gone.issuperset(content_changed(op)):
+                gone.discard(op.src)
+        return gone

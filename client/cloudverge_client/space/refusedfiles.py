@@ -32,6 +32,8 @@ COMMITTED_BYTES_MAX: Final = 64 << 20  # for all files of one refusal
 COMMITTED_WITHIN_S: Final = 20.0
 READ_BYTES: Final = 256 << 10
 READ_WITHIN_S: Final = 10.0
+ONLY_COPY_WITHIN_S: Final = 30.0
+SILENT_CHUNKS_MAX: Final = 3  # with more, the servers are away, and the refused changes wait for them
 DISK_BLOCK_BYTES: Final = 4096
 
 _log = structlog.get_logger()
@@ -124,6 +126,7 @@ class _Copier:
         self._content = content
         self._needs_uploaded = needs_uploaded
         self._has_servers = not content.is_recovering
+        self._silent_chunks: set[int] = set()
         self._committed_until = trio.current_time() + COMMITTED_WITHIN_S
 
     async def copy(self, plan: _Plan, file: BinaryIO) -> list[tuple[int, int]]:
@@ -157,18 +160,22 @@ class _Copier:
         gaps = Ranges((at, at + len(data)) for at, data in cached).gaps(extent.offset, extent.end)
         is_only_copy = any(plan.uploaded.meets(*gap) for gap in gaps)
         is_worth_it = is_only_copy or (gaps and trio.current_time() < self._committed_until)
-        if is_worth_it and self._has_servers and (whole := await self._download(plan.ino, extent)):
+        may_ask = is_worth_it and self._has_servers and extent.chunk not in self._silent_chunks
+        if may_ask and (whole := await self._download(plan.ino, extent, is_only_copy=is_only_copy)):
             return [(extent.offset, whole)]
-        if is_only_copy and self._needs_uploaded:  # a guest can read only committed bytes
+        must_wait = self._needs_uploaded or len(self._silent_chunks) > SILENT_CHUNKS_MAX
+        if is_only_copy and must_wait:  # a guest can read only committed bytes
             raise Unavailable(Code.UNAVAILABLE, "its bytes cannot be read back from the servers")
         return cached
 
-    async def _download(self, ino: InodeId, extent: Extent) -> bytes:
-        """Empty after a failure. Servers that do not answer are not asked again."""
+    async def _download(self, ino: InodeId, extent: Extent, *, is_only_copy: bool) -> bytes:
+        """Empty after a failure. One silent server says nothing about the chunks of others."""
         try:
-            with trio.fail_after(READ_WITHIN_S):
+            with trio.fail_after(ONLY_COPY_WITHIN_S if is_only_copy else READ_WITHIN_S):
                 return await self._content.read_extent(ino, extent)
         except (CloudVergeError, trio.TooSlowError) as error:
             _log.warning("bytes of a refused file cannot be downloaded", ino=ino, reason=repr(error))
-            self._has_servers = not isinstance(error, Unavailable | trio.TooSlowError)
+            if isinstance(error, Unavailable | trio.TooSlowError):
+                self._committed_until = 0.0
+                self._silent_chunks.update((extent.chunk,) if is_only_copy else ())
             return b""
