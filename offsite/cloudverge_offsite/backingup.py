@@ -34,6 +34,7 @@ from cloudverge_offsite.clusterreader import ClusterReader
 from cloudverge_offsite.config import Config, shares_a_disk, stored_key
 from cloudverge_offsite.confirming import confirm, doubtful_pieces, usable_pieces
 from cloudverge_offsite.formats import Head, Piece, Stored, cover
+from cloudverge_offsite.identities import has_no_digest
 from cloudverge_offsite.namespace import files_with
 from cloudverge_offsite.needs import Need, Needs
 from cloudverge_offsite.progress import Progress
@@ -149,6 +150,8 @@ class Backup:
         self._lacking: dict[int, list[Range]] = {}
         self._undecided: dict[int, list[Range]] = {}  # the used bytes of chunks whose copies differ
         self._disputed: list[str] = []  # the objects with these bytes
+        self._doubted: set[str] = set()  # the disputed objects of older backups
+        self._confirmed: set[str] = set()  # those of them on which the cluster's copies agree now
 
     async def run(self) -> Outcome:
         """Raises CloudVergeError if no backup was made. The database gets the result in any case."""
@@ -235,7 +238,9 @@ class Backup:
         """Bring the catalog up to date, and read some objects back. Returns new faults."""
         vault, catalog, faults = self._vault, self._catalog, list[str]()
         catalog.compare(vault.objects())
-        for head in reversed(vault.heads()[0]):
+        heads = vault.heads()[0]
+        self._doubted = {name for head in heads for name in head.disputed_objects}
+        for head in reversed(heads):
             try:
                 for part in (
                     head.metadata,
@@ -254,6 +259,7 @@ class Backup:
     def _older_backups(self) -> tuple[list[Head], list[str]]:
         """Their heads with all that is known to be wrong, and a message about each that was not known before."""
         known, refuted = self._vault.heads()[0], self._catalog.newly_refuted()
+        known = [wrongbackups.without_disputes(head, self._confirmed) for head in known]
         undecided = set(self._disputed).difference(*(each.disputed_objects for each in known))
         if wrongbackups.are_examined(known) and not refuted and not undecided:
             return known, []
@@ -345,6 +351,12 @@ class Backup:
             if need.chunk in undecided:
                 self._undecided[need.chunk] = need.used
                 self._disputed += [piece.name for piece in pieces]
+            else:
+                self._confirmed |= self._doubted.intersection(
+                    piece.name
+                    for piece in pieces
+                    if need.identity.vouches_for(piece) and not has_no_digest(piece)
+                )
             yield from pieces
 
     def _put(self, data: bytes) -> Stored:
@@ -366,6 +378,7 @@ class Backup:
         last, clock_s = older[-1] if older else None, await self._record.clock_s()
         disputed = {each.name: each.disputed_objects for each in older}
         disputed[formats.head_name(at_s)] = tuple(self._disputed)
+        named = {name for each in older for name in each.disputed_backups}  # an empty entry ends a dispute
         head = Head(
             formats.FORMAT, formats.head_name(at_s), info.cluster, info.taken_at_s, info.software, metadata, index,
             self._content_bytes, self._sent_bytes, sum(map(size_of, self._lacking.values())),
@@ -373,7 +386,7 @@ class Backup:
             follows=tuple(each.name for each in older if not each.number),
             clock_s=clock_s, counted_s=keeping.counted_time(last, info.taken_at_s, clock_s),
             wrong_backups={each.name: each.wrong_objects for each in older if each.wrong_objects},
-            disputed_backups={name: objects for name, objects in disputed.items() if objects},
+            disputed_backups={name: objects for name, objects in disputed.items() if objects or name in named},
         )  # fmt: skip
         await self._writing.leave_mark()  # a snapshot that was taken during this run has the first mark
         await asyncio.to_thread(self._vault.put_head, head)

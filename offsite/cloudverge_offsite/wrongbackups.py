@@ -62,6 +62,13 @@ def find_wrong(
     return found
 
 
+def without_disputes(head: Head, confirmed: Collection[str]) -> Head:
+    """The head after these objects have turned out right."""
+    return replace(
+        head, disputed_objects=tuple(each for each in head.disputed_objects if each not in confirmed)
+    )
+
+
 def right_pieces(vault: Vault, head: Head) -> Iterator[Piece]:
     """The pieces of a backup, each with the ``born_us`` of its chunk, without doubtful ones. Raises Damaged."""
     wrong = {*head.wrong_objects, *head.disputed_objects}

@@ -112,3 +112,27 @@ def test_a_backup_names_the_files_whose_copies_differ_and_is_not_complete(make_c
     assert [(row["is_complete"], row["has_disputed_contents"]) for row in site.listed()] == [
         (False, True)
     ] * 2
+
+
+def test_a_dispute_ends_when_the_remaining_copies_agree_with_the_backup(make_cluster):
+    cluster = make_cluster(2, 2, QUICK)
+    cluster.up()
+    _, chunk = saved(cluster, "thesis")
+    cluster.sql("with d as (delete from meta.digests) update meta.chunks set has_unique_id = false")
+    site = Site(cluster)
+    site.set()
+    site.run()
+    cluster.down()
+    give_other_contents(wrong := holders_of(cluster, chunk)[0], chunk)
+    cluster.up()
+    cluster.sql("update meta.chunks set needs_digest = true")
+    wait_until(lambda: "different contents" in fsck(cluster).stdout, 120, "the copies differ", 1)
+    site.refusal("run")
+    assert site.listed()[0]["has_disputed_contents"]
+    cluster.down()
+    for path in wrong.glob(f"chunks/*/{chunk:016x}.*"):
+        path.unlink()
+    cluster.up()
+    wait_until(lambda: cluster.sql("select 1 from meta.digests where chunk = $1", chunk), 120, "a digest", 1)
+    site.run()
+    assert not any(row["has_disputed_contents"] for row in site.listed())
