@@ -66,15 +66,22 @@ class CopySteps:
         with self._copy() as other:
             other.up()
             _, tree, has_moved_there = self._save_on(other)
-            assert self._backups.try_run(other, tree), "the first user of the target is refused"
-            _, has_moved = self._save_and_remember()
-            has_run = self._backups.try_run(self._machine, self._life.tree)
-            with self._world.visitor(other) as visitor:
-                expect_equal(scan(visitor.root), tree, "the files of the copy")
-            has_moved = has_moved and has_moved_there  # starting may count as a use of the bucket
-            self._expect_refusals(self._machine, self._life.tree, has_moved=has_moved, has_run=has_run)
+            if self._backups.try_run(other, tree):
+                self._expect_the_original_to_be_second(other, tree, has_moved_there)
+            else:  # the original had uploads or deletions left, and so was the first to use the bucket
+                assert self._bucket, "the first user of the target is refused"
+                assert self._bucket.is_only_read_by(other), "the first user of the target is refused"
+                self._expect_refusals(other, tree, has_moved=False, has_run=False)
         self._machine.cv("new-history")
         self._go_on()
+
+    def _expect_the_original_to_be_second(self, other, tree, has_moved_there):
+        _, has_moved = self._save_and_remember()
+        has_run = self._backups.try_run(self._machine, self._life.tree)
+        with self._world.visitor(other) as visitor:
+            expect_equal(scan(visitor.root), tree, "the files of the copy")
+        has_moved = has_moved and has_moved_there  # starting may count as a use of the bucket
+        self._expect_refusals(self._machine, self._life.tree, has_moved=has_moved, has_run=has_run)
 
     # --- the two futures ---
 
