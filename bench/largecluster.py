@@ -92,7 +92,11 @@ async def decide(dsn: str, checks: Checks) -> None:
     """Each decision once with a cold cache, and once more."""
     database = Database(dsn)
     await database.open()
-    servers, links, desk = Servers(database, 300.0), Answering(), TicketDesk(SigningKey.generate(), "c" * 32)
+    servers, links, desk = (
+        Servers(database, 300.0, lambda: None),
+        Answering(),
+        TicketDesk(SigningKey.generate(), "c" * 32),
+    )
     repairer = Repairer(database, servers, links, desk, None, 15.0)  # type: ignore[arg-type]
     deletion = Deletion(database, servers, links, desk, 30.0)  # type: ignore[arg-type]
     cleaning = Cleaning(database, servers, links, desk, 0.0)  # type: ignore[arg-type]

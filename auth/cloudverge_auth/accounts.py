@@ -189,6 +189,7 @@ class Accounts:
         hashed = await self._passwords.hash(new)
         async with transaction(self._pool) as connected:
             user, _ = await admin.lock(connected, caller, name)
+            await admin.guard_administrator(connected, caller, user)
             await _set_password(connected, caller, user, hashed)
             await epochs.raise_spaces_of(connected, user)
             if had_sso := await connected.fetchval(_UNLINK, user):

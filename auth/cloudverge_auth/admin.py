@@ -72,8 +72,21 @@ async def change_user(pool: asyncpg.Pool, caller: Caller, name: str, change: Cha
                 Code.NOT_PERMITTED,
                 f"{name} is the last administrator: first make another user an administrator, one with a password",
             )
+        before = await user_of(connected, user)
         await _apply(connected, caller, user, name, change)
-        return await user_of(connected, user)
+        after = await user_of(connected, user)
+        if after.admin and (not before.admin or before.disabled > after.disabled):
+            signins.need_proof(caller)  # see ``guard_administrator``
+        return after
+
+
+async def guard_administrator(connected: "PoolConnectionProxy", caller: Caller, user: UserId) -> None:
+    """Before the caller opens a way into this locked account. Raises Denied(FORBIDDEN).
+
+    Whoever signs in as an administrator is recent, and can remove all second factors. An old token must not get there.
+    """
+    if (await user_of(connected, user)).admin:
+        signins.need_proof(caller)
 
 
 async def user_of(connected: "PoolConnectionProxy", user: UserId) -> User:
@@ -115,6 +128,12 @@ async def _apply(
         await audit.record(connected, caller, ACCOUNTS, "user.change", f"{name}: {said}")
 
 
+async def spaces_named(pool: asyncpg.Pool, name: str) -> dict[SpaceId, str]:
+    """The spaces with this name, and the users for whose quotas they count."""
+    async with connection(pool) as connected:
+        return {row["id"]: row["name"] for row in await connected.fetch(_NAMED, name)}
+
+
 async def change_space(
     pool: asyncpg.Pool, caller: Caller, space: SpaceId, quota_bytes: int | None, quota_inodes: int | None
 ) -> None:
@@ -152,4 +171,8 @@ where id = $1
 _QUOTA = """
 update spaces set quota_bytes = coalesce($2, quota_bytes), quota_inodes = coalesce($3, quota_inodes)
 where id = $1 and deleted_at is null returning id
+"""
+_NAMED = """
+select s.id, u.name from spaces s join users u on u.id = s.owner_id
+where s.name = $1 and s.deleted_at is null order by s.id limit 100
 """

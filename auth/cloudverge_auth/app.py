@@ -1,8 +1,8 @@
-"""The application: token check, check of the kind of token, body limit, routes and errors, in this order.
+"""The application: token check, check of the right, body limit, routes and errors, in this order.
 
 The token check (``cloudverge_wire.tokencheck``) covers all paths except ``routes.PUBLIC``. It accepts access tokens
-and the join token. Then ``Doors`` refuses callers with the wrong kind of token for the route, and callers who are not
-administrators on the routes for administrators. All this happens before the body is read.
+and those of servers. Then the caller must meet the route's row in ``cloudverge_wire.rights``. All this happens before
+the body is read.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -11,7 +11,7 @@ from fastapi import FastAPI
 
 from cloudverge_auth.admin import FOR_ADMINISTRATORS
 from cloudverge_auth.growth import RefuseGrowth
-from cloudverge_auth.routes import ADMIN, PUBLIC, is_for_servers
+from cloudverge_auth.routes import PUBLIC
 from cloudverge_auth.routes.admin import make_admin_routes
 from cloudverge_auth.routes.devices import make_device_routes
 from cloudverge_auth.routes.entry import make_entry_routes
@@ -24,44 +24,36 @@ from cloudverge_auth.routes.servers import make_enrolment_routes, make_operator_
 from cloudverge_auth.routes.spaces import make_space_routes
 from cloudverge_auth.routes.sso import make_sso_routes
 from cloudverge_auth.services import Services
-from cloudverge_auth.signins import Caller, caller_of
+from cloudverge_auth.signins import Caller, caller_of, not_recent
 from cloudverge_auth.tokens import INVALID_MESSAGE, verify_access
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_wire.bodylimit import LimitBody
 from cloudverge_wire.databasedisk import DatabaseDisk
-from cloudverge_wire.httperrors import answer_errors, send_error
-from cloudverge_wire.jointoken import is_join_token
+from cloudverge_wire.httperrors import answer_errors
+from cloudverge_wire.jointoken import is_join_token, is_of_web
 from cloudverge_wire.metrics import MeasureHttp
 from cloudverge_wire.openapi import describe
+from cloudverge_wire.rights import AUTH, SIGNED_IN, Role, Rule
+from cloudverge_wire.routerights import RequireRight, RouteRules, check_declared, routes_of
 from cloudverge_wire.tokencheck import RequireToken
 
 if TYPE_CHECKING:
-    from starlette.types import ASGIApp, Receive, Scope, Send
+    from starlette.types import ASGIApp
 
-JOINED: Final = "join"  # the claims of a caller with the join token
+_RULES: Final = RouteRules(
+    AUTH, absent=lambda path: Role.ADMIN if path.startswith("/v1/admin/") else Role.USER
+)
 
 
-class Doors:
-    """Refuses the wrong kind of token like a missing one, and tells other users that a route is for administrators."""
-
-    def __init__(self, app: "ASGIApp") -> None:
-        self._app = app
-
-    async def __call__(self, scope: "Scope", receive: "Receive", send: "Send") -> None:
-        refusal = self._refusal(scope) if scope["type"] == "http" and scope["path"] not in PUBLIC else None
-        if refusal is None:
-            await self._app(scope, receive, send)
-        else:
-            await send_error(send, refusal)
-
-    @staticmethod
-    def _refusal(scope: "Scope") -> Denied | None:
-        claims = scope["state"]["claims"]
-        if (claims == JOINED) != is_for_servers(scope["path"]):
-            return Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
-        if scope["path"].startswith(ADMIN) and not (isinstance(claims, Caller) and claims.admin):
-            return Denied(Code.FORBIDDEN, FOR_ADMINISTRATORS)
+def _refusal(rule: Rule, claims: object) -> Denied | None:
+    """The wrong kind of token counts as none. The claims of a server are its role."""
+    if isinstance(claims, Role) and claims in rule.roles:
         return None
+    if not isinstance(claims, Caller) or not rule.roles & (SIGNED_IN | Role.ADMIN):
+        return Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
+    if not rule.roles & SIGNED_IN and not claims.admin:
+        return Denied(Code.FORBIDDEN, FOR_ADMINISTRATORS)
+    return not_recent() if rule.recent and not claims.is_proved else None
 
 
 def make_api(services: Services) -> FastAPI:
@@ -85,6 +77,7 @@ def make_api(services: Services) -> FastAPI:
         make_operator_routes,
     ):
         api.include_router(make(services))
+    check_declared(routes_of(api), AUTH)
     answer_errors(api)
     describe(api, public=PUBLIC, token="access token of /v1/login; on routes for servers the join token")  # noqa: S106
     return api
@@ -95,13 +88,15 @@ def make_app(services: Services, disk: DatabaseDisk | None = None) -> "ASGIApp":
 
     async def verify(token: str) -> object:
         if is_join_token(token, services.join_token):
-            return JOINED
+            return Role.OPERATOR
+        if is_of_web(token, services.join_token):
+            return Role.WEB
         access = verify_access(services.keys.ring, token, services.ids.cluster, services.now_s())
         return await caller_of(services.pool, access)
 
     api = RefuseGrowth(MeasureHttp(make_api(services), services.meter), disk or DatabaseDisk())
     return RequireToken(
-        Doors(LimitBody(api)),
+        RequireRight(LimitBody(api), _RULES, _refusal),
         public=PUBLIC,
         verify=verify,
         caller_of=lambda claims: claims.user if isinstance(claims, Caller) else None,

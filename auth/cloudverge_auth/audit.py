@@ -17,7 +17,8 @@ import asyncpg
 import msgspec
 
 from cloudverge_auth import loginrate
-from cloudverge_protocol.errors import Code, Refused
+from cloudverge_auth.tokens import INVALID_MESSAGE
+from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import DeviceId, SpaceId, UserId
 from cloudverge_wire.database import connection
 
@@ -70,8 +71,13 @@ async def record(
 ) -> None:
     """Append to the log of ``space`` (ACCOUNTS: the log of accounts), as part of the open transaction.
 
-    Raises Refused(BUSY) if the user has added too many such lines, unless ``may_skip``.
+    Raises Refused(BUSY) if the user has added too many such lines, unless ``may_skip``. Raises Denied if the device
+    has been revoked.
     """
+    # A request can wait long after its token was checked, for its body or its turn.
+    is_own_end = action.startswith(("device.", "signin."))
+    if actor.device and not is_own_end and await connected.fetchval(_IS_REVOKED, actor.device):
+        raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
     if actor.user and not await loginrate.affords(connected, loginrate.line_charges(actor.user, action)):
         if may_skip:
             return
@@ -108,6 +114,7 @@ async def count_broken(pool: asyncpg.Pool) -> int:
         return int(await connected.fetchval(_BROKEN))
 
 
+_IS_REVOKED = "select revoked_at is not null from devices where id = $1"
 _APPEND = """
 with head as (
     insert into audit_heads as h (space_id, seq, at, hash)

@@ -66,7 +66,7 @@ async def find(pool: asyncpg.Pool, caller: Caller, code: str, *, agree: bool) ->
     return waiting
 
 
-async def poll(pool: asyncpg.Pool, token: str) -> SignIn | None:
+async def poll(pool: asyncpg.Pool, token: str, spare_token: str = "") -> SignIn | None:
     """The sign-in, once; None while nobody has agreed. Raises Refused(NOT_FOUND)."""
     key = hash_of(token).hex()
     answer = await steps.look(pool, Answer, key)
@@ -74,4 +74,5 @@ async def poll(pool: asyncpg.Pool, token: str) -> SignIn | None:
         return None
     if answer is None or await steps.take(pool, Answer, key) is None:
         raise Refused(Code.NOT_FOUND, "nobody has confirmed the code in time: run cv login --browser again")
-    return await devices.add_device(pool, await signins.caller_of_family(pool, answer.family), answer.device)
+    caller = await signins.caller_of_family(pool, answer.family)
+    return await devices.add_device(pool, caller, answer.device, spare_token=spare_token)

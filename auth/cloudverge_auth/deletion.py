@@ -73,6 +73,7 @@ async def restore(pool: asyncpg.Pool, caller: Caller, name: str) -> User:
         user, _ = await admin.lock(connected, caller, name, may_be_deleted=True)
         if await connected.fetchval("select deleted_at is null from users where id = $1", user):
             raise Refused(Code.NOT_PERMITTED, f"{name} is not deleted: there is nothing to restore")
+        await admin.guard_administrator(connected, caller, user)
         await connected.execute(_LOCK_SPACES, user)
         if await connected.fetchval(_RESTORE, user) is None:
             raise Refused(

@@ -4,6 +4,8 @@ Revoking a device raises the membership epoch of every space that its user can r
 that know the new epoch refuse older tickets of the device. Users never see devices of other users.
 """
 
+import itertools
+from collections.abc import Collection
 from datetime import datetime
 from typing import TYPE_CHECKING
 
@@ -12,6 +14,7 @@ import msgspec
 
 from cloudverge_auth import audit, epochs, factors, loginrate, signins
 from cloudverge_auth.audit import ACCOUNTS
+from cloudverge_auth.passwords import hash_of
 from cloudverge_auth.signins import Caller, SignIn
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import DeviceId, UserId
@@ -28,28 +31,40 @@ class Device(msgspec.Struct, frozen=True):
     name: str
     created_at: datetime
     seen_at: datetime
+    added_by: DeviceId | None
 
 
-async def list_devices(pool: asyncpg.Pool, user: UserId) -> list[Device]:
-    """The user's devices, oldest first."""
+async def list_devices(pool: asyncpg.Pool, user: UserId, *, revoked: bool = False) -> list[Device]:
+    """The user's devices, oldest first. ``revoked``: instead, the former ones that have added or changed something."""
     async with connection(pool) as connected:
-        rows = await connected.fetch(
-            "select id, name, created_at, seen_at from devices where user_id = $1 and revoked_at is null order by id",
-            user,
-        )
-    return [Device(DeviceId(row["id"]), row["name"], row["created_at"], row["seen_at"]) for row in rows]
+        return [Device(*row) for row in await connected.fetch(_FORMER if revoked else _PRESENT, user)]
 
 
-async def add_device(pool: asyncpg.Pool, caller: Caller, name: str, *, is_app: bool = False) -> SignIn:
+async def add_device(
+    pool: asyncpg.Pool, caller: Caller, name: str, *, is_app: bool = False, spare_token: str = ""
+) -> SignIn:
     """Sign in another device of the caller, such as a browser or an app, without the password.
 
-    Its proof is as old as that of the caller.
+    Its proof is as old as that of the caller. A taken name gets a number, or a thief could hide in another device.
+    Only a device that shows its ``spare_token`` stays the same one.
     """
     async with transaction(pool) as connected:
         proved_at = await signins.lock_caller(connected, caller)
         if is_app:
             await check_lasting(connected, caller)
-        return await signins.begin(connected, caller.user, caller.user_name, name, proved_at)
+        former = await connected.fetchval(_OF_SPARE, caller.user, hash_of(spare_token))
+        if former is not None and name in (former, former.rpartition(" (")[0]):
+            return await signins.begin(connected, caller.user, caller.user_name, former, proved_at)
+        name = free_name(name, {row["name"] for row in await connected.fetch(_PRESENT, caller.user)})
+        made = await signins.begin(connected, caller.user, caller.user_name, name, proved_at)
+        await connected.execute("update devices set added_by = $2 where id = $1", made.device, caller.device)
+        return made
+
+
+def free_name(wanted: str, taken: Collection[str]) -> str:
+    """The name, or one like ``laptop (2)``. It fits the 64 characters with which a device signs in again. Pure."""
+    numbered = (f"{wanted[:54]} ({number})" for number in itertools.count(2))
+    return next(name for name in itertools.chain((wanted,), numbered) if name not in taken)
 
 
 async def check_lasting(connected: "PoolConnectionProxy", caller: Caller) -> None:
@@ -90,6 +105,33 @@ async def revoke_device(pool: asyncpg.Pool, caller: Caller, device: DeviceId) ->
         await audit.record(connected, caller, ACCOUNTS, "device.revoke", name)
 
 
+async def revoke_all(connected: "PoolConnectionProxy", caller: Caller, devices: Collection[int]) -> None:
+    """The same for a locked user. It is never refused for its rate, which a thief can use up."""
+    names = []
+    for device in devices:
+        if (name := await connected.fetchval(_REVOKE, device, caller.user)) is not None:
+            await connected.execute(_END_FAMILIES, device, "logout" if device == caller.device else "revoked")
+            names.append(name)
+    if names:
+        await epochs.raise_spaces_of_caller(connected, caller.user)
+    for name in names:
+        await audit.record(connected, caller, ACCOUNTS, "device.revoke", name, may_skip=True)
+
+
+_PRESENT = """
+select id, name, created_at, seen_at, added_by from devices where user_id = $1 and revoked_at is null order by id
+"""
+# Those that others have added come last, so a thief cannot push the stolen one out of the list.
+_FORMER = """
+select id, name, created_at, seen_at, added_by from devices d where user_id = $1 and revoked_at is not null and (
+    exists (select from devices where added_by = d.id)
+    or exists (select from audit where device_id = d.id and action not like 'device.%')
+) order by added_by is not null, revoked_at desc limit 1000
+"""
+_OF_SPARE = """
+select d.name from refresh_tokens t join families f on f.id = t.family_id join devices d on d.id = f.device_id
+where t.hash = $2 and t.spare and d.user_id = $1 and d.revoked_at is null
+"""
 _REVOKE = """
 update devices set revoked_at = now() where id = $1 and user_id = $2 and revoked_at is null returning name
 """

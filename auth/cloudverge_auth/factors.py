@@ -214,7 +214,6 @@ async def clear(connected: "PoolConnectionProxy", user: UserId) -> None:
 
 async def reset(pool: asyncpg.Pool, caller: Caller, name: str) -> None:
     """The same for an administrator, who needs a fresh sign-in, too; raises Refused(NOT_FOUND)."""
-    signins.need_proof(caller)
     async with transaction(pool) as connected:
         user, _ = await admin.lock(connected, caller, name)
         if not (await of_user(connected, user)).has_any:
@@ -225,7 +224,6 @@ async def reset(pool: asyncpg.Pool, caller: Caller, name: str) -> None:
 
 async def require(pool: asyncpg.Pool, caller: Caller, is_required: bool) -> None:
     """Decide whether a password alone signs anybody in. Devices that are signed in stay so."""
-    signins.need_proof(caller)
     async with transaction(pool) as connected:
         await connected.execute(_REQUIRE if is_required else "delete from factors_required")
         await audit.record(

@@ -14,7 +14,7 @@ import msgspec
 from cloudverge_auth import audit
 from cloudverge_auth.audit import ACCOUNTS, OPERATOR, Actor
 from cloudverge_auth.passwords import hash_of
-from cloudverge_auth.signins import Caller
+from cloudverge_auth.signins import Caller, need_proof
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction
@@ -43,6 +43,8 @@ async def make(
     pool: asyncpg.Pool, caller: Caller, admin: bool, until: datetime | None, space: int | None = None
 ) -> tuple[int, str]:
     """Create an invitation: its id and its secret, which is not shown again. Raises Refused(NOT_FOUND)."""
+    if admin:
+        need_proof(caller)
     secret = secrets.token_urlsafe(32)
     async with transaction(pool) as connected:
         if space is not None and not await connected.fetchval(_OWNS, space, caller.user):

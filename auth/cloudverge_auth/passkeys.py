@@ -109,6 +109,7 @@ class Passkeys:
         import webauthn
 
         host = self._host
+        signins.need_proof(caller)
         await self._use(challenge, caller.user)
         with _verifying(Code.FORBIDDEN):
             made = webauthn.verify_registration_response(

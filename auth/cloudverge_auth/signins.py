@@ -91,7 +91,12 @@ async def lock_caller(connected: "PoolConnectionProxy", caller: Caller) -> datet
 def need_proof(caller: Caller) -> None:
     """Raise Denied(FORBIDDEN) unless the user has just signed in. A stolen token is not enough then."""
     if not caller.is_proved:
-        raise Denied(Code.FORBIDDEN, f"{NEEDS_PROOF}: sign in again, then repeat it")
+        raise not_recent()
+
+
+def not_recent() -> Denied:
+    """The refusal of a sign-in that is too old."""
+    return Denied(Code.FORBIDDEN, f"{NEEDS_PROOF}: sign in again, then repeat it")
 
 
 async def take_proof(pool: asyncpg.Pool, caller: Caller, fresh: Caller) -> None:
@@ -114,21 +119,23 @@ async def begin(
     device_name: str,
     proved_at: datetime | None = None,
 ) -> SignIn:
-    """Start a sign-in on the user's device with this name. If there is no such device, create and log it.
+    """Start and log a sign-in on the user's device with this name. If there is no such device, create it.
 
     ``proved_at``: when the user showed who they are, if not now. Raises NoRoom(QUOTA).
     """
     row = await connected.fetchrow(_DEVICE, user, device_name)
     assert row is not None
     device = row["id"]
-    if row["made"]:
+    actor = Actor(user, user_name, DeviceId(device), device_name)
+    if not row["made"]:
+        await audit.record(connected, actor, ACCOUNTS, "device.signin", device_name, may_skip=True)
+    else:
         if await connected.fetchval(_SIGNED_IN, user) >= MAX_DEVICES:
             raise NoRoom(
                 Code.QUOTA,
                 f"{user_name} is signed in on {MAX_DEVICES} devices, the maximum: revoke some with cv devices, or "
                 "on the page Devices",
             )
-        actor = Actor(user, user_name, DeviceId(device), device_name)
         await audit.record(connected, actor, ACCOUNTS, "device.add", device_name)
     family = await connected.fetchval(_FAMILY, device, proved_at)
     await connected.execute(_SUPERSEDE, device, MAX_FAMILIES)

@@ -22,6 +22,7 @@ from cloudverge_chunkserver.enrolment import Renewal
 from cloudverge_chunkserver.registration import HTTP_TIMEOUT_S, Address, Registration
 from cloudverge_chunkserver.server import ChunkServer, Member, Security
 from cloudverge_chunkserver.settings import Settings
+from cloudverge_protocol.servertokens import own_server_of
 from cloudverge_wire.arguments import parse
 from cloudverge_wire.bodylimit import LimitBody
 from cloudverge_wire.httpserve import serve_http
@@ -55,7 +56,10 @@ def _client(settings: Settings) -> httpx.AsyncClient:
 
 def _gated_app(server: Member, registration: Registration, join_token: str) -> RequireToken:
     async def verify(token: str) -> None:
-        check_join_token(token, join_token)
+        if (
+            own_server_of(join_token, token) is None
+        ):  # the cluster's join token is the one that has signed ours
+            check_join_token(token, join_token)
 
     def status() -> dict[str, object]:
         member = server.home.membership

@@ -14,8 +14,10 @@ from pydantic import BaseModel, ConfigDict
 
 from cloudverge_wire.httperrors import answer_errors
 from cloudverge_wire.openapi import Health, describe, problems, text
+from cloudverge_wire.rights import CHUNKSERVER
+from cloudverge_wire.routerights import check_declared, public_paths, routes_of
 
-PUBLIC: Final = ("/healthz", "/docs", "/openapi.json")
+PUBLIC: Final = public_paths(CHUNKSERVER)
 _REFUSALS: Final = problems(401, 500)
 
 Figures = Callable[[], dict[str, float]]
@@ -69,5 +71,6 @@ def make_app(figures: Figures, status: Callable[[], dict[str, object]]) -> FastA
     async def show_status() -> dict[str, object]:
         return status()
 
+    check_declared(routes_of(app), CHUNKSERVER)
     describe(app, public=PUBLIC, token="the join token of the cluster")  # noqa: S106
     return app

@@ -181,7 +181,7 @@ class Registration:
         return response
 
     async def _undo_removal(self) -> None:
-        """Only the cluster's own join token may do this. 404: a restored database does not know this server."""
+        """Only the cluster's own servers may do this. 404: a restored database does not know this server."""
         if (member := self._home.membership) is not None:
             headers = {"authorization": f"Bearer {self._join_token()}"}
             response = await self._client.post(f"/v1/servers/{member.server}/keep", headers=headers)

@@ -91,7 +91,8 @@ class Rights:
             raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
         return ticket
 
-    def _ticket(self, token: str, right: str) -> ChunkTicket:
+    def ticket(self, token: str, right: str) -> ChunkTicket:
+        """The claims of a valid ticket with this right."""
         ticket = self._believed(token)
         if ticket.right != right:
             raise Denied(Code.FORBIDDEN, f"this is a ticket to {ticket.right}, not to {right}")
@@ -99,7 +100,7 @@ class Rights:
 
     def append(self, message: Append) -> Header:
         """The right for this append."""
-        ticket = self._ticket(message.ticket, "append")
+        ticket = self.ticket(message.ticket, "append")
         if ticket.chunk != message.chunk or not ticket.chunk:
             raise Denied(Code.FORBIDDEN, "this ticket is for another chunk")
         if ticket.epoch != message.epoch:
@@ -110,7 +111,7 @@ class Rights:
 
     def read(self, message: Read) -> ChunkTicket:
         """The right for this read."""
-        ticket = self._ticket(message.ticket, "read")
+        ticket = self.ticket(message.ticket, "read")
         if ticket.chunk not in (0, message.chunk) or not _is_within(message, ticket):
             refusal = no_chunk()
             refusal.suspicious = True
@@ -119,7 +120,7 @@ class Rights:
 
     def control(self, token: str, *chunks: ChunkId) -> None:
         """Check a ticket of the metaserver."""
-        ticket = self._ticket(token, "control")
+        ticket = self.ticket(token, "control")
         if ticket.chunk and any(chunk != ticket.chunk for chunk in chunks):
             raise Denied(Code.FORBIDDEN, "this ticket is for another chunk")
 

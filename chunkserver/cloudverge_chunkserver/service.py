@@ -61,6 +61,8 @@ from cloudverge_protocol.messages import (
 from cloudverge_protocol.receipts import make_receipt
 from cloudverge_wire.admission import unauthorized
 from cloudverge_wire.peer import Answer, Peer
+from cloudverge_wire.rights import CHUNKSERVER_FRAMES
+from cloudverge_wire.routerights import check_declared
 
 log = structlog.get_logger("cloudverge.chunkserver")
 
@@ -70,14 +72,15 @@ Handler = TypeVar("Handler")
 
 
 def handler_for(
-    handlers: Mapping[FrameType, Handler], rights: Rights, peer: Peer, kind: FrameType
+    handlers: Mapping[FrameType, Handler], rights: Rights, peer: Peer, kind: FrameType, message: Message
 ) -> Handler:
-    """Raises if the caller is a server that was removed, or if there is no handler."""
+    """Raises if the caller is a server that was removed, lacks the declared right, or if there is no handler."""
     if isinstance(peer.identity, ServerTicket) and peer.identity.server in rights.removed:
         raise unauthorized()
     handler = handlers.get(kind)
     if handler is None:
         raise ProtocolFault(Code.BAD_REQUEST, f"a chunkserver does not answer {kind.name}")
+    rights.ticket(getattr(message, "ticket", ""), CHUNKSERVER_FRAMES[kind])
     return handler
 
 
@@ -136,12 +139,13 @@ class Service:
             FrameType.REPLICA_LIST: self._list,
             FrameType.EPOCHS: self._raise_floors,
         }
+        check_declared(self._handlers, CHUNKSERVER_FRAMES)
 
     def handle(
         self, peer: Peer, kind: FrameType, message: Message, body: memoryview
     ) -> Answer | Awaitable[Answer]:
         """Handle one request."""
-        return handler_for(self._handlers, self._rights, peer, kind)(message, body)
+        return handler_for(self._handlers, self._rights, peer, kind, message)(message, body)
 
     # --- append -----------------------------------------------------------------------------------------
 

@@ -69,6 +69,9 @@ class Folder:
     def join_token(self) -> Path:
         return self.secrets / "join-token"
 
+    def server_token(self, kind: str) -> Path:
+        return self.secrets / f"{kind}-token"
+
     @property
     def admin_invitation(self) -> Path:
         """A secret that makes one user the first administrator."""

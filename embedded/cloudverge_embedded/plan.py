@@ -20,6 +20,7 @@ from cloudverge_embedded.settings import (
     chunkserver_names,
     metaserver_names,
 )
+from cloudverge_protocol import servertokens
 
 POSTGRES = "postgres"
 DATABASE = "database"
@@ -158,7 +159,7 @@ def _web(folder: Folder, settings: Settings, python: str) -> ChildSpec:
     options = (
         "--data-dir", str(folder.home_of(WEB)),
         "--auth-url", settings.url(AUTH),
-        "--join-token-file", str(folder.join_token),
+        "--join-token-file", str(folder.server_token(servertokens.WEB)),
         *_front_flags(settings),
     )  # fmt: skip
     return _server(folder, settings, WEB, (python, "-P", "-m", "cloudverge_web", *options), (AUTH,))
@@ -181,10 +182,11 @@ def _front_flags(settings: Settings) -> tuple[str, ...]:
 
 
 def _chunkserver(folder: Folder, settings: Settings, python: str, name: str) -> ChildSpec:
+    kind = servertokens.GATEWAY if name in settings.gateways else servertokens.CHUNKSERVER
     options = (
         "--data-dir", str(folder.home_of(name)),
         "--metaserver-url", settings.url(METASERVER),
-        "--join-token-file", str(folder.join_token),
+        "--join-token-file", str(folder.server_token(kind)),
         *(("--bucket-file", str(folder.bucket_file(settings.gateways[name]))) if name in settings.gateways else ()),
     )  # fmt: skip
     return _server(

@@ -11,6 +11,8 @@ import msgspec
 
 from cloudverge_embedded.atomicfile import read_optional, write_atomically, write_json
 from cloudverge_embedded.folder import Folder
+from cloudverge_protocol.servertokens import CHUNKSERVER, GATEWAY, WEB, OwnServer
+from cloudverge_protocol.typed import text_of
 
 ROLES = {"owner": "cloudverge", "auth": "cloudverge_auth", "meta": "cloudverge_meta"}
 DATABASE = "cloudverge"
@@ -35,6 +37,15 @@ def make_secrets(folder: Folder) -> None:
         write_atomically(folder.admin_invitation, secrets.token_hex(32).encode())
     if not folder.passwords.exists():
         write_json(folder.passwords, {role: secrets.token_hex(24) for role in ROLES})
+
+
+def write_server_tokens(folder: Folder, host: str) -> None:
+    """Write the tokens of the servers that must not have the join token. They change with it, and with the host."""
+    join_token = text_of(folder.join_token.read_bytes()).strip()
+    for server in (OwnServer(WEB), OwnServer(CHUNKSERVER, host), OwnServer(GATEWAY, host)):
+        path, token = folder.server_token(server.kind), server.token(join_token).encode()
+        if read_optional(path) != token:
+            write_atomically(path, token)
 
 
 def load_passwords(folder: Folder) -> dict[str, str]:

@@ -33,7 +33,7 @@ from cloudverge_embedded.postgresuser import postgres_account
 from cloudverge_embedded.privileges import Privileges
 from cloudverge_embedded.processes import Identity, stop
 from cloudverge_embedded.restarts import Phase
-from cloudverge_embedded.secretfiles import read_dsn
+from cloudverge_embedded.secretfiles import read_dsn, write_server_tokens
 from cloudverge_embedded.settings import Settings
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 
@@ -231,6 +231,7 @@ def load_plan(folder: Folder) -> tuple[Settings, list[ChildSpec]]:
         raise Unavailable(Code.UNAVAILABLE, f"there is no cluster in {folder.root}: create one with cv up")
     if settings.tls:
         ensure_certificates(folder, settings)
+    write_server_tokens(folder, settings.host)
     specs = server_plan(folder, settings, sys.executable)
     if settings.external_database:
         return settings, specs

@@ -12,7 +12,6 @@ import ssl
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
@@ -85,8 +84,9 @@ from cloudverge_metaserver.upkeep.purging import Purging
 from cloudverge_metaserver.upkeep.repair import Repairer
 from cloudverge_metaserver.upkeep.revokedtickets import Barring
 from cloudverge_metaserver.upkeep.thinning import Thinning
+from cloudverge_metaserver.wakeups import Wakeups
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault
-from cloudverge_protocol.ids import PROTOCOL_VERSION, ServerId
+from cloudverge_protocol.ids import PROTOCOL_VERSION, ServerId, SpaceId
 from cloudverge_protocol.messages import FrameType, Hello, HelloReply, Message
 from cloudverge_wire.clusterid import ClusterIds
 from cloudverge_wire.databasedisk import DatabaseDisk
@@ -171,41 +171,38 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         continuity = await _continued(stack, joined)
         signing = await load_keys(database)
         as_client = client_tls(settings.tls_ca) if settings.tls_ca else None
-        keys = await _keys_of_auth(stack, joined, as_client)
-        authority = await _authority(stack, joined, join_token)
-        revocations = Revocations(authority)
+        authority, wake = await _authority(stack, joined, join_token), Wakeups()
+        revocations = Revocations(authority, wake.purge.set)
         desk = TicketDesk(signing.signer, ids.cluster)
-        servers = Servers(database, settings.lost_after_s, settings.replicas)
+        servers = Servers(database, settings.lost_after_s, wake.copies_changed, settings.replicas)
         audit = AuditLog(database, Auditor(database, settings.audit_days, authority.replaced))
         links = _links(stack, joined, desk, servers, as_client)
         barring = Barring(revocations, database, servers, links, desk)
-        keys.check = barring.check
+        keys = await _keys_of_auth(stack, joined, barring, as_client)
         await _first_revocations(revocations)
         sealer = Sealer(database, links, desk)
-        suspicions = Suspicions(database, links, desk, sealer)
+        suspicions = Suspicions(database, links, desk, sealer, wake.repair.set)
+        repairer = Repairer(database, servers, links, desk, sealer, settings.settle_s)
         health = FileHealth(database, links, desk, Paths(database), servers)
+        leasing, peers = _together(stack, joined, barring, as_client)
+        revocations.on_raised.append(leasing.revoked)
         cluster = Cluster(
             ids, database, keys, signing.ring, desk, servers, join_token, settings.replicas, suspicions.suspect,
-            _consistency(database, servers, Calls(links, desk), audit, health),
-            revocations.lately, meter=RequestMeter(settings.tls_certificate), certify=authority.certify,
-            continuity=continuity, bar=barring.bar_servers, disk=_database_disk(settings),
+            _consistency(database, servers, Calls(links, desk), audit, health), revocations.lately,
+            lease_metrics=leasing.meter.text, registered=wake.inventory.set, repaired_bytes_per_s=repairer.bytes_per_s,
+            meter=RequestMeter(settings.tls_certificate), certify=authority.certify, continuity=continuity,
+            bar=barring.bar_servers, metaservers=partial(_several, roster), disk=_database_disk(settings),
         )  # fmt: skip
-        chunks, marks = Chunks(database, servers, desk), DeviceMarks(database, continuity, join_token)
-        leasing, routes = _frame_routes(settings, cluster, chunks, barring, marks)
-        revocations.on_raised.append(leasing.revoked)
-        routes.committed = continuity.committed
+        marks = DeviceMarks(database, continuity, join_token)
+        routes = _frame_routes(settings, cluster, leasing, barring, marks, wake)
         _add_handlers(routes, database, settings, sealer, suspicions)
         contents = Contents(database, links, desk, suspicions.suspect)
         own_keys = _rotating(stack, cluster, signing, revocations)
         gateway = _gateway(settings, authority, contents, own_keys, revocations, audit)
         people = ForPeople(gateway, Paths(database), audit, health, Finding(database, NameIndex(database)))
-        purge = Job("purge", Purger(database, authority, lambda: revocations.deleted).run, 5.0)
-        revocations.on_deleted = purge.kick
-        jobs = _jobs(settings, cluster, links, sealer, audit)
-        jobs.listen_to(routes, suspicions, chunks, cluster)
-        _keep_running(stack, keys.run, revocations.run, suspicions.run)
-        _keep_running(stack, *_when_leading(roster, purge, *jobs.all))
-        peers = _together(stack, joined, cluster, leasing, as_client)
+        purger = Purger(database, authority, lambda: revocations.deleted)
+        jobs = _jobs(settings, cluster, links, sealer, audit, wake, repairer=repairer, purger=purger)
+        _keep_running(stack, keys.run, revocations.run, suspicions.run, *_when_leading(roster, *jobs))
         forwarding = Forwarding(peers.homes, roster, routes.answer, barring.check, as_client)
         app = make_app(cluster, people, peers)
         endpoints = await _listen(stack, settings, cluster, app, forwarding, marks)
@@ -214,8 +211,10 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         yield endpoints
 
 
-async def _keys_of_auth(stack: AsyncExitStack, joined: Joined, tls: ssl.SSLContext | None) -> PublishedKeys:
-    keys = PublishedKeys(joined.settings.auth_url, joined.ids.cluster, joined.database, tls)
+async def _keys_of_auth(
+    stack: AsyncExitStack, joined: Joined, barring: Barring, tls: ssl.SSLContext | None
+) -> PublishedKeys:
+    keys = PublishedKeys(joined.settings.auth_url, joined.ids.cluster, joined.database, barring.check, tls)
     stack.push_async_callback(keys.close)
     await _first_keys(keys)
     return keys
@@ -260,22 +259,25 @@ def _when_leading(roster: Roster, *jobs: Job) -> list[_Work]:
 
 
 def _together(
-    stack: AsyncExitStack, joined: Joined, cluster: Cluster, leasing: Leasing, tls: ssl.SSLContext | None
-) -> Peers:
+    stack: AsyncExitStack, joined: Joined, barring: Barring, tls: ssl.SSLContext | None
+) -> tuple[Leasing, Peers]:
     """Share the spaces with the other metaservers."""
     roster, database = joined.roster, joined.database
 
-    def note_break(gone: Member) -> None:
-        database.steady_since_s = time.monotonic()  # renewals and heartbeats may have gone to that one
+    def is_home(space: SpaceId) -> bool:
+        return peers.homes.is_here(space)
 
-    roster.on_gone.append(note_break)
-    cluster.metaservers = lambda: roster.serving if len(roster.serving) > 1 else ()
+    roster.on_gone.append(lambda gone: database.note_break())  # renewals may have gone to that one
+    leasing = Leasing(database, joined.settings.lease_s, barring.check, is_home)
     peers = Peers(roster, Homes(database, roster, leasing), Leader(roster, tls), joined.dsn)
     stack.push_async_callback(peers.leader.close)
-    leasing.is_home = peers.homes.is_here
     welcome = Job("welcome", Welcoming(roster, tls).run, REACH_EVERY_S)
     _keep_running(stack, Job("homes", peers.homes.run, homes.EVERY_S).loop, welcome.loop)
-    return peers
+    return leasing, peers
+
+
+def _several(roster: Roster) -> tuple[Member, ...]:
+    return roster.serving if len(roster.serving) > 1 else ()
 
 
 async def _announce(settings: MetaSettings, roster: Roster, endpoints: Endpoints) -> None:
@@ -302,7 +304,7 @@ def _consistency(
     digests = Digests(database, calls.links, calls.desk)
     return Consistency(
         database, Inventory(database, calls.links, calls.desk, servers), audit.check, servers, health,
-        comparing.Comparing(database, digests, lambda: servers.copies_changed()), FullRead(database, calls, digests),
+        comparing.Comparing(database, digests, servers.copies_changed), FullRead(database, calls, digests),
     )  # fmt: skip
 
 
@@ -311,17 +313,28 @@ def _database_disk(settings: MetaSettings) -> DatabaseDisk:
 
 
 def _frame_routes(
-    settings: MetaSettings, cluster: Cluster, chunks: Chunks, barring: Barring, marks: DeviceMarks
-) -> tuple[Leasing, FrameRoutes]:
+    settings: MetaSettings,
+    cluster: Cluster,
+    leasing: Leasing,
+    barring: Barring,
+    marks: DeviceMarks,
+    wake: Wakeups,
+) -> FrameRoutes:
     database = cluster.database
-    leasing = Leasing(database, settings.lease_s, barring.check)
-    cluster.lease_metrics = leasing.meter.text
-    sessions = Sessions(database, settings.lease_s, settings.replicas, marks)
     routes = FrameRoutes(
-        database, sessions, chunks, Reading(database), leasing, barring.check, cluster.meter, cluster.disk
+        database,
+        Sessions(database, settings.lease_s, settings.replicas, marks),
+        Chunks(database, cluster.servers, cluster.desk, wake.free_space),
+        Reading(database),
+        leasing,
+        check=barring.check,
+        meter=cluster.meter,
+        disk=cluster.disk,
+        committed=cluster.continuity.committed,
+        sessions_changed=wake.sessions_changed,
     )
     routes.add(FrameType.PURGE, Purging(database, leasing.logged).purge)
-    return leasing, routes
+    return routes
 
 
 def _add_handlers(
@@ -340,30 +353,6 @@ def _add_handlers(
     routes.add(FrameType.RETENTION, snapshots.retention)
 
 
-@dataclass(frozen=True)
-class _Jobs:
-    all: tuple[Job, ...]
-
-    def kick(self, *names: str) -> None:
-        for job in self.all:
-            if job.name in names:
-                job.kick()
-
-    def listen_to(
-        self, routes: FrameRoutes, suspicions: Suspicions, chunks: Chunks, cluster: Cluster
-    ) -> None:
-        """Start jobs as soon as there is work for them."""
-        routes.sessions_changed = lambda: self.kick("seal", "reap")
-        suspicions.found = lambda: self.kick("repair")
-        chunks.free_space = self.free_space
-        cluster.registered = lambda: self.kick("inventory")
-
-    def free_space(self) -> bool:
-        """Free unused space now; returns whether that takes a while."""
-        self.kick("thin", "delete", "clean")
-        return any(job.is_running for job in self.all if job.name in ("thin", "clean"))
-
-
 def _gateway(
     settings: MetaSettings,
     authority: Authority,
@@ -378,49 +367,49 @@ def _gateway(
     )
 
 
-def _jobs(settings: MetaSettings, cluster: Cluster, links: Links, sealer: Sealer, audit: AuditLog) -> _Jobs:
+def _jobs(
+    settings: MetaSettings,
+    cluster: Cluster,
+    links: Links,
+    sealer: Sealer,
+    audit: AuditLog,
+    wake: Wakeups,
+    *,
+    repairer: Repairer,
+    purger: Purger,
+) -> tuple[Job, ...]:
     database, servers, desk = cluster.database, cluster.servers, cluster.desk
+
+    async def repair() -> bool:
+        if wake.all_chunks.is_set():
+            wake.all_chunks.clear()
+            repairer.spreading.begin()
+        return await repairer.run()
+
     deletion = Deletion(database, servers, links, desk, settings.delete_grace_s)
     cleaning = Cleaning(database, servers, links, desk, settings.delete_grace_s)
-    repairer = Repairer(database, servers, links, desk, sealer, settings.settle_s)
-    cluster.repaired_bytes_per_s = repairer.bytes_per_s
-    repair = Job("repair", repairer.run, 5.0, database)
-
-    def look_at_all_chunks() -> None:
-        repairer.spreading.begin()
-        repair.kick()
-
-    copies = Job("copies", copycount.CopyCount(database, look_at_all_chunks).run, copycount.EVERY_S)
-
-    def copies_changed() -> None:
-        copies.kick()
-        look_at_all_chunks()
-
-    servers.copies_changed = copies_changed
-    compare = comparing.Comparing(database, Digests(database, links, desk), copies_changed)
+    copies = copycount.CopyCount(database, wake.look_at_all_chunks)
+    compare = comparing.Comparing(database, Digests(database, links, desk), wake.copies_changed)
+    listing = Inventory(database, links, desk, servers)
     lost = lostchunks.LostChunks(database, servers, links, desk)
-    buckets = bucketjob.BucketJob(
-        database, servers, Calls(links, desk), lambda: jobs.kick("repair", "delete")
+    buckets = bucketjob.BucketJob(database, servers, Calls(links, desk), wake.moved)
+    return (
+        Job("purge", purger.run, 5.0, kicked=wake.purge),
+        Job("seal", Abandoned(database, sealer).run, 2.0, kicked=wake.seal),
+        Job("reap", Reaper(database).run, 10.0, kicked=wake.reap),
+        Job("delete", deletion.run, 3.0, database, wake.delete),
+        Job("clean", cleaning.run, CLEAN_EVERY_S, database, wake.clean),
+        Job("thin", Thinning(database, servers, settings.retention).run, 10.0, database, wake.thin),
+        Job("repair", repair, 5.0, database, wake.repair),
+        Job("copies", copies.run, copycount.EVERY_S, kicked=wake.copies),
+        Job("digests", compare.run, comparing.EVERY_S, database),
+        Job("inventory", listing.run, inventory.EVERY_S, database, wake.inventory),
+        Job("audit", audit.auditor.run, 1.0),
+        Job("names", NameIndex(database).run, nameindex.EVERY_S),
+        Job("lost chunks", lost.run, lostchunks.EVERY_S, database),
+        Job("buckets", buckets.run, bucketjob.EVERY_S, database),
+        Job("prune", Pruner(database).run, 3600.0),
     )
-    jobs = _Jobs(
-        (
-            Job("seal", Abandoned(database, sealer).run, 2.0),
-            Job("reap", Reaper(database).run, 10.0),
-            Job("delete", deletion.run, 3.0, database),
-            Job("clean", cleaning.run, CLEAN_EVERY_S, database),
-            Job("thin", Thinning(database, servers, settings.retention).run, 10.0, database),
-            repair,
-            copies,
-            Job("digests", compare.run, comparing.EVERY_S, database),
-            Job("inventory", Inventory(database, links, desk, servers).run, inventory.EVERY_S, database),
-            Job("audit", audit.auditor.run, 1.0),
-            Job("names", NameIndex(database).run, nameindex.EVERY_S),
-            Job("lost chunks", lost.run, lostchunks.EVERY_S, database),
-            Job("buckets", buckets.run, bucketjob.EVERY_S, database),
-            Job("prune", Pruner(database).run, 3600.0),
-        )
-    )
-    return jobs
 
 
 def _hello(desk: TicketDesk, ids: ClusterIds) -> Hello:

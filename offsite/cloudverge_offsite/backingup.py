@@ -291,7 +291,11 @@ class Backup:
         cluster = self._settings.cluster
         desk = TicketDesk(await self._record.signing_key(), cluster)
         tls = client_tls(self._folder.ca_certificate) if self._settings.tls else None
-        links = Links(lambda: Hello(PROTOCOL_VERSION, desk.own("metaserver", time.time()), cluster), tls)
+        links = Links(
+            lambda: Hello(PROTOCOL_VERSION, desk.own("metaserver", time.time()), cluster),
+            tls,
+            is_admitted=lambda server: False,
+        )
 
         async def locate(space: SpaceId, chunk: ChunkId) -> Collection[Place]:
             desk.use(await self._record.signing_key())  # a backup can take longer than a rotation

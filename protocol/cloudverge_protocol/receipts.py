@@ -3,7 +3,7 @@
 A receipt is a keyed BLAKE2b MAC (RFC 7693) over (server, chunk, epoch, length). Only the chunkserver and the
 metaservers know the key. The client carries receipts, but can neither create nor change them.
 
-The same key proves the origin of heartbeats. All chunkservers know the join token, and server tickets are shown to
+The same key proves the origin of heartbeats. Chunkservers can share their token, and server tickets are shown to
 other chunkservers. So these prove only that the sender belongs to the cluster.
 """
 

@@ -69,9 +69,15 @@ def address_of(text: str) -> str:
     scheme, separator, rest = (text if "://" in text or not text else f"https://{text}").partition("://")
     host, slash, path = rest.partition("/")
     path = re.sub(
-        r"^(files/[a-z]?[0-9]+([/?].*)?|sign-in(\?.*)?)$", "", path
+        r"^(files/[a-z]?[0-9]+([/?].*)?|sign-(in|up)(\?.*)?)$", "", path
     )  # from the browser's address bar
     return f"{scheme.lower()}{separator}{host.lower()}{slash}{path}".rstrip("/")
+
+
+def invitation_in(text: str) -> str:
+    """The invitation in a link of the page; "" if the text is no such link."""
+    found = re.search(r"/sign-up\?(?:[^#\s]{0,2000}&)?invite=([\w-]+)", text)
+    return found[1] if found else ""
 
 
 def fingerprint_of(text: str) -> str:
@@ -96,7 +102,7 @@ def encoding_of(first: bytes) -> str:
 
 def text_of(data: bytes) -> str:
     """The text of a file in UTF-8 or UTF-16, as editors and shells of any system save it. Raises ValueError."""
-    return data.decode(encoding_of(data)).replace("\r\n", "\n")
+    return data.decode(encoding_of(data)).replace("\r\n", "\n").replace("\r", "\n")
 
 
 # --- sizes and counts ----------------------------------------------------------------------------------------

@@ -64,7 +64,7 @@ async def test_resetting_a_forgotten_password_signs_out_every_device(auth, peopl
     assert (await auth.post("/v1/login", user="bob", password=PASSWORD)).status_code == 401
     again = await auth.log_in("bob", password=new)
     assert await auth.epoch(await again.space()) > epoch
-    (newest, *_) = (await ann.get("/v1/admin/log"))["entries"]
+    (_sign_in, newest, *_) = (await ann.get("/v1/admin/log"))["entries"]
     assert (newest["user"], newest["action"], newest["detail"]) == ("ann", "password.reset", "bob")
     await ann.do("PUT", "/v1/admin/users/ann/password", new=new)
     assert await ann.is_in()

@@ -147,7 +147,7 @@ async def test_accounts_have_a_separate_log(auth, people):
     await ann.do("PATCH", "/v1/admin/users/cat", disabled=True, quota_bytes=7)
     space = await bob.space()
     await ann.do("PATCH", f"/v1/admin/spaces/{space}", quota_inodes=9)
-    log = await ann.get("/v1/admin/log?limit=9")
+    log = await ann.get("/v1/admin/log?limit=10")
     assert log["intact"]
     told = [(entry["user"], entry["device"], entry["action"], entry["detail"]) for entry in log["entries"]][
         ::-1
@@ -156,6 +156,7 @@ async def test_accounts_have_a_separate_log(auth, people):
         ("cat", "laptop", "user.create", "cat"),
         ("cat", "laptop", "device.add", "laptop"),
         ("bob", "phone", "device.add", "phone"),
+        ("bob", "phone", "device.signin", "phone"),
         ("bob", "laptop", "device.revoke", "phone"),
         ("bob", "laptop", "password.change", "bob"),
         ("ann", "laptop", "invite.make", f"{invite}: for an administrator"),

@@ -138,7 +138,7 @@ async def test_a_sign_in_becomes_fresh_only_by_a_new_one_of_its_device_and_keeps
     ann = await auth.sign_up()
     await age(auth)
     copy = (await ann.do("POST", "/v1/devices", name="laptop"))["access_token"]
-    await ann.do("POST", "/v1/proof", access_token=copy)
+    assert (await ann.ask("POST", "/v1/proof", access_token=copy)).status_code == 403
     for other in (ann, await auth.sign_up("bob")):
         assert (await ann.ask("POST", "/v1/proof", access_token=other.access)).status_code == 403
     assert not (await ann.get("/v1/factors"))["is_proved"]

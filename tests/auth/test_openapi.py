@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from cloudverge_auth.app import make_api
-from cloudverge_auth.routes import PUBLIC, is_for_servers
+from cloudverge_auth.routes import PUBLIC
 from cloudverge_wire.httpserve import serve_http
 
 pytestmark = pytest.mark.anyio
@@ -102,7 +102,3 @@ def test_the_document_contains_every_route_with_its_kind_of_token(auth):
             assert {"400", "413", "503", "504"} <= set(operation["responses"])
             assert path in PUBLIC or "401" in operation["responses"]
             assert operation["description"]
-    assert {path for path in document["paths"] if is_for_servers(path)} == {
-        "/v1/revocations", "/v1/links/open", "/v1/invites/open", "/v1/nodes", "/v1/nodes/certificate",
-        "/v1/spaces/{space}/purged", "/v1/spaces/{space}/replaced", "/v1/log/check", "/v1/links/ticket", "/metrics",
-    }  # fmt: skip

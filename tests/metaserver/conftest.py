@@ -38,6 +38,7 @@ from cloudverge_protocol.messages import (
 from cloudverge_protocol.operations import Create, Entry, Operation, Write
 from cloudverge_protocol.receipts import make_receipt
 from tests.fixtures.postgres import run_async
+from tests.fixtures.wiring import ignore, lone_leasing
 
 NOW_NS = 1_700_000_000_000_000_000
 GIB = 1 << 30
@@ -197,16 +198,16 @@ class World:
 async def make_world(dsn: str, lease_s: float = 10.0) -> World:
     database = Database(dsn)
     await database.open()
-    servers = Servers(database, 300.0)
+    servers = Servers(database, 300.0, ignore)
     desk = TicketDesk(SigningKey.generate(), "c" * 32)
     return World(
         database,
-        Sessions(database, lease_s, 2),
+        Sessions(database, lease_s, 2, None),
         servers,
-        Chunks(database, servers, desk),
+        Chunks(database, servers, desk, lambda: False),
         Reading(database),
         Feeding(database),
-        Leasing(database, lease_s, lambda identity: None),
+        lone_leasing(database, lease_s),
     )
 
 

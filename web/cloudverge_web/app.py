@@ -56,6 +56,8 @@ from cloudverge_web.uploadcopies import UploadCopies
 from cloudverge_web.uploadlinks import UploadLinks
 from cloudverge_web.visits import Doors
 from cloudverge_wire.limits import Turns
+from cloudverge_wire.rights import WEB
+from cloudverge_wire.routerights import check_declared, routes_of
 
 
 class AnyPath(PathConvertor):
@@ -117,6 +119,7 @@ def make_app(
     if folder_links is not None:
         api.mount("/s", LinkPages(pages, folder_links, spaces, thumbnails, is_secure=is_secure))
     api.mount("/static", Static(directory=str(resources.files(PACKAGE).joinpath("static"))))
+    check_declared(routes_of(api), WEB)
     answer_errors(api, pages)
 
     date = SteadyDate()

@@ -151,10 +151,10 @@ class Devices:
         self._known[device.key] = device
         return secret
 
-    async def end(self, device: Device, *, leave: bool = True) -> None:
-        """Sign out; ``leave``: and end the device. The secret is not valid any more, also if auth does not answer."""
+    async def end(self, device: Device) -> None:
+        """Sign out, and end the device. The secret is not valid any more, also if auth does not answer."""
         try:
-            await device.people.log_out(leave=leave)
+            await device.people.log_out(leave=True)
         except CloudVergeError:
             pass
         self._forget(device.key)

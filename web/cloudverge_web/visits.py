@@ -33,14 +33,14 @@ from cloudverge_web.sharenames import ShareNames
 from cloudverge_web.spaces import Spaces
 from cloudverge_web.views import may_write
 from cloudverge_wire.limits import Turns
+from cloudverge_wire.rights import ANYONE, WEB, Role, Rule
+from cloudverge_wire.routerights import RouteRules
 
 COOKIE: Final = "cloudverge"
 COOKIE_S: Final = 30 * 24 * 3600
-PUBLIC: Final = (
-    "/sign-in", "/sign-up", "/enter", "/handover", "/healthz", "/status.php", "/204", "/index.php/204",
-    "/index.php/login/v2", "/index.php/login/v2/poll", "/sign-in-port", "/sign-in/code", "/sign-in/passkey",
-    "/sign-in/passkey/begin", "/sign-in/sso", "/sign-in/sso/back",
-)  # fmt: skip
+RULES: Final = RouteRules(
+    WEB, absent=lambda path: ANYONE if path.startswith("/add/") else Role.USER | Role.APP
+)
 SAFE: Final = ("GET", "HEAD", "OPTIONS", "PROPFIND")
 # Some clients leave out the last slash of these addresses.
 ROOTS: Final = re.compile("/dav|/remote.php/webdav|/remote.php/dav/files/[^/]+")
@@ -49,8 +49,6 @@ BODY_BYTES_MAX: Final = 1024 * 1024
 PUBLIC_BODY_BYTES_MAX: Final = 8 * 1024
 AT_ONCE: Final = 32  # requests of each user
 WATCH_S: Final = 5.0
-FOR_APPS: Final = ("/dav/", "/remote.php/", "/ocs/", "/index.php/")  # all that the password of an app opens
-SIGN_IN_OF_APPS: Final = "/index.php/login/"
 FRESH_S: Final = 5.0  # lists of spaces
 HEADERS: Final = {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; "
@@ -254,8 +252,9 @@ class Doors:
             visit = None
             try:
                 _check_origin(request)
-                if not _is_public(request):
-                    device, who = await self._identify(request)
+                rules = RULES.of(scope["method"], scope["path"])
+                if not all(Role.STRANGER in rule.roles for rule in rules):
+                    device, who = await self._identify(request, rules)
                     visit = state["visit"] = Visit(device, who, self._spaces, stack, *self._shared)
             except Denied as error:
                 return await _refused(request, error)(scope, receive, send_safely)
@@ -268,17 +267,17 @@ class Doors:
                 await self._app(scope, receive, send_safely)
                 nursery.cancel_scope.cancel()
 
-    async def _identify(self, request: Request) -> tuple[Device, Who]:
+    async def _identify(self, request: Request, rules: list[Rule]) -> tuple[Device, Who]:
         user, secret = basic_of(request)
         shown = secret or request.cookies.get(COOKIE, "")
         found = await self._devices.find(shown)
         if secret and found[1].user != user_of(user):
             raise signed_out()
-        path = request.url.path
-        if not shown.startswith(BROWSER) and (
-            not path.startswith(FOR_APPS) or path.startswith(SIGN_IN_OF_APPS)
-        ):
-            raise Denied(Code.FORBIDDEN, "this is the password of an app: sign in with your own password")
+        roles = Role.USER | Role.ADMIN if found[1].admin else Role.USER
+        roles = roles if shown.startswith(BROWSER) else Role.APP
+        if not all(roles & rule.roles for rule in rules):
+            of_app = "this is the password of an app: sign in with your own password"
+            raise Denied(Code.FORBIDDEN, of_app if roles is Role.APP else "this page is for administrators")
         return found
 
 
@@ -299,13 +298,6 @@ async def _drain(receive: Receive) -> None:
         await receive()
 
 
-def _is_public(request: Request) -> bool:
-    path = request.url.path
-    if request.method == "OPTIONS" and path == "/":
-        return True
-    return path in PUBLIC or path.startswith(("/static/", "/add/", "/s/"))
-
-
 def basic_of(request: Request) -> tuple[str, str]:
     """User name and password of an app; empty without them."""
     scheme, _, encoded = request.headers.get("authorization", "").partition(" ")
@@ -324,7 +316,7 @@ def _check_origin(request: Request) -> None:
     Without this, it could use the user's cookie, or sign the user in to the account of an attacker.
     """
     is_browser = COOKIE in request.cookies or "origin" in request.headers
-    if request.method in SAFE or not is_browser or "authorization" in request.headers:
+    if request.method in SAFE or not is_browser or basic_of(request)[1]:  # then the cookie does not count
         return
     if urlsplit(request.headers.get("origin", "")).netloc != request.headers.get("host"):
         raise Denied(Code.FORBIDDEN, "this request came from another site")

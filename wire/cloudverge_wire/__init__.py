@@ -9,7 +9,7 @@ Reading order:
    ``limits``, ``backpressure``, ``misconduct``
 2. ``frameclient``: the client, for calls between servers
 3. ``tokencheck``, ``bodylimit``, ``httperrors``, ``openapi``, ``httpserve``, ``boundedhttp``,
-   ``httpranges``, ``linkcookie``: around a FastAPI application
+   ``httpranges``, ``linkcookie``: around a FastAPI application; ``rights`` (who may call what), ``routerights``
 4. ``metrics``: for Prometheus
 5. ``database``, ``migrate``, ``clusterid``, ``marks``, ``clockleaps``, ``clusterclock``, ``databasedisk``: PostgreSQL
 6. ``process``, ``arguments``, ``logging``, ``listen``, ``accept``, ``jointoken``, ``certificatenames``

@@ -1,4 +1,4 @@
-"""The join token: the secret with which chunkservers join a cluster, and operators read its metrics.
+"""The join token: the secret of auth, the metaservers and the operator, from which other servers get their tokens.
 
 It is in the cluster folder, readable only by the owner, and is sent as a bearer token. It is compared in constant
 time and never logged. It gives no access to files of users.
@@ -15,6 +15,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault
+from cloudverge_protocol.servertokens import web_tokens
 from cloudverge_protocol.typed import text_of
 
 MIN_CHARS = 32
@@ -48,6 +49,11 @@ def read_join_token(path: Path, what: str = "join token") -> str:
 def is_join_token(presented: str, expected: str) -> bool:
     """Whether the two tokens are equal. An empty ``expected`` equals none."""
     return bool(expected) and hmac.compare_digest(presented.encode(), expected.encode())
+
+
+def is_of_web(presented: str, join_token: str) -> bool:
+    """Whether a web server of this cluster shows this token."""
+    return any(is_join_token(presented, each) for each in web_tokens(join_token))
 
 
 def check_join_token(presented: str, expected: str) -> None:

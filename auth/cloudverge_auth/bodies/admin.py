@@ -65,6 +65,13 @@ class NewPassword(Body):
     new: Password
 
 
+class NamedSpace(BaseModel):
+    """A space, and the user for whose quota it counts."""
+
+    id: int
+    owner: str
+
+
 class SpaceChange(Body):
     """Changes of a space."""
 

@@ -104,6 +104,32 @@ class DeviceOut(BaseModel):
     created_at: datetime
     seen_at: datetime
     current: bool
+    added_by: int | None = None
+
+
+class AdditionOut(BaseModel):
+    """``kind``: device, grant, token, link, member, group or invitation; account for a change that is only listed.
+
+    ``name``: of the device, user, machine or group. ``before``: the role of a member whom the device has promoted.
+    """
+
+    kind: str
+    at: datetime
+    id: int
+    name: str
+    space: int
+    space_name: str
+    path: str
+    role: str
+    before: str
+
+
+class AdditionsOut(BaseModel):
+    """What a device has added or shared. At most 1,000 of each kind are listed."""
+
+    device: str
+    additions: list[AdditionOut]
+    is_complete: bool
 
 
 class Keys(BaseModel):

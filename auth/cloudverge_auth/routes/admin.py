@@ -3,13 +3,15 @@
 ``app`` has checked that the caller is an administrator.
 """
 
+from typing import Annotated
+
 import msgspec
-from fastapi import APIRouter, Request
+from fastapi import APIRouter, Query, Request
 
 from cloudverge_auth import admin, audit, deletion, invites, policy
 from cloudverge_auth.admin import Change, User
 from cloudverge_auth.bodies import admin as bodies
-from cloudverge_auth.bodies.fields import Before, Fine, Limit, PathId, PathUser
+from cloudverge_auth.bodies.fields import Before, Fine, Limit, PathId, PathUser, SpaceName
 from cloudverge_auth.bodies.spaces import LogOut
 from cloudverge_auth.expiry import moment_of, seconds_of
 from cloudverge_auth.invites import Invite
@@ -98,6 +100,12 @@ def _add_users(router: APIRouter, services: Services) -> None:
         new = body.new.get_secret_value()
         await services.accounts.reset_password(caller_of_request(request), user, new)
         return Fine()
+
+    @router.get("/spaces")
+    async def find_spaces(name: Annotated[SpaceName, Query()]) -> list[bodies.NamedSpace]:
+        """The spaces of all users that have this name."""
+        found = await admin.spaces_named(services.pool, name)
+        return [bodies.NamedSpace(id=space, owner=owner) for space, owner in found.items()]
 
     @router.patch("/spaces/{space}", responses=refusals(404))
     async def change_space(request: Request, space: PathId, body: bodies.SpaceChange) -> Fine:

@@ -72,7 +72,8 @@ def _add_browser(router: APIRouter, services: Services) -> None:
         return bodies.BrowserBegun(token=token, code=code, url=url, expires_s=life_s)
 
     @router.post("/browser")
-    async def poll_browser(body: bodies.BrowserPoll) -> bodies.BrowserResult:
-        """The sign-in, once the user has confirmed it."""
-        made = await browserlogin.poll(services.pool, body.token.get_secret_value())
+    async def poll_browser(request: Request, body: bodies.BrowserPoll) -> bodies.BrowserResult:
+        """The sign-in, once the user has confirmed it. A known device shows its spare token in ``X-Spare-Token``."""
+        spare_token = request.headers.get("x-spare-token", "")
+        made = await browserlogin.poll(services.pool, body.token.get_secret_value(), spare_token)
         return bodies.BrowserResult(signed_in=signed_in(services, made) if made else None)

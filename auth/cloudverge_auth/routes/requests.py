@@ -6,7 +6,7 @@ from fastapi import Request
 
 from cloudverge_auth.services import Services
 from cloudverge_auth.signins import Caller
-from cloudverge_wire.jointoken import is_join_token
+from cloudverge_wire.jointoken import is_of_web
 from cloudverge_wire.openapi import problems
 
 OF_ALL: Final = (400, 413, 503, 504)
@@ -25,7 +25,7 @@ def caller_of_request(request: Request) -> Caller:
 
 
 def address_of(services: Services, request: Request) -> str:
-    """The IP address of the client. The web server passes on that of the browser, with the join token as a proof."""
-    if is_join_token(request.headers.get("x-join-token", ""), services.join_token):
+    """The IP address of the client. The web server passes on that of the browser, with its token as a proof."""
+    if is_of_web(request.headers.get("x-join-token", ""), services.join_token):
         return request.headers.get("x-client-address", "")
     return request.client.host if request.client else ""

@@ -42,6 +42,8 @@ from cloudverge_protocol.messages import (
     ReplicaVerify,
 )
 from cloudverge_wire.peer import Answer, Peer
+from cloudverge_wire.rights import CHUNKSERVER_FRAMES
+from cloudverge_wire.routerights import check_declared
 
 # Just less than mounts and servers wait, so that they learn the reason.
 MOUNT_WAITS_S: Final = 3.5
@@ -72,12 +74,13 @@ class GatewayService:
             FrameType.BUCKET_MARK: self._mark,
             FrameType.EPOCHS: lambda message: raise_floors(rights, message),
         }
+        check_declared(self._handlers, CHUNKSERVER_FRAMES)
 
     def handle(
         self, peer: Peer, kind: FrameType, message: Message, _body: memoryview
     ) -> Answer | Awaitable[Answer]:
         """Handle one request."""
-        return handler_for(self._handlers, self._rights, peer, kind)(message)
+        return handler_for(self._handlers, self._rights, peer, kind, message)(message)
 
     async def _read(self, message: Read) -> Answer:
         right = self._rights.read(message)

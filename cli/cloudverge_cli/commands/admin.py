@@ -37,6 +37,12 @@ admin.add_typer(adminsignin.sso, name="sso")
 admin.add_typer(adminsignin.factors, name="2fa")
 
 Account = Annotated[str, typer.Argument(metavar="NAME", help="The user's name.", callback=user_of)]
+OwnPassword = Annotated[
+    bool,
+    typer.Option(
+        "--password-stdin", help="If a recent sign-in is needed, read your password and code from stdin."
+    ),
+]
 Bytes = Annotated[
     str,
     typer.Option("--bytes", metavar="SIZE", help="A size such as 500M or 10G, or none.", show_default=False),
@@ -64,7 +70,7 @@ def claim(
     user: User = "",
 ) -> None:
     """Become an administrator with a one-time invitation, such as the one that cv up creates."""
-    invite = prompts.secret_in(invite_file, "invitation")
+    invite = prompts.invitation(invite_file)
 
     async def ask(people: People) -> None:
         await people.claim(invite)
@@ -206,9 +212,15 @@ def disable(name: Account, server: Server = "", cluster: Cluster = None, user: U
 
 
 @users.command("enable")
-def enable(name: Account, server: Server = "", cluster: Cluster = None, user: User = "") -> None:
+def enable(
+    name: Account,
+    server: Server = "",
+    cluster: Cluster = None,
+    user: User = "",
+    password_stdin: OwnPassword = False,
+) -> None:
     """Let a disabled user sign in again."""
-    _change(name, {"disabled": False}, f"{name} is enabled", server, cluster, user)
+    _change(name, {"disabled": False}, f"{name} is enabled", server, cluster, user, password_stdin)
 
 
 @users.command("delete")
@@ -255,11 +267,17 @@ def _consequence_of(name: str, plan: Deletion) -> str:
 
 
 @users.command("restore")
-def restore_user(name: Account, server: Server = "", cluster: Cluster = None, user: User = "") -> None:
+def restore_user(
+    name: Account,
+    server: Server = "",
+    cluster: Cluster = None,
+    user: User = "",
+    password_stdin: OwnPassword = False,
+) -> None:
     """Restore a deleted user with files, history, memberships and grants. Links open again after three minutes."""
 
     async def ask(people: People) -> None:
-        if (await people.restore_user(name)).disabled:
+        if (await proved(people, lambda: people.restore_user(name), from_stdin=password_stdin)).disabled:
             typer.echo(f"{name} is restored, and disabled as before: cv admin user enable {name} ends that")
         else:
             typer.echo(f"{name} is restored, and can sign in again with cv login; apps need new passwords")
@@ -268,9 +286,15 @@ def restore_user(name: Account, server: Server = "", cluster: Cluster = None, us
 
 
 @users.command("promote")
-def promote(name: Account, server: Server = "", cluster: Cluster = None, user: User = "") -> None:
+def promote(
+    name: Account,
+    server: Server = "",
+    cluster: Cluster = None,
+    user: User = "",
+    password_stdin: OwnPassword = False,
+) -> None:
     """Make a user an administrator."""
-    _change(name, {"admin": True}, f"{name} is an administrator", server, cluster, user)
+    _change(name, {"admin": True}, f"{name} is an administrator", server, cluster, user, password_stdin)
 
 
 @users.command("demote")
@@ -293,6 +317,7 @@ def reset_password(
     """Set a new password for a user who forgot it. All devices of this user are signed out.
 
     Second factors stay. Single sign-on ends for this user, with all rights that came from groups.
+    For an administrator, the command may ask for your own password; with --password-stdin, that is the next line.
     """
     if generate:
         new = secrets.token_urlsafe(GENERATED_BYTES)
@@ -300,7 +325,7 @@ def reset_password(
         new = prompts.password(f"new password for {name}", from_stdin=password_stdin, twice=True)
 
     async def ask(people: People) -> None:
-        await people.reset_password(name, new)
+        await proved(people, lambda: people.reset_password(name, new), from_stdin=password_stdin)
         say(
             f"{name} has a new password{', shown this once' if generate else ''}, and is signed out everywhere"
         )
@@ -327,9 +352,17 @@ def reset_factors(
     run(wish_of(server, cluster, user), ask)
 
 
-def _change(name: str, changes: Body, done: str, server: str, cluster: Path | None, user: str) -> None:
+def _change(
+    name: str,
+    changes: Body,
+    done: str,
+    server: str,
+    cluster: Path | None,
+    user: str,
+    from_stdin: bool = False,
+) -> None:
     async def ask(people: People) -> None:
-        await people.change_user(name, changes)
+        await proved(people, lambda: people.change_user(name, changes), from_stdin=from_stdin)
         typer.echo(done)
 
     run(wish_of(server, cluster, user), ask)
@@ -351,7 +384,7 @@ def quota_of_user(
 
 @quotas.command("space")
 def quota_of_space(
-    number: Annotated[int, typer.Argument(metavar="ID", min=1, help="The number of the space.")],
+    space: Annotated[str, typer.Argument(metavar="SPACE", help="The name or the number of the space.")],
     size: Bytes = "",
     files: Files = "",
     server: Server = "",
@@ -362,10 +395,23 @@ def quota_of_space(
     changes = _quota(size, files)
 
     async def ask(people: People) -> None:
+        number = await _number_of(people, space)
         await people.change_space(number, changes)
         typer.echo(f"the quota of space {number} is set: {_understood(changes)}")
 
     run(wish_of(server, cluster, user), ask)
+
+
+async def _number_of(people: People, space: str) -> int:
+    if space.isdecimal() and len(space) < 20:
+        return int(space)
+    found = await people.spaces_named(space)
+    if not found:
+        raise Refused(Code.NOT_FOUND, f"there is no space {space}: check its spelling, or give its number")
+    if len(found) > 1:
+        choices = ", ".join(f"{each.id} (of {each.owner})" for each in found)
+        raise Refused(Code.INVALID, f"several spaces are called {space}: give one of the numbers {choices}")
+    return found[0].id
 
 
 def _understood(changes: Body) -> str:
@@ -378,6 +424,8 @@ def _quota(size: str, files: str) -> Body:
     if not size and not files:
         raise Refused(Code.INVALID, "name the limit: --bytes SIZE, --files N, or both")
     changes: Body = {"quota_bytes": parse_size(size)} if size else {}
+    if size.strip().isdecimal() and 0 < parse_size(size) < 1 << 20:
+        say(f"warning: {size} without a unit means {size} bytes; for gibibytes, write --bytes {size}G")
     return changes | ({"quota_inodes": parse_count(files)} if files else {})
 
 
@@ -389,13 +437,14 @@ def create_invite(
     cluster: Cluster = None,
     user: User = "",
     as_json: AsJson = False,
+    password_stdin: OwnPassword = False,
 ) -> None:
     """Make a one-time invitation; it is shown once."""
     end_s = parse_when(until, time.time()) if until else 0
     body: Body = {"admin": for_admin} | ({"until": end_s} if end_s else {})
 
     async def ask(people: People) -> None:
-        made = await people.invite(body)
+        made = await proved(people, lambda: people.invite(body), from_stdin=password_stdin)
         if as_json:
             show_json(made)
         else:

@@ -5,11 +5,15 @@ from typing import Annotated
 import typer
 
 from cloudverge_cli.commands.flags import AsJson, Cluster, Server, User, Yes, wish_of
-from cloudverge_cli.commands.prompts import approve
-from cloudverge_cli.commands.tables import show
+from cloudverge_cli.commands.prompts import approve, confirm
+from cloudverge_cli.commands.tables import say, show
+from cloudverge_cli.commands.terminal import clean
+from cloudverge_client.account.answers import Additions
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
+from cloudverge_client.words.additions import addition_in_words, advice_about
 from cloudverge_client.words.units import show_when
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 
 devices = typer.Typer(help="List or revoke the devices that you signed in from.")
 
@@ -21,6 +25,9 @@ def list_devices(
     cluster: Cluster = None,
     user: User = "",
     as_json: AsJson = False,
+    revoked: Annotated[
+        bool, typer.Option("--revoked", help="List the former devices that have added or shared something.")
+    ] = False,
 ) -> None:
     """List the devices you signed in from, with their last use."""
     if context.invoked_subcommand is not None:
@@ -33,8 +40,9 @@ def list_devices(
             "DEVICE": lambda device: device.name + (" (this one)" if device.current else ""),
             "SINCE": lambda device: show_when(device.created_at),
             "LAST USE": lambda device: show_when(device.seen_at),
+            "ADDED BY": lambda device: device.added_by,
         }
-        show(await people.devices(), columns, as_json=as_json, none="there are no devices")
+        show(await people.devices(revoked=revoked), columns, as_json=as_json, none="there are no devices")
 
     run(wish_of(server, cluster, user), ask)
 
@@ -47,16 +55,62 @@ def revoke_device(
     cluster: Cluster = None,
     user: User = "",
     yes: Yes = False,
+    everything: Annotated[
+        bool, typer.Option("--all", help="Also end all that it has added or shared, without asking.")
+    ] = False,
 ) -> None:
-    """Sign a device out for ever. Its mounts lose access at once."""
+    """Sign a device out for ever. Its mounts lose access at once.
+
+    The command lists the devices, members, grants, tokens, links and invitations that the device has added, and offers
+    to end them, too. Do that if it was stolen. This also works for a device that is revoked already.
+    """
 
     async def ask(people: People) -> None:
-        if any(each.current and each.id == device for each in await people.devices()):
+        present = {each.id: each.current for each in await people.devices()}
+        if is_own := present.get(device, False):
             approve(
                 f"Device {device} is the one you are using: it is signed out, and its mounts end.", yes=yes
             )
-        await people.revoke_device(device)
-        typer.echo(f"device {device} is revoked")
+        if device in present and not is_own and not everything:  # a thief must not go on while the user reads
+            await people.revoke_device(device)
+            typer.echo(f"device {device} is revoked")
+        found = await _additions(people, device)
+        _list(found, f"device {device} ({found.device}) has added or shared:")
+        if everything or (found.endable and not yes and confirm("End all of that, too?")):
+            return await _end_all(people, device)
+        if found.endable:
+            say(f"all of that goes on; if the device was stolen, run: cv devices revoke {device} --all")
+        if is_own or (device not in present and not found.additions):  # auth refuses the latter
+            await people.revoke_device(device)
+            typer.echo(f"device {device} is revoked")
+        return None
 
     said = wish_of(server, cluster, user)
     run(said if said != wish_of("", None, "") else context.obj, ask)
+
+
+async def _additions(people: People, device: int) -> Additions:
+    try:
+        return await people.additions_of(device)
+    except CloudVergeError as error:
+        if error.code != Code.NOT_FOUND:  # also the answer of an older cluster
+            raise
+        return Additions("", [])
+
+
+def _list(found: Additions, heading: str) -> None:
+    lines = [f"  {show_when(each.at)}  {addition_in_words(each)}" for each in found.additions]
+    for line in (heading, *lines, *advice_about(found)) if lines else ():
+        typer.echo(clean(line))
+
+
+async def _end_all(people: People, device: int) -> None:
+    left = await people.revoke_with_additions(device)
+    if left.endable:
+        _list(left, "these could not be ended:")
+        raise Refused(
+            Code.NOT_PERMITTED,
+            f"device {device} is revoked, but not all has ended: ask an owner of these spaces, or restore them if "
+            "they are deleted, and run this command again",
+        )
+    typer.echo(f"device {device} is revoked, with all that it has added or shared")

@@ -11,7 +11,7 @@ from typing import Final
 from cloudverge_client.account.credentials import SECRET_BYTES_MAX
 from cloudverge_client.account.credentials import secret_in as secret_in
 from cloudverge_protocol.errors import WRONG_CODE, Code, Denied, Refused
-from cloudverge_protocol.typed import encoding_of
+from cloudverge_protocol.typed import encoding_of, invitation_in
 
 MARK: Final = "\ufeff"
 
@@ -93,11 +93,14 @@ async def with_either(password: str, use: Callable[[str], Awaitable[None]]) -> N
 
 def invitation(file: Path | None, *, needed: bool = False) -> str:
     """An invitation from a file, or typed when one is ``needed``; empty: none. Raises Refused."""
-    if file is not None:
-        return secret_in(file, "invitation")
-    if not needed or not at_terminal():
+    if file is None and not (needed and at_terminal()):
         return ""
-    return _not_empty(getpass.getpass("invitation: ").strip(), "invitation")
+    text = (
+        secret_in(file, "invitation")
+        if file
+        else _not_empty(getpass.getpass("invitation: ").strip(), "invitation")
+    )
+    return invitation_in(text) or text
 
 
 def _not_empty(text: str, what: str) -> str:

@@ -34,7 +34,7 @@ from cloudverge_client.account.serverapi import People
 from cloudverge_client.account.tokens import SignIn
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
 from cloudverge_protocol.errors import NEEDS_ENROLMENT, WRONG_CODE, Code, Denied, Refused, Unavailable
-from cloudverge_protocol.typed import is_user
+from cloudverge_protocol.typed import invitation_in, is_user
 
 Address = Annotated[
     str,
@@ -84,7 +84,8 @@ def signup(
     password_stdin: PasswordStdin = False,
 ) -> None:
     """Create an account and sign in. Later commands use this account."""
-    server, invite = _server_in(address, server, cluster), prompts.invitation(invite_file)
+    invite = prompts.invitation(invite_file) or invitation_in(address or server)
+    server = _server_in(address, server, cluster)
 
     async def sign_up(sign_in: SignIn) -> None:
         what = f"password for {sign_in.user}"
@@ -180,6 +181,19 @@ async def _with_made_up_password(sign_in: SignIn) -> bool:
     return True
 
 
+def _as_known(profiles: Profiles, cluster: str, user: str, ca: str) -> dict[str, str]:
+    """The header with which a device that signs in again stays the same one in the user's list.
+
+    Any server can claim the id of a cluster, so the CA must be the known one, too.
+    """
+    for each in (profiles.current(), *profiles.all()):
+        if each is not None and (each.cluster, each.ca) == (cluster, ca) and user in ("", each.user):
+            with contextlib.suppress(Unavailable):  # the keyring
+                kept = profiles.file(cluster, each.user).load()
+                return {"x-spare-token": kept.spare_token} if kept and kept.spare_token else {}
+    return {}
+
+
 def _enter(
     wish: Wish,
     ca: Path | None,
@@ -208,7 +222,9 @@ def _enter(
             cluster = (await auth.keys()).cluster
             name, way = device or socket.gethostname(), how
             if way is None:
-                tokens = await proving.by_browser(Entrance(auth), name)
+                tokens = await proving.by_browser(
+                    Entrance(auth, _as_known(profiles, cluster, wish.user, endpoints.ca_pem)), name
+                )
                 if not is_user(tokens.user) or wish.user not in ("", tokens.user):
                     raise Refused(
                         Code.INVALID,

@@ -40,6 +40,40 @@ class Device(msgspec.Struct, frozen=True):
     created_at: Moment = None
     seen_at: Moment = None
     current: bool = False
+    added_by: int | None = None
+
+
+class Addition(msgspec.Struct, frozen=True):
+    """A device, grant, token, link, member, group or invitation; or a change of an account, which nothing undoes."""
+
+    kind: str
+    at: Moment = None
+    id: int = 0
+    name: str = ""
+    space_name: str = ""
+    path: str = ""
+    role: str = ""
+    before: str = ""  # the role of a member who was promoted
+
+
+class Additions(msgspec.Struct, frozen=True):
+    """What the device with this name has added or shared."""
+
+    device: str
+    additions: list[Addition]
+    is_complete: bool = True
+
+    @property
+    def endable(self) -> list[Addition]:
+        """Those that can end together with the device."""
+        return [each for each in self.additions if each.kind != "account"]
+
+
+class NamedSpace(msgspec.Struct, frozen=True):
+    """A space of any user, for administrators."""
+
+    id: int
+    owner: str
 
 
 class Space(msgspec.Struct, frozen=True):
@@ -419,3 +453,10 @@ class Sso(msgspec.Struct, frozen=True):
     allowed: list[str]
     redirect_uri: str
     accounts: list[Linked]
+    domains: list[str] = []
+
+
+class SsoSet(msgspec.Struct, frozen=True):
+    """What the administrator should know about a provider that was just set."""
+
+    warnings: list[str] = []

@@ -86,8 +86,15 @@ class People(MetaRoutes):
     async def claim(self, invite: str) -> None:
         await self._ask("POST", "/v1/claim", a.Fine, {"invite": invite})
 
-    async def devices(self) -> list[a.Device]:
-        return await self._ask("GET", "/v1/devices", list[a.Device])
+    async def devices(self, *, revoked: bool = False) -> list[a.Device]:
+        return await self._ask("GET", "/v1/devices", list[a.Device], revoked=revoked or None)
+
+    async def additions_of(self, device: int) -> a.Additions:
+        return await self._ask("GET", f"/v1/devices/{device}/additions", a.Additions)
+
+    async def revoke_with_additions(self, device: int) -> a.Additions:
+        """Returns what is left."""
+        return await self._ask_patiently("DELETE", f"/v1/devices/{device}/additions", a.Additions)
 
     async def add_device(self, name: str, *, is_app: bool = False) -> Tokens:
         """Sign in another device of this user. For an app, auth may want a fresh sign-in."""
@@ -255,6 +262,9 @@ class People(MetaRoutes):
     async def reset_password(self, user: str, new: str) -> None:
         await self._ask("PUT", f"/v1/admin/users/{_in_path(user)}/password", a.Fine, {"new": new})
 
+    async def spaces_named(self, name: str) -> list[a.NamedSpace]:
+        return await self._ask("GET", "/v1/admin/spaces", list[a.NamedSpace], name=name)
+
     async def change_space(self, space: int, changes: Body) -> None:
         await self._ask("PATCH", f"/v1/admin/spaces/{space}", object, changes)
 
@@ -288,8 +298,9 @@ class People(MetaRoutes):
     async def sso(self) -> a.Sso:
         return await self._ask("GET", "/v1/admin/sso", a.Sso)
 
-    async def set_sso(self, body: Body) -> None:
-        await self._ask_patiently("PUT", "/v1/admin/sso", a.Fine, body)
+    async def set_sso(self, body: Body) -> list[str]:
+        """Returns warnings."""
+        return (await self._ask_patiently("PUT", "/v1/admin/sso", a.SsoSet, body)).warnings
 
     async def end_sso(self) -> None:
         await self._ask("DELETE", "/v1/admin/sso", a.Fine)

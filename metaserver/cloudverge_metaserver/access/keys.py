@@ -37,7 +37,12 @@ class PublishedKeys:
     """Auth's published keys, and the check of identity tickets with them."""
 
     def __init__(
-        self, auth_url: str, cluster: str, database: Database, tls: ssl.SSLContext | None = None
+        self,
+        auth_url: str,
+        cluster: str,
+        database: Database,
+        check: Callable[[Identity], None],
+        tls: ssl.SSLContext | None = None,
     ) -> None:
         self._url = auth_url.rstrip("/") + "/v1/keys"
         self._cluster, self._database = cluster, database
@@ -46,7 +51,7 @@ class PublishedKeys:
         self._client = httpx.AsyncClient(
             timeout=FETCH_WITHIN_S, trust_env=False, verify=trust_for(auth_url, tls)
         )
-        self.check: Callable[[Identity], None] = lambda identity: None  # raises if the right has ended since
+        self._check = check  # raises if the right has ended since
         self._tried_at = float("-inf")
         self._fetching = asyncio.Lock()
 
@@ -60,7 +65,7 @@ class PublishedKeys:
         if kid and kid not in self.ring:
             await self.refresh()
         identity = self._tokens.verify(token, time.time())
-        self.check(identity)
+        self._check(identity)
         return identity
 
     def check_signature(self, token: str) -> None:

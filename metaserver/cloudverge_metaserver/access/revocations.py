@@ -32,7 +32,7 @@ OnRaised = Callable[[dict[SpaceId, Epoch]], Awaitable[None]]
 class Revocations:
     """``run`` keeps the lists up to date; all other methods only read them."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Authority, on_deleted: Callable[[], None]) -> None:
         self._authority = authority
         self._epochs: dict[SpaceId, tuple[Epoch, float]] = {}  # and the time when auth listed it last
         self._links: dict[int, float] = {}
@@ -41,7 +41,7 @@ class Revocations:
         self.keys: AuthKeys | None = None  # in auth's last answer
         self.learned_at_s = float("-inf")  # of the monotonic clock: the last answer
         self.on_raised: list[OnRaised] = []
-        self.on_deleted: Callable[[], None] = lambda: None
+        self._on_deleted = on_deleted
         self._owed: dict[OnRaised, dict[SpaceId, Epoch]] = {}
         self._news = asyncio.Event()
         self._reachable = True
@@ -81,7 +81,7 @@ class Revocations:
         self._links.update(dict.fromkeys(ended.links, now_s))
         before, self.deleted = self.deleted, frozenset(map(SpaceId, ended.deleted))
         if self.deleted - before:
-            self.on_deleted()
+            self._on_deleted()
         return raised
 
     def _forget(self, now_s: float) -> None:

@@ -49,9 +49,7 @@ _QUOTA: Final = """
 class Sessions:
     """The handlers of all requests about sessions."""
 
-    def __init__(
-        self, database: Database, lease_s: float, replicas: int, marks: DeviceMarks | None = None
-    ) -> None:
+    def __init__(self, database: Database, lease_s: float, replicas: int, marks: DeviceMarks | None) -> None:
         self._database, self._lease_s, self._marks = database, lease_s, marks
         self._minute, self._given = 0, Counter[tuple[int, ...]]()
         self._skips = InodeSkips()

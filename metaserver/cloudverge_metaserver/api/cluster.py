@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass
 from functools import partial
 from hashlib import sha256
 from typing import Final, NamedTuple
@@ -39,14 +39,6 @@ class Hosts(NamedTuple):
     removed: tuple[ServerId, ...] = ()
 
 
-async def _no_certificate(csr: str, host: str) -> str:
-    return ""
-
-
-async def _tell_nobody(removed: tuple[ServerId, ...]) -> None:
-    pass
-
-
 @dataclass
 class Cluster:
     """The parts of one running metaserver."""
@@ -61,16 +53,16 @@ class Cluster:
     replicas: int
     suspect: Callable[[ServerId, ChunkId], None]
     consistency: Consistency
-    epochs: Callable[[], dict[SpaceId, Epoch]] = dict
-    lease_metrics: Callable[[], bytes] = bytes
-    registered: Callable[[], None] = lambda: None  # called when a chunkserver has started
-    repaired_bytes_per_s: Callable[[], float] = float
-    meter: RequestMeter = field(default_factory=RequestMeter)
-    certify: Callable[[str, str], Awaitable[str]] = _no_certificate  # signs a request for a host
-    continuity: Continuity | None = None
-    bar: Callable[[tuple[ServerId, ...]], Awaitable[None]] = _tell_nobody  # has removed servers refused
-    metaservers: Callable[[], tuple[Member, ...]] = tuple  # all that serve, if they are several
-    disk: DatabaseDisk = field(default_factory=DatabaseDisk)
+    epochs: Callable[[], dict[SpaceId, Epoch]]
+    lease_metrics: Callable[[], bytes]
+    registered: Callable[[], None]  # called when a chunkserver has started
+    repaired_bytes_per_s: Callable[[], float]
+    meter: RequestMeter
+    certify: Callable[[str, str], Awaitable[str]]  # signs a request for a host
+    continuity: Continuity
+    bar: Callable[[tuple[ServerId, ...]], Awaitable[None]]  # has removed servers refused
+    metaservers: Callable[[], tuple[Member, ...]]  # all that serve, if they are several
+    disk: DatabaseDisk
 
     def __post_init__(self) -> None:
         self._hosts = SharedQuery(self._read_hosts)
@@ -104,7 +96,7 @@ class Cluster:
         tickets with lower ones are not valid, nor those that name a ``removed`` server.
         """
         hosts = await self._hosts.get()
-        mark = self.continuity.confirmed_mark if self.continuity else None
+        mark = self.continuity.confirmed_mark
         return {
             "server_id": server,
             "cluster": self.ids.cluster,

@@ -12,6 +12,7 @@ from typing import Any, Final
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.growth import within_disk
 from cloudverge_metaserver.access.newestquotas import NewestQuotas
+from cloudverge_metaserver.access.roles import check_frame
 from cloudverge_metaserver.access.sessions import Sessions
 from cloudverge_metaserver.chunks.allocate import Chunks
 from cloudverge_metaserver.commit.batch import commit_batch, is_small
@@ -37,6 +38,8 @@ from cloudverge_wire.databasedisk import DatabaseDisk
 from cloudverge_wire.limits import Turns, group_of
 from cloudverge_wire.metrics import RequestMeter
 from cloudverge_wire.peer import Answer, Peer
+from cloudverge_wire.rights import METASERVER_FRAMES
+from cloudverge_wire.routerights import check_declared
 
 Handler = Callable[[Identity, Any], Awaitable[Message]]
 
@@ -70,12 +73,15 @@ class FrameRoutes:
         chunks: Chunks,
         reading: Reading,
         leasing: Leasing,
-        check: Callable[[Identity], None] = lambda identity: None,
-        meter: RequestMeter | None = None,
-        disk: DatabaseDisk | None = None,
+        *,
+        check: Callable[[Identity], None],
+        meter: RequestMeter,
+        disk: DatabaseDisk,
+        committed: Callable[[SpaceId, int], None],
+        sessions_changed: Callable[[], None],
     ) -> None:
-        self._disk = disk or DatabaseDisk()
-        self._meter = meter or RequestMeter()
+        self._disk, self._meter = disk, meter
+        self._committed, self._sessions_changed = committed, sessions_changed
         self._database, self._sessions, self._leasing, self._check = database, sessions, leasing, check
         self._kept = KeptSpaces()
         self._quotas = NewestQuotas()
@@ -91,8 +97,6 @@ class FrameRoutes:
             FrameType.LOCKS: Turns(REPORTS_AT_ONCE),
         }
         locking = FileLocking(leasing)
-        self.sessions_changed: Callable[[], None] = lambda: None  # some may have ended
-        self.committed: Callable[[SpaceId, int], None] = lambda space, seq: None
         self._handlers: dict[FrameType, Handler] = {
             FrameType.SESSION_OPEN: self._open,
             FrameType.SESSION_RENEW: sessions.renew,
@@ -111,9 +115,11 @@ class FrameRoutes:
             FrameType.LOCK: locking.lock,
             FrameType.LOCKS: locking.report,
         }
+        check_declared(self._handlers, METASERVER_FRAMES)
 
     def add(self, kind: FrameType, handler: Handler) -> None:
         """Add the handler of another request type."""
+        check_declared((kind,), METASERVER_FRAMES)
         self._handlers[kind] = handler
 
     def handle(self, peer: Peer, kind: FrameType, message: Message, body: memoryview) -> Awaitable[Answer]:
@@ -127,6 +133,7 @@ class FrameRoutes:
         if handler is None and kind is not FrameType.BATCH:
             raise ProtocolFault(Code.BAD_REQUEST, f"a metaserver does not answer {kind.name}")
         self._check(identity)
+        check_frame(identity, kind, message)
         identity = self._quotas.applied_to(identity)
         message = within_disk(self._disk, message)
         if handler is None:
@@ -143,24 +150,24 @@ class FrameRoutes:
             async with first:
                 opened = await self._leasing.open_elsewhere(identity.space, batch)
                 reply = await commit_batch(self._database, self._kept, identity, batch, opened, then)
-                self.committed(identity.space, reply.seq)
+                self._committed(identity.space, reply.seq)
                 self._leasing.committed(identity, batch, reply)
         return reply, ()
 
     async def _open(self, identity: Identity, message: SessionOpen) -> SessionReply:
         reply = await self._sessions.open(identity, message)
-        self.sessions_changed()
+        self._sessions_changed()
         return reply
 
     async def _close(self, identity: Identity, message: SessionRef) -> Empty:
         await self._sessions.close(identity, message)
         self._leasing.closed(identity.space, message.session)
-        self.sessions_changed()
+        self._sessions_changed()
         return EMPTY
 
     async def _close_old(self, identity: Identity, message: IncarnationClose) -> Empty:
         await self._sessions.close_old(identity, message)
-        self.sessions_changed()
+        self._sessions_changed()
         return EMPTY
 
 

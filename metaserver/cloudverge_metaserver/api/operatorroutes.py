@@ -3,7 +3,7 @@
 from dataclasses import asdict
 from typing import Final
 
-from fastapi import APIRouter, Response
+from fastapi import APIRouter, Request, Response
 from prometheus_client import CONTENT_TYPE_LATEST
 
 from cloudverge_metaserver.api.bodies import (
@@ -28,6 +28,7 @@ from cloudverge_metaserver.upkeep.repairwaits import explain
 from cloudverge_metaserver.upkeep.serverremoval import Removal
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ServerId
+from cloudverge_protocol.servertokens import OwnServer
 from cloudverge_wire.listen import bracketed
 from cloudverge_wire.openapi import problems, text
 
@@ -114,9 +115,9 @@ def make_operator_routes(cluster: Cluster) -> APIRouter:
         return await _repairs(cluster)
 
     @router.post("/v1/servers/{server}/keep", responses=problems(404))
-    async def keep(server: Bytes64) -> None:
+    async def keep(request: Request, server: Bytes64) -> None:
         """Use a storage server again that was being emptied."""
-        await removal.keep(ServerId(server))
+        await removal.keep(ServerId(server), only_own=isinstance(request.state.claims, OwnServer))
 
     _add_check(router, cluster)
     _add_copies(router, cluster)

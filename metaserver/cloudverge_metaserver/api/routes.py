@@ -1,8 +1,8 @@
 """The HTTP application: all routes, and the token check in front of them.
 
 Every route needs a token, except ``PUBLIC`` and the paths below ``LINKS``, where the secret in the path is the right.
-Chunkservers use the join token, users an identity ticket. Callers with the wrong kind of token get the same 401 as
-callers without one.
+Servers and operators use their tokens, users an identity ticket; ``cloudverge_wire.rights`` says who may call what.
+Callers with the wrong kind of token get the same 401 as callers without one.
 """
 
 from dataclasses import dataclass
@@ -13,13 +13,14 @@ from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from cloudverge_auth.tokens import Identity
+from cloudverge_metaserver.access.roles import role_of
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.api.frameport import caller_of
-from cloudverge_metaserver.api.metaserverroutes import SECRETS, Peers, make_metaserver_routes
-from cloudverge_metaserver.api.operatorroutes import CHECK, METRICS, MOUNTS, REPAIRS, make_operator_routes
+from cloudverge_metaserver.api.metaserverroutes import Peers, make_metaserver_routes
+from cloudverge_metaserver.api.operatorroutes import CHECK, MOUNTS, REPAIRS, make_operator_routes
 from cloudverge_metaserver.api.peopleroutes import make_finding_routes, make_people_routes
 from cloudverge_metaserver.api.publicroutes import LINK, LINK_FILE, make_public_routes
-from cloudverge_metaserver.api.serverroutes import JOINED, REGISTER, StorageNode, make_server_routes
+from cloudverge_metaserver.api.serverroutes import JOINED, StorageNode, make_server_routes
 from cloudverge_metaserver.api.toleader import ToLeader
 from cloudverge_metaserver.audit.reader import AuditLog
 from cloudverge_metaserver.namespace.finding import Finding
@@ -27,18 +28,22 @@ from cloudverge_metaserver.namespace.paths import Paths
 from cloudverge_metaserver.publiclinks.gateway import LinkGateway, absent_page
 from cloudverge_metaserver.upkeep.filehealth import FileHealth
 from cloudverge_protocol.errors import Code, Denied
+from cloudverge_protocol.servertokens import WEB, OwnServer, own_server_of
 from cloudverge_wire.bodylimit import LimitBody
-from cloudverge_wire.httperrors import answer_errors, send_error
-from cloudverge_wire.jointoken import INVALID_MESSAGE, check_join_token, is_join_token, node_of
+from cloudverge_wire.httperrors import answer_errors
+from cloudverge_wire.jointoken import INVALID_MESSAGE, is_join_token, is_of_web, node_of
 from cloudverge_wire.metrics import MeasureHttp
 from cloudverge_wire.openapi import describe
+from cloudverge_wire.rights import METASERVER, TICKETS, Role, Rule
+from cloudverge_wire.routerights import RequireRight, RouteRules, check_declared, public_paths, routes_of
 from cloudverge_wire.tokencheck import RequireToken
 
-PUBLIC: Final = ("/healthz", "/v1/keys", "/docs", "/openapi.json")
+PUBLIC: Final = public_paths(METASERVER)
 LINKS: Final = "/l/"  # everything below this path is public
-# Paths that begin like this need the join token.
-FOR_SERVERS: Final = ("/v1/servers/", MOUNTS, METRICS, REPAIRS, CHECK)
-_FOR_LEADER: Final = tuple(path for path in FOR_SERVERS if path != METRICS)
+_FOR_LEADER: Final = ("/v1/servers/", MOUNTS, REPAIRS, CHECK)
+_RULES: Final = RouteRules(
+    METASERVER, absent=lambda path: Role.OPERATOR if path.startswith(_FOR_LEADER) else Role.OPERATOR | TICKETS
+)
 STRANGERS_BODY_BYTES: Final = 8 * 1024
 STRANGERS_BODY_WITHIN_S: Final = 10.0
 
@@ -54,26 +59,25 @@ class ForPeople:
     finding: Finding
 
 
-def _may_pass(path: str, claims: object) -> bool:
-    """Nodes may register, send heartbeats and show a code. Other paths for servers need the cluster's join token."""
+def _role_of(claims: object) -> Role:
+    if isinstance(claims, Identity):
+        return role_of(claims)
+    if isinstance(claims, OwnServer):
+        return Role.WEB if claims.kind == WEB else Role.OWN_STORAGE
     if isinstance(claims, StorageNode):
-        return path in (REGISTER, SECRETS) or (
-            path.startswith("/v1/servers/") and path.endswith("/heartbeat")
-        )
-    return claims == JOINED or not path.startswith(FOR_SERVERS)
+        return Role.NODE
+    return Role.OPERATOR if claims == JOINED else Role.STRANGER
 
 
-class _RequireJoin:
-    """Refuses callers with the wrong kind of token before the body is read."""
-
-    def __init__(self, app: ASGIApp) -> None:
-        self._app = app
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] == "http" and not _may_pass(scope["path"], scope.get("state", {}).get("claims")):
-            await send_error(send, Denied(Code.UNAUTHORIZED, INVALID_MESSAGE))
-        else:
-            await self._app(scope, receive, send)
+def _refusal(rule: Rule, claims: object) -> Denied | None:
+    role = _role_of(claims)
+    if role in rule.roles:
+        return None
+    if rule.roles & TICKETS and role is Role.OPERATOR:
+        return Denied(Code.FORBIDDEN, "this request is about one space and needs an identity ticket")
+    if rule.roles & TICKETS and role in TICKETS:
+        return Denied(Code.FORBIDDEN, "the log is for owners and editors")  # all other rows allow each ticket
+    return Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
 
 
 class _LimitStrangers:
@@ -93,7 +97,7 @@ class _LimitStrangers:
 
 
 class _BelieveWeb:
-    """The web server passes on the address of a link's visitor, with the join token as a proof."""
+    """The web server passes on the address of a link's visitor, with its token as a proof."""
 
     def __init__(self, app: ASGIApp, cluster: Cluster) -> None:
         self._app, self._cluster = app, cluster
@@ -101,7 +105,7 @@ class _BelieveWeb:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "http" and scope["path"].startswith(LINKS):
             headers = Headers(scope=scope)
-            if (proof := headers.get("x-join-token")) and is_join_token(proof, self._cluster.join_token):
+            if (proof := headers.get("x-join-token")) and is_of_web(proof, self._cluster.join_token):
                 scope["client"] = headers.get("x-client-address", ""), 0
         await self._app(scope, receive, send)
 
@@ -127,6 +131,7 @@ def make_api(cluster: Cluster, people: ForPeople, peers: Peers | None = None) ->
     api.include_router(make_operator_routes(cluster))
     api.include_router(make_people_routes(cluster, people.paths, people.log, people.health))
     api.include_router(make_finding_routes(people.finding))
+    check_declared(routes_of(api), METASERVER)
     describe(
         api,
         public=(*PUBLIC, LINK, LINK_FILE),
@@ -139,15 +144,15 @@ def make_app(cluster: Cluster, people: ForPeople, peers: Peers | None = None) ->
     """The application with the token check."""
 
     async def verify(token: str) -> object:
-        try:
-            check_join_token(token, cluster.join_token)
-        except Denied:
-            node = node_of(token, cluster.join_token)
-            return StorageNode(node) if node else await cluster.keys.identify(token)
-        return JOINED
+        if is_join_token(token, cluster.join_token):
+            return JOINED
+        if node := node_of(token, cluster.join_token):
+            return StorageNode(node)
+        return own_server_of(token, cluster.join_token) or await cluster.keys.identify(token)
 
     api = MeasureHttp(make_api(cluster, people, peers), cluster.meter)
-    app = _RequireJoin(_LimitStrangers(ToLeader(api, peers.leader, _FOR_LEADER) if peers else api))
+    limited = _LimitStrangers(ToLeader(api, peers.leader, _FOR_LEADER) if peers else api)
+    app = RequireRight(limited, _RULES, _refusal)
     return RequireToken(
         _BelieveWeb(app, cluster),
         public=PUBLIC,

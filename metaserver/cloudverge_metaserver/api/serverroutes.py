@@ -14,7 +14,7 @@ from cloudverge_metaserver.chunks.servers import Heartbeat, Registration
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault
 from cloudverge_protocol.ids import ChunkId, ServerId
 from cloudverge_protocol.receipts import HEARTBEAT_HEADER
-from cloudverge_wire.jointoken import INVALID_MESSAGE
+from cloudverge_protocol.servertokens import CHUNKSERVER, GATEWAY, OwnServer
 from cloudverge_wire.openapi import problems
 
 DAMAGED_MAX: Final = 1000  # of one heartbeat
@@ -38,10 +38,10 @@ def make_server_routes(cluster: Cluster) -> APIRouter:
     @router.post(REGISTER, response_model=Registered, responses=_REFUSALS | problems(403))
     async def register(request: Request, body: RegisterBody) -> object:
         node = _node_of(request)
+        _check_own(request.state.claims, body)
         if body.cluster and body.cluster != cluster.ids.cluster:
             raise ProtocolFault(Code.WRONG_CLUSTER, f"this is cluster {cluster.ids.cluster}")
-        if cluster.continuity is not None:
-            await cluster.continuity.check_server(_key_of(body.receipt_key), body.seen, body.last_chunk)
+        await cluster.continuity.check_server(_key_of(body.receipt_key), body.seen, body.last_chunk)
         server = await cluster.servers.register(
             Registration(
                 body.server_uuid,
@@ -77,7 +77,7 @@ def make_server_routes(cluster: Cluster) -> APIRouter:
 
 
 async def _take_heartbeat(cluster: Cluster, server: ServerId, body: HeartbeatBody) -> None:
-    if cluster.continuity is not None and not cluster.servers.is_admitted(server):
+    if not cluster.servers.is_admitted(server):
         await cluster.continuity.check_server(cluster.servers.receipt_key(server), body.seen, body.last_chunk)
     said = Heartbeat(
         body.free_bytes,
@@ -107,11 +107,19 @@ async def _certified(cluster: Cluster, node: str, body: RegisterBody) -> str:
         return ""
 
 
+def _check_own(claims: object, body: RegisterBody) -> None:
+    """An intruder in one of the cluster's own servers must not add another machine, or pose as a bucket."""
+    wanted = OwnServer(GATEWAY if body.bucket else CHUNKSERVER, body.host)
+    if isinstance(claims, OwnServer) and claims != wanted:
+        raise Denied(
+            Code.FORBIDDEN,
+            f"this token is only for a {claims.kind} at {claims.host}: get a code with cv add-node",
+        )
+
+
 def _node_of(request: Request) -> str:
-    """The storage node that sent the request; "" for a server with the cluster's own join token."""
+    """The storage node that sent the request; "" for one of the cluster's own servers."""
     claims = request.state.claims
-    if claims != JOINED and not isinstance(claims, StorageNode):
-        raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
     return claims.name if isinstance(claims, StorageNode) else ""
 
 

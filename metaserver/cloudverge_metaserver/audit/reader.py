@@ -1,6 +1,6 @@
 """Returns pages of the audit log: the changes of one inode, or of everything below a folder, newest first.
 
-Only owners and editors may read the log. A session confined to one folder sees the changes in this folder, with paths
+Owners and editors may read the log. A guest who may change a folder sees its changes since the grant, with paths
 relative to it. If a file came from outside or went there, the log says so, but not where.
 
 ``intact`` says that each line on the page has a correct hash and fits the lines before and after it.
@@ -10,6 +10,7 @@ relative to it. If a file came from outside or went there, the log says so, but 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Final
 
 import asyncpg
@@ -107,7 +108,7 @@ class AuditLog:
 
     async def page(self, identity: Identity, asked: Asked) -> LogOut:
         """One page; raises Denied for readers, Refused(NOT_FOUND) for inodes that the caller may not see."""
-        if not identity.may_write:
+        if not identity.sees_past and not identity.sees_own_past:
             raise Denied(Code.FORBIDDEN, "the log is for owners and editors")
         if not asked.before:
             await self.auditor.catch_up(identity.space)
@@ -201,8 +202,11 @@ class _Reading:
     async def _some(self, ino: InodeId, below: bool, before: int) -> list[asyncpg.Record]:
         space = self.identity.space
         if below:
-            return list(await self.connection.fetch(_ALL, space, before, PAGE))
-        return list(await self.connection.fetch(_OF_ONE, space, before, PAGE, ino))
+            rows = await self.connection.fetch(_ALL, space, before, PAGE)
+        else:
+            rows = await self.connection.fetch(_OF_ONE, space, before, PAGE, ino)
+        since_s = self.identity.since
+        return list(takewhile(lambda row: not since_s or row["date"].timestamp() >= since_s, rows))
 
     async def _wanted(
         self, rows: list[asyncpg.Record], ino: InodeId, below: bool

@@ -146,10 +146,12 @@ def _sites(placement: Placement) -> set[tuple[ServerId, str, str, str]]:
 class Chunks:
     """The handlers."""
 
-    def __init__(self, database: Database, servers: Servers, desk: TicketDesk) -> None:
+    def __init__(
+        self, database: Database, servers: Servers, desk: TicketDesk, free_space: Callable[[], bool]
+    ) -> None:
         self._database, self._servers, self._desk = database, servers, desk
         self._ranges, self._ids = RangeTickets(database, desk), Jumps(database, CHUNKS)
-        self.free_space: Callable[[], bool] = lambda: False  # begins with it; returns whether it is under way
+        self._free_space = free_space  # begins with it; returns whether it is under way
 
     async def allocate(self, identity: Identity, message: ChunkAllocate) -> ChunkGrants:
         """Create chunks for this incarnation."""
@@ -202,7 +204,7 @@ class Chunks:
                 lambda servers: place_chunk(servers, admitted.replicas, avoid, random.random, most),
             )
         except NoRoom as error:
-            is_freeing = self.free_space() or self._servers.will_report_more()
+            is_freeing = self._free_space() or self._servers.will_report_more()
             is_freeing |= await explain_full_disks(connection, self._servers, error)
             if is_freeing or await connection.fetchval(_FREEABLE, admitted.space, admitted.session):
                 error.retry_after_s = FREED_AFTER_S

@@ -33,8 +33,8 @@ class Links:
     def __init__(
         self,
         hello: Callable[[], Hello],
-        ssl: tls.SSLContext | None = None,
-        is_admitted: Callable[[ServerId], bool] = lambda server: True,
+        ssl: tls.SSLContext | None,
+        is_admitted: Callable[[ServerId], bool],
     ) -> None:
         self._is_admitted = is_admitted
         self._hello, self._ssl = hello, ssl

@@ -2,7 +2,7 @@
 
 A server is identified by its uuid. It keeps its id when it registers again, after a restart or with another address.
 The receipt key of its first registration is stored and never given out. It proves that later registrations and
-heartbeats come from the same server. The join token cannot prove this, because all servers know it, and an attacker on
+heartbeats come from the same server. Its token cannot prove this, because servers can share one, and an attacker on
 one of them must not take the place of another.
 
 A server is *silent* after three missed heartbeats, and *lost* after a longer time, when its replicas are made anew.
@@ -182,7 +182,9 @@ class ServerRow:
 class Servers:
     """The list of chunkservers in the database. ``copies``: the number of servers that new contents need."""
 
-    def __init__(self, database: Database, lost_after_s: float, copies: int = 1) -> None:
+    def __init__(
+        self, database: Database, lost_after_s: float, copies_changed: Callable[[], None], copies: int = 1
+    ) -> None:
         self._database, self._lost_after_s, self.copies = database, lost_after_s, copies
         self._freed_at_s = -HEARD_AFTER_S
         self._full_since_s: float | None = None
@@ -190,7 +192,7 @@ class Servers:
         self._clocks: dict[ServerId, float] = {}  # of those that have reported to this process
         self._beating: set[ServerId] = set()  # have sent this process a heartbeat since they registered
         self._recent: tuple[float, Sequence[ServerState]] = (0.0, ())
-        self.copies_changed: Callable[[], None] = lambda: None  # called when a space keeps another number
+        self.copies_changed = copies_changed  # called when a space keeps another number
 
     def admit(self, server: ServerId, clock_ahead_s: float = 0.0) -> None:
         """A server has reported, and this database is its own."""

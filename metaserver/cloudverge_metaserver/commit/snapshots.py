@@ -34,10 +34,12 @@ _FOLDER: Final = """
     select exists (select from meta.inodes where space = $1 and ino = $2 and mode & 61440 = 16384 and nlink > 0)
 """
 _ADD: Final = """
-    insert into meta.snapshots (space, folder, name, number, made_by) values ($1, $2, $3, $4, $5) on conflict do nothing
-    returning true
+    insert into meta.snapshots (space, folder, name, number, made_by, by_owner) values ($1, $2, $3, $4, $5, $6)
+    on conflict do nothing returning true
 """
-_REMOVE: Final = "delete from meta.snapshots where space = $1 and folder = $2 and name = $3 returning true"
+_REMOVE: Final = (
+    "delete from meta.snapshots where space = $1 and folder = $2 and name = $3 returning by_owner"
+)
 _SET_POLICY: Final = "update meta.spaces set retention = $2 where space = $1"
 _POLICY: Final = "select retention from meta.spaces where space = $1"
 _ALL: Final = """
@@ -88,16 +90,23 @@ class Snapshots:
             raise NoRoom(Code.QUOTA, warning)
         async with self._database.on_space(message.space) as connection:
             if message.remove:
-                if not await connection.fetchval(_REMOVE, message.space, message.folder, message.name):
-                    raise Refused(
-                        Code.NOT_FOUND, f"there is no snapshot {shown(message.name)} of this folder"
-                    )
+                await self._remove(connection, identity, message)
             elif message.name:
                 await self._add(connection, identity, message)
             rows = await connection.fetch(_ALL, message.space)
             folders = await places_of(connection, message.space, list({row["folder"] for row in rows}))
             folders += tuple((await deleted_with_snapshots(connection, message.space)).items())
         return SnapshotsReply(tuple(Named(*row) for row in rows), folders, warning)
+
+    async def _remove(self, connection: Connection, identity: Identity, message: Snapshot) -> None:
+        by_owner = await connection.fetchval(_REMOVE, message.space, message.folder, message.name)
+        if by_owner is None:
+            raise Refused(Code.NOT_FOUND, f"there is no snapshot {shown(message.name)} of this folder")
+        if by_owner and identity.role != "owner":  # the transaction undoes the deletion
+            raise Denied(
+                Code.FORBIDDEN,
+                f"an owner has made the snapshot {shown(message.name)}: ask an owner to delete it",
+            )
 
     async def _add(self, connection: Connection, identity: Identity, message: Snapshot) -> None:
         check_name(message.name)
@@ -107,5 +116,6 @@ class Snapshots:
         if len(await connection.fetch(_ALL, space)) >= SNAPSHOTS_MAX:
             raise NoRoom(Code.QUOTA, f"a space can have {SNAPSHOTS_MAX} snapshots: remove some")
         number = await moment_now(connection, space)
-        if not await connection.fetchval(_ADD, space, message.folder, message.name, number, identity.name):
+        author = identity.name, identity.role == "owner"
+        if not await connection.fetchval(_ADD, space, message.folder, message.name, number, *author):
             raise Refused(Code.EXISTS, f"there is a snapshot {shown(message.name)} of this folder already")

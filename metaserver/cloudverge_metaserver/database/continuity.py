@@ -19,7 +19,6 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, Denied, Unavailable
 from cloudverge_protocol.ids import SpaceId
-from cloudverge_wire.clusterid import ACCEPT_TIMELINE
 from cloudverge_wire.marks import Mark, MarkFile, Seen
 
 _log = structlog.get_logger("cloudverge.metaserver")
@@ -52,10 +51,6 @@ _OF_OTHERS: Final = "select coalesce(sum(number), 0)::bigint from meta.marks whe
 _PASSED: Final = "select receipt_key from meta.servers where removed_at is null and last_seen > $1"
 
 
-async def _accept_alone(connection: Connection) -> None:
-    await connection.execute(ACCEPT_TIMELINE)
-
-
 class Continuity:
     """Call ``begin`` first. ``stop`` ends this metaserver.
 
@@ -68,7 +63,7 @@ class Continuity:
         history: str,
         file: MarkFile | None,
         stop: Callable[[], None],
-        accept: Callable[[Connection], Awaitable[None]] = _accept_alone,
+        accept: Callable[[Connection], Awaitable[None]],
     ) -> None:
         self._database, self._file, self._stop, self._accept = database, file, stop, accept
         self._of_others = 0  # grows with each mark of another metaserver

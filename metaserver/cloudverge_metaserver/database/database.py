@@ -136,6 +136,10 @@ class Database:
             raise self._absent(error) from error
         self.steady_since_s = time.monotonic()
 
+    def note_break(self) -> None:
+        """Heartbeats and renewals may have been lost until now."""
+        self.steady_since_s = time.monotonic()
+
     async def _check(self, connection: Connection) -> None:
         if self.check_connection is not None:
             await self.check_connection(connection)

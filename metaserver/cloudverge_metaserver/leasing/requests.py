@@ -62,13 +62,19 @@ _STATE: Final = "select seq, used_bytes, used_inodes from meta.spaces where spac
 class Leasing:
     """The handlers."""
 
-    def __init__(self, database: Database, lease_s: float, check: Callable[[Identity], None]) -> None:
+    def __init__(
+        self,
+        database: Database,
+        lease_s: float,
+        check: Callable[[Identity], None],
+        is_home: Callable[[SpaceId], bool],
+    ) -> None:
         self._database, self._lease_s, self._check = database, lease_s, check
         self._spaces: dict[SpaceId, SpaceLeases] = {}  # the one used last is the last
         self._committing = Counter[tuple[int, ...]]()  # batches by caller and session
         self._beginning = Turns(1)  # of each space
         self._is_closed = False
-        self.is_home: Callable[[SpaceId], bool] = lambda space: True
+        self._is_home = is_home
         self.meter = LeaseMeter()
         self._fencing = Fencing(database, self.meter)
 
@@ -288,7 +294,7 @@ class Leasing:
         self._check(identity)
         if self._is_closed:
             raise Unavailable(Code.UNAVAILABLE, "the server is stopping: try again")
-        if not self.is_home(identity.space):
+        if not self._is_home(identity.space):
             raise Unavailable(Code.NOT_HOME)
         member = leases.members.get(message.session)
         is_known = member is not None and member.incarnation == message.incarnation

@@ -52,12 +52,14 @@ _BAD: Final = """
 class Suspicions:
     """The queue of reports, and the task that checks them."""
 
-    def __init__(self, database: Database, links: Links, desk: TicketDesk, sealer: Sealer) -> None:
+    def __init__(
+        self, database: Database, links: Links, desk: TicketDesk, sealer: Sealer, found: Callable[[], None]
+    ) -> None:
         self._database, self._links, self._desk, self._sealer = database, links, desk, sealer
         self._waiting: asyncio.Queue[Suspect] = asyncio.Queue(WAITING_MAX)
         self._told_at_s = float("-inf")
         self._looked_at: OrderedDict[tuple[ServerId, ChunkId], float] = OrderedDict()
-        self.found: Callable[[], None] = lambda: None  # called when there is something to repair
+        self._found = found  # called when there is something to repair
 
     async def report(self, identity: Identity, message: Damage) -> Empty:
         """A mount has received damaged bytes."""
@@ -119,4 +121,4 @@ class Suspicions:
             await self._sealer.seal(SpaceId(row["space"]), chunk)  # leaves this replica out
         async with self._database.on_space(SpaceId(row["space"])) as connection:
             await connection.execute(_BAD, chunk, server)
-        self.found()
+        self._found()

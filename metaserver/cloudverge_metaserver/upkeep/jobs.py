@@ -17,6 +17,7 @@ import structlog
 
 from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.wakeups import Wakeup
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ChunkId, SpaceId
 
@@ -50,12 +51,7 @@ class Job:
     run: Callable[[], Awaitable[bool]]
     every_s: float
     exclusive_on: Database | None = None  # only one metaserver at a time does this work for this database
-    kicked: asyncio.Event = field(default_factory=asyncio.Event)
-    is_running: bool = False
-
-    def kick(self) -> None:
-        """There may be work."""
-        self.kicked.set()
+    kicked: Wakeup = field(default_factory=Wakeup)
 
     async def loop(self) -> None:
         """Run passes until cancelled."""
@@ -80,14 +76,14 @@ class Job:
             async with self._alone() as is_mine:
                 if not is_mine:
                     return min(AGAIN_AFTER_S, self.every_s)
-                self.is_running = True
+                self.kicked.is_running = True
                 return PAUSE_S if await self.run() else self.every_s
         except CloudVergeError as error:
             _log.info("put off", job=self.name, reason=error.message)
         except Exception:
             _log.exception("failed", job=self.name)
         finally:
-            self.is_running = False
+            self.kicked.is_running = False
         return self.every_s
 
 

@@ -68,9 +68,7 @@ _LOG: Final = """
 class Purging:
     """The handler. ``logged`` tells mounts the new seq of a space."""
 
-    def __init__(
-        self, database: Database, logged: Callable[[SpaceId, Seq], None] = lambda space, seq: None
-    ) -> None:
+    def __init__(self, database: Database, logged: Callable[[SpaceId, Seq], None]) -> None:
         self._database, self._logged = database, logged
 
     async def purge(self, identity: Identity, message: Purge) -> Empty:

@@ -59,9 +59,13 @@ class Removal:
     def __init__(self, database: Database, servers: Servers) -> None:
         self._database, self._servers = database, servers
 
-    async def keep(self, server: ServerId) -> None:
+    async def keep(self, server: ServerId, *, only_own: bool = False) -> None:
         """Cancel the removal of a server. One of the cluster's own is taken back even after its removal."""
         async with self._database.connection() as connection:
+            if only_own and await connection.fetchval(
+                "select node from meta.servers where server = $1", server
+            ):
+                raise Refused(Code.NOT_FOUND, f"the cluster's machine has no storage server {server}")
             await connection.execute(_TAKE_BACK, server)
         await self._find(server)
         async with self._database.connection() as connection:

@@ -11,6 +11,7 @@ from cloudverge_metaserver.access.revocations import Revocations
 from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
 from tests.fixtures.metamachine import JOIN_TOKEN, until
 from tests.fixtures.standinauth import Link, StandInAuth, stand_in_auth
+from tests.fixtures.wiring import ignore
 
 pytestmark = pytest.mark.anyio
 
@@ -31,7 +32,7 @@ async def authority(auth) -> AsyncIterator[Authority]:
 @pytest.fixture
 async def known(authority) -> AsyncIterator[Revocations]:
     """One that polls."""
-    made = Revocations(authority)
+    made = Revocations(authority, ignore)
     task = asyncio.create_task(made.run())
     yield made
     task.cancel()
@@ -108,7 +109,7 @@ async def test_while_auth_is_away_known_revocations_stay(auth, known):
 
 async def test_old_revocations_are_forgotten_when_older_tickets_have_expired(auth, authority, monkeypatch):
     monkeypatch.setattr(module, "KEEP_S", 0.2)
-    known = Revocations(authority)
+    known = Revocations(authority, ignore)
     auth.spaces, auth.ended = {7: 3}, [11]
     await known.poll()
     auth.spaces, auth.ended = {}, []

@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from cloudverge_metaserver.api.frameport import AT_ONCE, FrameRoutes
+from cloudverge_metaserver.api.frameport import AT_ONCE
 from cloudverge_protocol.messages import ChunkSeal, Empty, FrameType, Ids, SessionRef
+from tests.fixtures.wiring import lone_routes
 
 pytestmark = pytest.mark.anyio
 
@@ -18,7 +19,7 @@ class Caller:
 
 
 async def test_one_user_does_not_take_the_turns_of_others_and_seals_wait_by_themselves(world, make_identity):
-    routes = FrameRoutes(world.database, world.sessions, world.chunks, world.reading, world.leasing)
+    routes = lone_routes(world.database, world.sessions, world.chunks, world.reading, world.leasing)
     running, release = [], asyncio.Event()
 
     async def slow(identity, message):

@@ -10,7 +10,7 @@ import time
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import httpx
 import msgspec
@@ -24,7 +24,9 @@ from cloudverge_metaserver.api.routes import make_app
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.receipts import HEARTBEAT_HEADER, heartbeat_proof
 from cloudverge_wire.clusterid import ClusterIds
+from cloudverge_wire.databasedisk import DatabaseDisk
 from cloudverge_wire.jointoken import new_node_token
+from cloudverge_wire.metrics import RequestMeter
 
 pytestmark = pytest.mark.anyio
 
@@ -81,6 +83,15 @@ async def http(world) -> AsyncIterator[httpx.AsyncClient]:
         suspect=lambda *_: None,
         consistency=Mock(),
         certify=_certify,
+        epochs=dict,
+        lease_metrics=bytes,
+        registered=Mock(),
+        repaired_bytes_per_s=float,
+        meter=RequestMeter(),
+        continuity=AsyncMock(confirmed_mark=None),
+        bar=AsyncMock(),
+        metaservers=tuple,
+        disk=DatabaseDisk(),
     )
     nobody: Any = SimpleNamespace(
         gateway=None, revocations=None, paths=None, log=None, health=None, finding=None

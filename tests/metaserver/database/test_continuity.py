@@ -15,12 +15,13 @@ from cloudverge_protocol.errors import Denied, Unavailable
 from cloudverge_protocol.messages import Empty, FrameType, Place
 from cloudverge_wire.marks import Mark, MarkFile, Seen
 from tests.fixtures.postgres import SETTINGS, PostgresServer, find_binaries
+from tests.fixtures.wiring import accept_alone
 
 pytestmark = pytest.mark.anyio
 
 
 async def begun(database, history="one", file=None, stop=None):
-    continuity = Continuity(database, history, file, stop or Mock())
+    continuity = Continuity(database, history, file, stop or Mock(), accept_alone)
     await continuity.begin()
     return continuity
 

@@ -15,6 +15,7 @@ from cloudverge_metaserver.database.roster import Member, Roster
 from cloudverge_metaserver.leasing.homes import Homes, wanted_home
 from cloudverge_protocol.errors import Denied, Unavailable
 from cloudverge_wire.marks import Seen
+from tests.fixtures.wiring import accept_alone
 
 pytestmark = pytest.mark.anyio
 
@@ -148,7 +149,7 @@ async def test_if_a_metaserver_dies_with_the_primary_the_others_stop_instead_of_
 
 
 async def test_the_mark_of_the_leader_covers_the_commits_of_the_others(world):
-    leader, other = (Continuity(world.database, "one", None, Mock()) for _ in range(2))
+    leader, other = (Continuity(world.database, "one", None, Mock(), accept_alone) for _ in range(2))
     await leader.begin()
     await other.begin()
     await leader.cover_others()

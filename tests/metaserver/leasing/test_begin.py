@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from cloudverge_metaserver.leasing.requests import Leasing
 from cloudverge_metaserver.leasing.spaceleases import QUIET_S
 from cloudverge_metaserver.upkeep.orphans import Reaper
 from cloudverge_protocol.messages import WHOLE_SPACE, Events, Recall
 from cloudverge_protocol.operations import Unlink
+from tests.fixtures.wiring import lone_leasing
 from tests.metaserver.conftest import NOW_NS
 
 pytestmark = pytest.mark.anyio
@@ -67,7 +67,7 @@ async def test_a_deleted_file_ends_although_a_lost_device_had_it_open(world, dev
 async def test_a_lease_comes_with_what_its_holder_has_committed_through_the_metaserver_before(world, device):
     ann, bob = await device(), await device()
     await ann.acquire(change=(WHOLE_SPACE,))
-    before, world.leasing = world.leasing, Leasing(world.database, 10.0, lambda identity: None)
+    before, world.leasing = world.leasing, lone_leasing(world.database, 10.0)
     await bob.events(0.0)
     assert not (await bob.acquire(change=(WHOLE_SPACE,), wait_s=0.0)).change
     after, world.leasing = world.leasing, before

@@ -8,9 +8,9 @@ import pytest
 
 from cloudverge_metaserver.leasing import patience
 from cloudverge_metaserver.leasing.patience import PATIENCE_S, REST, TURN_S, Patience
-from cloudverge_metaserver.leasing.requests import Leasing
 from cloudverge_protocol.errors import Code
 from cloudverge_protocol.messages import WHOLE_SPACE, Release
+from tests.fixtures.wiring import lone_leasing
 from tests.metaserver.leasing.conftest import DOCS, NOW_S, Device, refused
 
 pytestmark = pytest.mark.anyio
@@ -62,7 +62,7 @@ async def test_a_guest_who_keeps_everything_does_not_keep_a_member_from_changing
 
 
 async def test_a_guest_who_does_not_declare_his_leases_after_a_restart_is_fenced(world, ann, guest):
-    world.leasing = Leasing(world.database, 10.0, lambda identity: None)
+    world.leasing = lone_leasing(world.database, 10.0)
     await ann.events(NOW_S)
     assert (await ann.acquire(change=DOCS)).change
 

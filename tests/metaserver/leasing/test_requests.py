@@ -6,10 +6,10 @@ import pytest
 
 from cloudverge_metaserver.leasing import fencing, folderleases, requests, spaceleases
 from cloudverge_metaserver.leasing.folderleases import Wanted
-from cloudverge_metaserver.leasing.requests import Leasing
 from cloudverge_protocol.errors import Code, Denied, Unavailable
 from cloudverge_protocol.messages import LEASE_WAIT_S, WHOLE_SPACE, Batch, Recall, Release
 from cloudverge_protocol.operations import Reap, Unlink
+from tests.fixtures.wiring import lone_leasing
 from tests.metaserver.conftest import NOW_NS
 from tests.metaserver.leasing.conftest import DOCS, MUSIC, NOW_S, let_expire, refused
 
@@ -199,7 +199,7 @@ async def test_nobody_is_fenced_right_after_a_time_without_the_database(world, d
 async def test_after_a_restart_the_holder_declares_its_lease_before_anyone_gets_one(world, device):
     ann, bob = await device(), await device()
     version = (await ann.acquire(change=ALL)).change[0][1]
-    world.leasing = Leasing(world.database, 10.0, lambda identity: None)
+    world.leasing = lone_leasing(world.database, 10.0)
     assert (await bob.acquire(change=ALL)).term != bob.term, "its request belongs to the old term"
     await bob.events(NOW_S)
     assert not (await bob.acquire(change=ALL, wait_s=0.2)).change

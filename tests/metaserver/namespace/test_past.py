@@ -23,6 +23,7 @@ from cloudverge_protocol.messages import (
 )
 from cloudverge_protocol.moments import DELETED, at_moment
 from cloudverge_protocol.operations import Unlink
+from tests.fixtures.wiring import ignore
 from tests.metaserver.conftest import NOW_NS, keep_history
 
 pytestmark = pytest.mark.anyio
@@ -63,7 +64,7 @@ def requests(world, ino: int):
         (DeviceChanges(world.database).find, ChangedBy(1, "", 1e10), Tree(1, never)),
         (Snapshots(world.database, "none").change, Snapshot(1, 1, b"mine"), Tree(1, never)),
         (Snapshots(world.database, "none").retention, Retention(1), Tree(1, never)),
-        (Purging(world.database).purge, Purge(1, 1, (ino,)), Tree(1, never)),
+        (Purging(world.database, ignore).purge, Purge(1, 1, (ino,)), Tree(1, never)),
     ]
 
 
@@ -99,7 +100,9 @@ async def test_owners_and_editors_see_it(world, make_identity, mount, deleted):
                 len((await PastFiles(world.database, "none").trash(caller, Trash(1, folder))).deleted)
                 == count
             )
-    assert await answer(Purging(world.database).purge, caller, Purge(1, 1, (deleted,))) == Code.FORBIDDEN
+    assert (
+        await answer(Purging(world.database, ignore).purge, caller, Purge(1, 1, (deleted,))) == Code.FORBIDDEN
+    )
 
 
 async def test_the_tickets_of_a_reader_do_not_open_whole_chunks(world, make_identity, mount):

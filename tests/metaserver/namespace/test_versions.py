@@ -10,6 +10,7 @@ from cloudverge_protocol.messages import Load, Purge, Trash, Tree, Versions
 from cloudverge_protocol.moments import DELETED, at_moment
 from cloudverge_protocol.operations import Link, Reap, Rename, Rmdir, Setattr, Setxattr, Truncate, Unlink
 from cloudverge_protocol.retention import POLICY
+from tests.fixtures.wiring import ignore
 from tests.metaserver.commit.test_preserving import commit, sizes
 from tests.metaserver.conftest import NOW_NS, keep_history
 from tests.metaserver.upkeep.test_keptstates import trash
@@ -95,6 +96,6 @@ async def test_the_trash_knows_the_names_of_files_that_exist_elsewhere(world, mo
 
 async def test_removing_a_folder_from_the_trash_leaves_other_names_of_its_files(world, mount, ino, folder):
     await commit(mount, Unlink(1, b"a", ino, False, NOW_NS))
-    await Purging(world.database).purge(mount.who, Purge(1, mount.opened.session, (folder,), False))
+    await Purging(world.database, ignore).purge(mount.who, Purge(1, mount.opened.session, (folder,), False))
     assert await trash(world, mount) == [b"a"]
     assert await pieces(world, mount, at_moment(ino, DELETED)) == [(0, 10)]

@@ -125,10 +125,9 @@ async def test_auth_is_told_when_it_is_done_and_asked_again_if_it_could_not_be(w
     await fill(world, mount)
     async with stand_in_auth(JOIN_TOKEN) as auth:
         authority = Authority(auth.url, JOIN_TOKEN)
-        revocations = Revocations(authority)
-        purger = Purger(world.database, authority, lambda: revocations.deleted)
         kicked = []
-        revocations.on_deleted = lambda: kicked.append(1)
+        revocations = Revocations(authority, lambda: kicked.append(1))
+        purger = Purger(world.database, authority, lambda: revocations.deleted)
         auth.deleted = [1]
         await revocations.poll()
         assert kicked == [1]

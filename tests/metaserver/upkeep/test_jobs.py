@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from cloudverge_metaserver.app import _Jobs
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.jobs import Abandoned, Job
+from cloudverge_metaserver.wakeups import Wakeups
 from tests.fixtures.metamachine import until
 
 pytestmark = pytest.mark.anyio
@@ -17,8 +17,9 @@ async def idle() -> bool:
 
 
 def test_an_event_starts_only_the_jobs_that_it_concerns():
-    jobs = [Job(name, idle, 1.0) for name in ("seal", "reap", "prune")]
-    _Jobs(tuple(jobs)).kick("seal", "reap")
+    wake = Wakeups()
+    jobs = [Job("job", idle, 1.0, kicked=each) for each in (wake.seal, wake.reap, wake.thin)]
+    wake.sessions_changed()
     assert [job.kicked.is_set() for job in jobs] == [True, True, False]
 
 

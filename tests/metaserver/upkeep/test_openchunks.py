@@ -108,8 +108,8 @@ async def test_a_chunk_that_is_written_slowly_is_sealed_after_a_day_so_that_it_i
 
 async def test_a_reported_replica_that_lacks_bytes_of_an_open_chunk_is_replaced(world, servers):
     servers.holders.remove(servers.first)
-    suspicions, found = Suspicions(world.database, servers, servers.desk, servers.sealer), []
-    suspicions.found = lambda: found.append(True)
+    found = []
+    suspicions = Suspicions(world.database, servers, servers.desk, servers.sealer, lambda: found.append(True))
     task = asyncio.create_task(suspicions.run())
     suspicions.suspect(servers.first, await world.value("select chunk from meta.chunks"))
     try:

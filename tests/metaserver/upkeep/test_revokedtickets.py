@@ -12,13 +12,13 @@ from cloudverge_auth.tokens import verify_chunk
 from cloudverge_metaserver.access.authserver import Ended
 from cloudverge_metaserver.access.revocations import Revocations
 from cloudverge_metaserver.access.tickets import TicketDesk
-from cloudverge_metaserver.api.frameport import FrameRoutes
 from cloudverge_metaserver.upkeep.revokedtickets import Barring
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import PROTOCOL_VERSION
 from cloudverge_protocol.messages import Empty, Feed, FrameType, Hello, HelloReply, SessionOpen, Tree
 from cloudverge_wire.frameclient import FrameClient
 from cloudverge_wire.frameserver import serve_frames
+from tests.fixtures.wiring import ignore, lone_routes
 
 pytestmark = pytest.mark.anyio
 CLUSTER = "c" * 32
@@ -71,7 +71,7 @@ class Bar:
 @pytest.fixture
 def bar(world) -> Bar:
     auth, told, desk = Auth(), Told(), TicketDesk(SigningKey.generate(), CLUSTER)
-    revocations = Revocations(auth)
+    revocations = Revocations(auth, ignore)
     return Bar(auth, told, revocations, Barring(revocations, world.database, world.servers, told, desk), desk)
 
 
@@ -84,7 +84,7 @@ async def connect(world, bar) -> AsyncIterator:
         bar.barring.check(known[hello.token])
         return known[hello.token]
 
-    routes = FrameRoutes(
+    routes = lone_routes(
         world.database, world.sessions, world.chunks, world.reading, world.leasing, bar.barring.check
     )
     reply = HelloReply(PROTOCOL_VERSION, CLUSTER, "", "metaserver", 0)

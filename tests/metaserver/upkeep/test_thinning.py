@@ -9,6 +9,7 @@ from cloudverge_metaserver.upkeep.thinning import TABLES, Thinning
 from cloudverge_protocol.ids import CHUNK_BYTES, ServerId
 from cloudverge_protocol.messages import Purge, Retention, Snapshot
 from cloudverge_protocol.operations import Unlink
+from tests.fixtures.wiring import ignore
 from tests.metaserver.conftest import GIB, NOW_NS, keep_history
 
 pytestmark = pytest.mark.anyio
@@ -83,7 +84,7 @@ async def test_a_snapshot_stays_when_all_others_go(world, full):
 
 async def test_what_is_purged_is_gone_at_once(world, full):
     (ino,) = (await world.sql("select ino from meta.past_dentries where name = '3'"))[0]
-    await Purging(world.database).purge(full.who, Purge(1, full.opened.session, (ino,)))
+    await Purging(world.database, ignore).purge(full.who, Purge(1, full.opened.session, (ino,)))
     assert await world.value(PAST_BYTES) == 7 * FILE_BYTES
     assert await world.value("select count(*) from meta.past_dentries where ino = $1", ino) == 0
     assert await world.value("select count(*) from meta.past_inodes where ino = $1", ino) == 0

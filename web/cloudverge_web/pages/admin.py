@@ -10,7 +10,7 @@ from cloudverge_client.account.serverapi import People
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.protection import backup_state, disk_warning
 from cloudverge_client.words.units import parse_size, quota_in_words, seconds_of
-from cloudverge_protocol.errors import NEEDS_PROOF, CloudVergeError, Code, Denied
+from cloudverge_protocol.errors import NEEDS_PROOF, CloudVergeError
 from cloudverge_web.pages.forms import Form, form_of, outdated
 from cloudverge_web.pages.rendering import Pages, note_for
 from cloudverge_web.views import time_of
@@ -43,12 +43,12 @@ def make_admin_routes(pages: Pages) -> APIRouter:
     @router.get("/admin")
     async def look(request: Request) -> Response:
         """Everything on one page."""
-        return await page(_administrator(request))
+        return await page(visit_of(request))
 
     @router.post("/admin")
     async def change(request: Request) -> Response:
         """Do what one of the forms asks for."""
-        visit, form = _administrator(request), await form_of(request)
+        visit, form = visit_of(request), await form_of(request)
         try:
             if form.text("do") == "ask-delete":
                 plan = await visit.device.people.deletion_of(form.text("user"))
@@ -65,13 +65,6 @@ def make_admin_routes(pages: Pages) -> APIRouter:
         )
 
     return router
-
-
-def _administrator(request: Request) -> Visit:
-    visit = visit_of(request)
-    if not visit.who.admin:
-        raise Denied(Code.FORBIDDEN, "this page is for administrators")
-    return visit
 
 
 async def _change(people: People, form: Form) -> NewInvite | None:

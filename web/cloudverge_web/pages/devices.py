@@ -6,11 +6,12 @@ from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.account.answers import Moment
+from cloudverge_client.words.additions import addition_in_words, advice_about
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.devices import Devices
 from cloudverge_web.pages.forms import form_of
 from cloudverge_web.pages.rendering import Pages, qr_code
-from cloudverge_web.visits import own_address, visit_of
+from cloudverge_web.visits import Visit, own_address, visit_of
 
 
 def make_device_routes(pages: Pages, devices: Devices) -> APIRouter:
@@ -29,6 +30,7 @@ def make_device_routes(pages: Pages, devices: Devices) -> APIRouter:
             visit,
             "devices.html",
             devices=shown,
+            former=await visit.device.people.devices(revoked=True),
             address=address,
             note=request.query_params.get("note", ""),
             password=password,
@@ -38,7 +40,9 @@ def make_device_routes(pages: Pages, devices: Devices) -> APIRouter:
 
     @router.get("/devices")
     async def listed(request: Request) -> Response:
-        """All devices."""
+        """All devices, or what one of them has added."""
+        if "of" in request.query_params:
+            return await _additions_page(pages, request)
         return await page(request)
 
     @router.post("/devices")
@@ -46,8 +50,7 @@ def make_device_routes(pages: Pages, devices: Devices) -> APIRouter:
         """Revoke a device, or create the password of an app."""
         form, people = await form_of(request), visit_of(request).device.people
         if number := form.text("device"):
-            await people.revoke_device(int(number) if number.isdecimal() else 0)
-            return RedirectResponse("/devices?note=revoked", 303)
+            return await _revoke(visit_of(request), _number(number), everything=bool(form.text("all")))
         name = form.text("name").strip()
         if any(each.name == name for each in await people.devices()):
             raise Refused(Code.EXISTS, f"you have a device called {name} already: choose another name")
@@ -55,6 +58,36 @@ def make_device_routes(pages: Pages, devices: Devices) -> APIRouter:
         return await page(request, password=secret, new_device=name)
 
     return router
+
+
+def _number(text: str) -> int:
+    return int(text) if text.isdecimal() and len(text) < 19 else 0
+
+
+async def _revoke(visit: Visit, device: int, *, everything: bool) -> Response:
+    people = visit.device.people
+    if everything:
+        left = await people.revoke_with_additions(device)
+        query = f"of={device}&note=not-all-ended" if left.endable else "note=all-ended"
+    else:
+        found = await people.additions_of(device)
+        await people.revoke_device(device)
+        query = f"of={device}&note=revoked" if found.additions else "note=revoked"
+    return RedirectResponse(f"/devices?{query}", 303)
+
+
+async def _additions_page(pages: Pages, request: Request) -> Response:
+    visit, device = visit_of(request), _number(request.query_params["of"])
+    found = await visit.device.people.additions_of(device)
+    return await pages.page(
+        visit,
+        "additions.html",
+        number=device,
+        found=found,
+        lines=[(addition_in_words(each), _iso(each.at)) for each in found.additions],
+        advice=advice_about(found),
+        note=request.query_params.get("note", ""),
+    )
 
 
 def _code(request: Request, user: str, password: str) -> str:

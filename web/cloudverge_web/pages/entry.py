@@ -185,7 +185,7 @@ def _add_codes(router: APIRouter, entering: Entering) -> None:
             raise expired()
         (device, who), current = await devices.find(secret), await entering.current(request)
         if current and current[1].key == who.key:
-            await devices.end(device, leave=False)  # another browser may be the same device
+            await devices.end(device)
             return RedirectResponse("/", 303)
         if not _is_browser(request):
             return await entering.enter(request, secret, RedirectResponse("/", 303))

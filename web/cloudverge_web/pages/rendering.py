@@ -38,6 +38,8 @@ NOTES: Final = {
     "moved": "Moved.",
     "copied": "Copied.",
     "revoked": "The device was signed out.",
+    "all-ended": "The device was signed out, and all that it had added or shared has ended.",
+    "not-all-ended": "These could not be ended. Ask an owner of their space, or restore it if it is deleted.",
     "renamed": "Renamed.",
     "purged": "Deleted for good.",
     "password": "Your password is changed. Your other devices and apps are signed out.",

@@ -1,0 +1,192 @@
+"""What a device has added or shared, also through the devices that it has added, and the end of it all.
+
+The log of rights names the device of each change, and no line is ever removed. So it is the record, also for changes
+that earlier releases have made. The queries here read the first words of its details.
+
+The caller's own device is never counted as added: it is the one that the user still holds.
+"""
+
+from collections import defaultdict
+from contextlib import suppress
+from datetime import datetime
+from typing import TYPE_CHECKING, Final, get_args
+
+import asyncpg
+import msgspec
+
+from cloudverge_auth import audit, devices, epochs, groups, invites, members, signins
+from cloudverge_auth.signins import Caller
+from cloudverge_auth.tokens import Role
+from cloudverge_protocol.errors import Code, Denied, Refused
+from cloudverge_protocol.ids import DeviceId, SpaceId
+from cloudverge_wire.database import connection, transaction
+
+if TYPE_CHECKING:
+    from asyncpg.pool import PoolConnectionProxy
+
+MAX_LISTED: Final = 1000  # of each query
+
+
+class Addition(msgspec.Struct, frozen=True):
+    """``kind``: device, grant, token, link, member, group or invitation; account for a change that stays.
+
+    ``name``: of the device, user, machine or group. ``before``: the role of a member whom the device has promoted.
+    """
+
+    kind: str
+    at: datetime
+    id: int = 0
+    name: str = ""
+    space: SpaceId = SpaceId(0)
+    space_name: str = ""
+    path: str = ""
+    role: str = ""
+    before: str = ""
+
+
+class Additions(msgspec.Struct, frozen=True):
+    """Those that still exist, the newest of each kind first."""
+
+    device: str
+    additions: list[Addition]
+    is_complete: bool
+
+
+async def find(pool: asyncpg.Pool, caller: Caller, device: DeviceId) -> Additions:
+    """For one of the caller's devices, which may be revoked. Raises Refused(NOT_FOUND)."""
+    async with connection(pool) as connected:
+        lineage = await _lineage(connected, caller, device)
+        name = await connected.fetchval("select name from devices where id = $1", device)
+        parts = [await connected.fetch(f"{query} limit {MAX_LISTED + 1}", lineage) for query in _ALL]
+    found = [Addition(**dict(row)) for rows in parts for row in rows[:MAX_LISTED]]
+    return Additions(name, found, all(len(rows) <= MAX_LISTED for rows in parts))
+
+
+async def end_all(pool: asyncpg.Pool, caller: Caller, device: DeviceId) -> Additions:
+    """Revoke a device, and end its additions as far as the caller may. Returns what is left. It can be repeated."""
+    async with transaction(pool) as connected:
+        await signins.lock_caller(connected, caller)  # no device can be added meanwhile
+        lineage = await _lineage(connected, caller, device)
+        await connected.execute(_LOCK_SPACES, caller.user)  # waits for the last changes of the thief
+        await _end_grants(connected, caller, lineage)
+        await devices.revoke_all(connected, caller, set(lineage) - {caller.device})
+    for each in (await find(pool, caller, device)).additions:
+        with suppress(Denied, Refused):  # such as in a space that the caller does not own any more
+            await _end(pool, caller, each)
+    if device == caller.device:
+        async with transaction(pool) as connected:
+            await signins.lock_user(connected, caller.user)
+            await devices.revoke_all(connected, caller, (device,))
+    return await find(pool, caller, device)
+
+
+async def _lineage(connected: "PoolConnectionProxy", caller: Caller, device: DeviceId) -> list[int]:
+    rows = await connected.fetch(_LINEAGE, device, caller.user, caller.device)
+    if not rows:
+        raise Refused(Code.NOT_FOUND, "you have no device with this number")
+    return [row["id"] for row in rows]
+
+
+async def _end_grants(connected: "PoolConnectionProxy", caller: Caller, lineage: list[int]) -> None:
+    ended = defaultdict[SpaceId, list[str]](list)
+    for row in await connected.fetch(_END_GRANTS, lineage):
+        ended[row["space_id"]].append(str(row["id"]))
+    for space, numbers in sorted(ended.items()):
+        await epochs.raise_space(connected, space)
+        detail = f"{', '.join(numbers)}: all of a revoked device"
+        await audit.record(connected, caller, space, "grant.end", detail, may_skip=True)
+
+
+async def _end(pool: asyncpg.Pool, caller: Caller, each: Addition) -> None:
+    if each.kind == "member" and each.before in get_args(Role):
+        await members.change(pool, caller, each.space, each.name, msgspec.convert(each.before, Role))
+    elif each.kind == "member":
+        await members.remove(pool, caller, each.space, each.name)
+    elif each.kind == "group":
+        await groups.remove(pool, caller, each.space, each.name)
+    elif each.kind == "invitation":
+        await invites.revoke(pool, caller, each.id)
+
+
+_LINEAGE = """
+with recursive found as (
+    select id from devices where id = $1 and user_id = $2
+    union select d.id from devices d join found on d.added_by = found.id where d.id <> $3
+) select id from found
+"""
+_LOCK_SPACES = """
+select from spaces where id in (
+    select space_id from members where user_id = $1
+    union select space_id from grants where ended_at is null and $1 in (given_by, to_user)
+) order by id for no key update
+"""
+_DEVICES = """
+select 'device' as kind, created_at as at, id, name from devices
+where id = any($1) and added_by = any($1) and revoked_at is null order by id desc
+"""
+# A change counts, too: it may have removed a link's password. Those of a deleted space would come back with it.
+_IS_SHARED = """
+(g.ended_at is null or g.end_reason = 'space') and (g.until is null or g.until > clock_timestamp()) and g.id in (
+    select substring(detail from '^([0-9]{1,18}):')::bigint from audit where device_id = any($1)
+        and action in ('grant.give', 'token.make', 'link.make', 'grant.change', 'token.change', 'link.change')
+)
+"""
+_GRANTS = f"""
+select replace(g.kind, 'user', 'grant') as kind, g.created_at as at, g.id, coalesce(u.name, g.label) as name,
+    s.id as space, s.name as space_name, g.path, case when g.rw then 'editor' else 'reader' end as role
+from grants g join spaces s on s.id = g.space_id and s.purged_at is null left join users u on u.id = g.to_user
+where {_IS_SHARED} order by g.id desc
+"""  # noqa: S608  # our own text
+_END_GRANTS = f"""
+update grants g set ended_at = coalesce(ended_at, clock_timestamp()), end_reason = 'revoked' where {_IS_SHARED}
+returning space_id, id
+"""  # noqa: S608  # our own text
+# "bob as editor", "bob as editor, by invitation 7", "bob from reader to owner". Of the present membership, the first
+# line of these devices tells the role before them.
+_MEMBERS = """
+with invited as (
+    select i.id, i.space_id from invites i join audit a on a.device_id = any($1) and a.action = 'invite.make'
+        and split_part(a.detail, ':', 1) = i.id::text
+), lines as (
+    select space_id, seq, at, split_part(detail, ' ', 1) as name,
+        case when action = 'member.role' then split_part(detail, ' ', 3) else '' end as before,
+        device_id = any($1) or split_part(detail, ', by invitation ', 2) in (select id::text from invited) as is_own,
+        max(seq) filter (where action = 'member.add') over (partition by space_id, split_part(detail, ' ', 1)) as joined
+    from audit where action in ('member.add', 'member.role') and space_id in (
+        select space_id from audit where device_id = any($1) and space_id <> 0 union select space_id from invited
+    )
+), first as (
+    select distinct on (space_id, name) * from lines where is_own and seq >= coalesce(joined, 0)
+    order by space_id, name, seq
+)
+select 'member' as kind, f.at, f.name, s.id as space, s.name as space_name, m.role, f.before
+from first f join users u on u.name = f.name join spaces s on s.id = f.space_id and s.purged_at is null
+join members m on m.space_id = s.id and m.user_id = u.id and m.by_group = ''
+where strpos(' reader editor owner', m.role) > strpos(' reader editor owner', f.before) order by f.at desc
+"""
+_GROUPS = """
+select 'group' as kind, g.since as at, g.name, s.id as space, s.name as space_name, g.role
+from member_groups g join spaces s on s.id = g.space_id and s.purged_at is null
+where (s.id, g.name || ' as ' || g.role) in (
+    select space_id, detail from audit where device_id = any($1) and action = 'group.set'
+) order by g.since desc
+"""
+_INVITATIONS = """
+select case when u.id is null then 'invitation' else 'account' end as kind, i.created_at as at, i.id,
+    coalesce('invited ' || u.name, '') as name, case when i.admin then 'administrator' else '' end as role
+from invites i left join users u on u.id = i.used_by and u.disabled_at is null
+where (u.id is not null or i.id in (select id from open_invites)) and i.id::text in (
+    select split_part(detail, ':', 1) from audit where device_id = any($1) and action = 'invite.make'
+) order by u.id is not null, i.id desc
+"""
+# No rule can tell whether these were the user's own work, and undoing them could lock people out.
+_ACCOUNTS = """
+select 'account' as kind, at, said || ' ' || detail as name from audit join (values
+    ('user.create', 'created the user'), ('user.restore', 'restored the user'), ('user.change', 'changed'),
+    ('password.reset', 'set the password of'), ('factor.reset', 'removed the second factors of'),
+    ('factor.add', 'added'), ('factor.codes', 'made'), ('sso.set', 'set the sign-in provider'),
+    ('policy.sign_up', 'set sign-up to'), ('policy.factor', 'made second factors')
+) words(action, said) using (action)
+where device_id = any($1) and (action <> 'user.change' or detail ~ 'admin true|disabled false') order by seq desc
+"""
+_ALL: Final = (_DEVICES, _MEMBERS, _GROUPS, _GRANTS, _INVITATIONS, _ACCOUNTS)

@@ -1,0 +1,33 @@
+"""What a device has added or shared, for the command and the page that revoke it. Pure."""
+
+from cloudverge_client.account.answers import Addition, Additions
+
+
+def addition_in_words(each: Addition) -> str:
+    """Such as ``grant 7: bob may change ann:/photos``."""
+    place, right = (
+        f"{each.space_name}:/{each.path.lstrip('/')}",
+        "change" if each.role == "editor" else "read",
+    )
+    match each.kind:
+        case "device":
+            return f"device {each.id}: {each.name}"
+        case "grant" | "token":
+            return f"{each.kind} {each.id}: {each.name or 'a machine'} may {right} {place}"
+        case "link":
+            return f"link {each.id}: {place} is public"
+        case "member" | "group":
+            before = f", and was {each.before} before" if each.before else ""
+            return f"{each.kind}: {each.name} is {each.role} of {each.space_name}{before}"
+        case "invitation":
+            return f"invitation {each.id}: for a new {each.role or 'user'}"
+    return f"account: {each.name}" + (f" as {each.role}" if each.role else "")
+
+
+def advice_about(found: Additions) -> list[str]:
+    """What the user must still look at."""
+    owned = sorted({each.space_name for each in found.additions if each.role == "owner"})
+    advice = [f"A new owner may have added others to {name}: check its members." for name in owned]
+    if len(found.endable) < len(found.additions):
+        advice.append("Changes of accounts are not undone. If one was not yours, undo it yourself.")
+    return advice + ([] if found.is_complete else ["Only the newest 1,000 of each kind are listed."])

@@ -1,0 +1,37 @@
+"""The tokens that ``cv up`` gives to the web server, chunkservers and gateways instead of the join token.
+
+Each is ``KIND@HOST.PROOF``, signed with the join token. ``cloudverge_wire.rights`` lists what it allows.
+"""
+
+import hmac
+from typing import Final, NamedTuple
+
+WEB: Final = "web"
+CHUNKSERVER: Final = "chunkserver"
+GATEWAY: Final = "gateway"
+
+
+class OwnServer(NamedTuple):
+    """A server on the cluster's machine. ``host``: where it may offer storage."""
+
+    kind: str
+    host: str = ""
+
+    def token(self, join_token: str) -> str:
+        """Its token; "" without a join token."""
+        name = f"{self.kind}@{self.host}"
+        proof = hmac.digest(join_token.encode(), f"own server {name}".encode(), "sha256").hex()
+        return f"{name}.{proof}" if join_token else ""
+
+
+def own_server_of(presented: str, join_token: str) -> OwnServer | None:
+    """The server with this token; None if the token is not valid."""
+    kind, _, host = presented.rpartition(".")[0].partition("@")
+    server = OwnServer(kind, host)
+    is_genuine = join_token and hmac.compare_digest(presented.encode(), server.token(join_token).encode())
+    return server if is_genuine else None
+
+
+def web_tokens(join_token: str) -> tuple[str, ...]:
+    """What a web server may have. One that the operator starts by hand can have the join token itself."""
+    return (OwnServer(WEB).token(join_token), join_token) if join_token else ()

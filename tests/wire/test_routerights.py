@@ -1,0 +1,43 @@
+"""The tables of rights name all routes and frames, and nothing starts without its row."""
+
+from unittest.mock import MagicMock
+
+import pytest
+
+from cloudverge_auth.app import make_api as auth_api
+from cloudverge_chunkserver.app import make_app as chunkserver_app
+from cloudverge_metaserver.api.routes import make_api as metaserver_api
+from cloudverge_protocol.messages import FrameType
+from cloudverge_web.app import make_app as web_app
+from cloudverge_wire import rights
+from cloudverge_wire.rights import Role
+from cloudverge_wire.routerights import RouteRules, routes_of
+
+ANY = MagicMock()
+SERVERS = {
+    "AUTH": lambda: auth_api(ANY),
+    "METASERVER": lambda: metaserver_api(ANY, ANY),
+    "CHUNKSERVER": lambda: chunkserver_app(dict, dict),
+    "WEB": lambda: web_app(ANY, ANY, ANY, ANY, is_secure=False, folder_links=ANY).serve._app,
+}
+
+
+@pytest.mark.parametrize("name", SERVERS)
+def test_a_server_has_just_the_routes_of_its_table_and_does_not_start_with_another(name, monkeypatch):
+    table = getattr(rights, name)
+    assert routes_of(SERVERS[name]()) == table.keys()
+    monkeypatch.delitem(table, ("GET", "/healthz"))
+    with pytest.raises(LookupError, match="/healthz"):
+        SERVERS[name]()
+
+
+def test_each_frame_has_one_row():
+    declared = [FrameType.HELLO, FrameType.PING, *rights.METASERVER_FRAMES, *rights.CHUNKSERVER_FRAMES]
+    assert sorted(declared) == sorted(FrameType)
+
+
+@pytest.mark.parametrize("path", ["/v1/admin/users\n", "/v1/admin/users/a\nb/deletion"])
+def test_a_line_end_in_a_path_does_not_hide_its_row(path):
+    assert [rule.roles for rule in RouteRules(rights.AUTH, lambda path: Role.USER).of("GET", path)] == [
+        Role.ADMIN
+    ]
