@@ -7,9 +7,10 @@ provider is away or misconfigured, and ``Rejected`` only if it has said no to th
 import asyncio
 import json
 import re
+import secrets
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import cache
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode, urlsplit
@@ -32,6 +33,8 @@ from cloudverge_wire.listen import is_loopback
 WITHIN_S: Final = 6.0  # for each request
 ANSWER_BYTES_MAX: Final = 1024 * 1024
 LEEWAY_S: Final = 120
+GOOGLE: Final = "accounts.google.com"
+ENTRA: Final = ("login.microsoftonline.com", "sts.windows.net")
 SCOPES: Final = ("profile", "email", "groups", "offline_access")  # each if the provider knows it
 # Only asymmetric ones: with the others, all who know the client's secret could sign.
 ALGORITHMS: Final = (
@@ -66,6 +69,17 @@ class Metadata(msgspec.Struct, frozen=True):
     userinfo_endpoint: str = ""
     scopes_supported: tuple[str, ...] = ("profile", "email", "offline_access")
     token_endpoint_auth_methods_supported: tuple[str, ...] = ("client_secret_basic",)
+    id_token_signing_alg_values_supported: tuple[str, ...] = ALGORITHMS
+    msgraph_host: str = ""
+
+    @property
+    def is_google(self) -> bool:
+        return urlsplit(self.issuer).hostname == GOOGLE
+
+    @property
+    def is_entra(self) -> bool:
+        """In any of Microsoft's clouds."""
+        return bool(self.msgraph_host) or urlsplit(self.issuer).hostname in ENTRA
 
 
 def _fault(issuer: str, cause: str) -> Unavailable:
@@ -168,15 +182,41 @@ class Provider:
 
     def address(self, back: str, state: str, nonce: str, verifier: str, max_age_s: int) -> str:
         """Where the browser goes. The provider asks for the password if its own sign-in is older than ``max_age_s``."""
-        known = [each for each in SCOPES if each in self._metadata.scopes_supported]
-        scopes = list(dict.fromkeys(("openid", *known, *self._settings.scopes)))
-        # The standard gives refresh tokens only with this prompt.
-        prompt = "consent" if self._settings.asks_consent and "offline_access" in scopes else None
+        settings, metadata = self._settings, self._metadata
+        known = settings.only_scopes or [each for each in SCOPES if each in metadata.scopes_supported]
+        scopes = list(dict.fromkeys(("openid", *known, *settings.scopes)))
+        # Google has a parameter instead of the scope offline_access.
+        is_google = metadata.is_google or bool(settings.domains)
+        # The standard and Google give refresh tokens only with this prompt. At Entra, it blocks ordinary users.
+        needs_consent = (is_google or "offline_access" in scopes) and not metadata.is_entra
+        prompt = "consent" if settings.asks_consent and needs_consent else None
         return prepare_grant_uri(
             self._metadata.authorization_endpoint, self._settings.client_id, "code", back, scopes, state,
             nonce=nonce, code_challenge=create_s256_code_challenge(verifier), code_challenge_method="S256",
-            max_age=str(max_age_s), prompt=prompt,
+            max_age=str(max_age_s), prompt=prompt, access_type="offline" if is_google else None,
+            hd=settings.domains[0] if len(settings.domains) == 1 else None,
         )  # fmt: skip
+
+    async def check(self, back: str) -> list[str]:
+        """Raise Unavailable if no sign-in could work. Returns warnings for the administrator."""
+        settings, metadata = self._settings, self._metadata
+        keys = await self._line.get(metadata.jwks_uri)
+        if set(ALGORITHMS).isdisjoint(metadata.id_token_signing_alg_values_supported) or not keys.get("keys"):
+            advice = "choose a signing key (RSA or EC) for this client there"
+            raise _fault(settings.issuer, f"does not sign its ID tokens with a public key: {advice}")
+        with suppress(Rejected):  # most providers check the client's secret before the code
+            await self.redeem("a-test-of-the-client-secret", back, secrets.token_urlsafe(48))
+        warnings = {
+            "Entra ID checks the client's secret only at a real sign-in: try one now. Its groups are object ids, "
+            "not names": metadata.is_entra,
+            "every Google account can sign in, unless the client is internal: add --allow-domain DOMAIN":
+                metadata.is_google and not settings.domains and not settings.allowed,
+            "Google sends no groups, so nobody can sign in: use --allow-domain DOMAIN instead of --allow-group":
+                metadata.is_google and settings.allowed and settings.groups_claim == "groups",
+            "--allow-domain needs the claim hd, which only Google sends by default":
+                settings.domains and not metadata.is_google,
+        }  # fmt: skip
+        return [text for text, applies in warnings.items() if applies]
 
     async def redeem(self, code: str, back: str, verifier: str) -> Tokens:
         """The tokens for the code that a browser has brought."""
@@ -212,15 +252,19 @@ class Provider:
         claims = await self._verified(tokens, nonce) if tokens.id_token or not subject else {"sub": subject}
         if subject and claims["sub"] != subject:
             raise _fault(issuer, "has answered for another user")
+        more = None
         if self._metadata.userinfo_endpoint:  # some providers name the groups only there
             more = await self._line.get(self._metadata.userinfo_endpoint, tokens.access_token)
             if more.get("sub") != claims["sub"]:
                 raise _fault(issuer, "has answered for another user")
             claims = claims | more | {"auth_time": claims.get("auth_time")}
-        return person_of(claims, self._settings.groups_claim)
+        return person_of(claims, self._settings.groups_claim, more)
 
     async def _verified(self, tokens: Tokens, nonce: str) -> dict[str, Any]:
         settings = self._settings
+        issuers = (
+            [settings.issuer, GOOGLE] if self._metadata.is_google else [settings.issuer]
+        )  # it has both forms
         try:
             if self._keys is None:
                 self._keys = KeySet.import_key_set(await self._line.get(self._metadata.jwks_uri))  # type: ignore[arg-type]
@@ -229,7 +273,7 @@ class Provider:
             CodeIDToken(
                 token.claims,
                 token.header,
-                {"iss": {"values": [settings.issuer]}, "aud": {"values": [settings.client_id]}},
+                {"iss": {"values": issuers}, "aud": {"values": [settings.client_id]}},
                 {"nonce": nonce, "client_id": settings.client_id, "access_token": tokens.access_token},
             ).validate(leeway=LEEWAY_S)
             if not re.fullmatch("[ -~]{1,255}", token.claims["sub"]):

@@ -5,12 +5,12 @@ provider. The state of a sign-in works once, and only together with a secret in 
 """
 
 import secrets
-from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final
 
 import asyncpg
 import msgspec
+import structlog
 
 from cloudverge_auth import audit, factors, loginrate, members, namereuse, signins, ssosettings, steps
 from cloudverge_auth.accounts import Accounts
@@ -28,6 +28,8 @@ BACK: Final = "/sign-in/sso/back"  # on the page
 REFRESH_EVERY: Final = timedelta(hours=1)
 FRESH_S: Final = 120  # of the provider's own sign-in, for a proof
 ANY_AGE_S: Final = 365 * 24 * 3600  # asking for some age makes the provider tell the true one
+
+log = structlog.get_logger("cloudverge.auth")
 
 
 class Flow(msgspec.Struct, frozen=True):
@@ -50,27 +52,25 @@ class Sso:
         self._pool, self._accounts = pool, accounts
         self.back = web_url and web_url + BACK
 
-    async def set_provider(self, caller: Caller, settings: Settings) -> None:
-        """Use this provider, if it answers and knows the client; raises Refused, Unavailable."""
-        signins.need_proof(caller)
+    async def set_provider(self, caller: Caller, settings: Settings) -> list[str]:
+        """Use this provider, if it answers and knows the client. Returns warnings; raises Refused, Unavailable."""
         if not self.back:
             raise Refused(
                 Code.NOT_SUPPORTED, "single sign-on needs the web page: run cv down, then cv up --web"
             )
         async with provider_of(settings) as provider:
-            with suppress(Denied):  # a provider checks the client's secret before the code
-                await provider.redeem("a-test-of-the-client-secret", self.back, secrets.token_urlsafe(48))
+            warnings = await provider.check(self.back)
         async with transaction(self._pool) as connected:
             await connected.execute(_SET, msgspec.json.encode(settings).decode())
             await connected.execute(
                 "update sso_accounts set due_at = cluster_time()"
             )  # other groups may be allowed now
-            allowed = ", ".join(settings.allowed) or "all its users"
+            allowed = ", ".join((*settings.allowed, *settings.domains)) or "all its users"
             await audit.record(connected, caller, ACCOUNTS, "sso.set", f"{settings.issuer}, for {allowed}")
+        return warnings
 
     async def switch_off(self, caller: Caller) -> None:
         """Forget the provider. Its accounts stay linked, for the case that it is set again."""
-        signins.need_proof(caller)
         async with transaction(self._pool) as connected:
             if not await connected.fetchval("delete from sso_provider returning true"):
                 raise Refused(Code.NOT_FOUND, "single sign-on is off already")
@@ -82,7 +82,6 @@ class Sso:
         """The address at the provider, and the secret for the cookie. Raises Refused, Denied, Unavailable."""
         settings = await ssosettings.needed(self._pool)
         if linker is not None:
-            signins.need_proof(linker)
             async with transaction(self._pool) as connected:
                 await _check_linkable(connected, linker)
         await loginrate.charge(self._pool, loginrate.step_charges(address))
@@ -109,21 +108,40 @@ class Sso:
         async with provider_of(settings) as provider:
             tokens = await provider.redeem(code, self.back, flow.verifier)
             person = await provider.person(tokens, nonce=flow.nonce)
-        if not settings.allows(person.groups):
-            async with connection(self._pool) as connected:  # the next refresh suspends an existing account
-                await connected.execute(_DUE_NOW, flow.issuer, person.subject)
-            raise Denied(
-                Code.FORBIDDEN, "you are in no group that may use this service: ask an administrator"
-            )
+        await self._admit(settings, person)
         linker = await signins.caller_of_family(self._pool, flow.linker) if flow.linker else None
         await namereuse.purge_due(self._pool)  # the sweep may be minutes away
         try:
             async with transaction(self._pool) as connected:
-                return await self._enter(connected, flow, person, linker, tokens.refresh_token or "", device)
+                kept = tokens.refresh_token or ""
+                return await self._enter(connected, flow, person, linker, kept, device, not settings.allowed)
         except asyncpg.UniqueViolationError:
             raise Unavailable(
                 Code.UNAVAILABLE, "another sign-in has just made this account: try again"
             ) from None
+
+    async def _admit(self, settings: Settings, person: Person) -> None:
+        """Raises Denied. With unknown groups, those of the last confirmation count, until it is too old."""
+        async with connection(self._pool) as connected:
+            last = await connected.fetchrow(_LAST, settings.issuer, person.subject) if person.doubt else None
+            groups = tuple(last["groups"]) if last and not last["is_suspended"] else person.groups
+            if settings.has_domain_of(person) and settings.allows(groups):
+                if last and last["is_suspended"]:  # it returns without the rights from its old groups
+                    await connected.execute(_NO_GROUPS, settings.issuer, person.subject)
+                return
+            # The next refresh suspends an existing account.
+            await connected.execute(_DUE_NOW, settings.issuer, person.subject)
+        said = {"groups": person.groups[:50], "domain": person.domain[:100], "doubt": person.doubt}
+        log.warning("a user of the sign-in provider is not allowed", user=person.name, **said)
+        if not settings.has_domain_of(person):
+            raise Denied(
+                Code.FORBIDDEN, "this account is of no allowed domain: choose that of your organization"
+            )
+        if person.doubt:
+            raise Denied(
+                Code.FORBIDDEN, f"your groups are not known. Tell an administrator that {person.doubt}"
+            )
+        raise Denied(Code.FORBIDDEN, "you are in no group that may use this service: ask an administrator")
 
     async def _enter(
         self,
@@ -133,19 +151,9 @@ class Sso:
         linker: Caller | None,
         refresh_token: str,
         device: str,
+        is_for_all: bool,
     ) -> SignIn:
-        if linker is not None:
-            await _check_linkable(connected, linker)
-        known = await connected.fetchrow(_LOCK_ACCOUNT, flow.issuer, person.subject)
-        if known is not None and linker is not None:
-            raise Refused(
-                Code.NOT_PERMITTED,
-                f"this user of the provider has the account {known['name']} here already: sign in as that",
-            )
-        if known is not None and known["is_disabled"]:
-            raise Denied(
-                Code.FORBIDDEN, f"an administrator has disabled or deleted the account {known['name']}"
-            )
+        known = await _lock_account(connected, flow, person, linker)
         if known is not None:
             user, name = UserId(known["id"]), known["name"]
         elif linker is not None:
@@ -155,8 +163,11 @@ class Sso:
         else:
             name = await _free_name(connected, flow, person.name)
             user = await self._accounts.insert(connected, name, "")
-        facts = (flow.issuer, person.subject, list(person.groups), refresh_token, REFRESH_EVERY)
-        await connected.execute(_CONFIRM, user, *facts)
+        if person.doubt and known is not None and (known["groups"] or not is_for_all):
+            await connected.execute(_DOUBT, user, refresh_token, person.doubt)
+        else:
+            facts = (flow.issuer, person.subject, list(person.groups), refresh_token, REFRESH_EVERY)
+            await connected.execute(_CONFIRM, user, *facts)
         await members.follow_user(connected, user)
         if known is None:
             actor, action = Actor(user, name, DeviceId(0), device), "sso.link" if linker else "user.create"
@@ -164,6 +175,23 @@ class Sso:
                 connected, actor, ACCOUNTS, action, f"{name}, who is {person.subject} at {flow.issuer}"
             )
         return await signins.begin(connected, user, name, device, person.proved_at)
+
+
+async def _lock_account(
+    connected: "PoolConnectionProxy", flow: Flow, person: Person, linker: Caller | None
+) -> asyncpg.Record | None:
+    """The account of this person; None: there is none yet. Raises if the sign-in or the link is not possible."""
+    if linker is not None:
+        await _check_linkable(connected, linker)
+    known = await connected.fetchrow(_LOCK_ACCOUNT, flow.issuer, person.subject)
+    if known is not None and linker is not None:
+        raise Refused(
+            Code.NOT_PERMITTED,
+            f"this user of the provider has the account {known['name']} here already: sign in as that",
+        )
+    if known is not None and known["is_disabled"]:
+        raise Denied(Code.FORBIDDEN, f"an administrator has disabled or deleted the account {known['name']}")
+    return known
 
 
 async def _check_linkable(connected: "PoolConnectionProxy", caller: Caller) -> None:
@@ -197,8 +225,17 @@ async def _free_name(connected: "PoolConnectionProxy", flow: Flow, wanted: str) 
 
 _SET = "insert into sso_provider (settings) values ($1) on conflict (one) do update set settings = excluded.settings"
 _DUE_NOW = "update sso_accounts set due_at = cluster_time() where issuer = $1 and subject = $2"
+_LAST = """
+select a.groups, u.suspended_at is not null as is_suspended from sso_accounts a join users u on u.id = a.user_id
+where a.issuer = $1 and a.subject = $2
+"""
+_NO_GROUPS = "update sso_accounts set groups = '{}' where issuer = $1 and subject = $2"
+_DOUBT = """
+update sso_accounts set refresh_token = coalesce(nullif($2, ''), refresh_token), trouble = $3 where user_id = $1
+"""
 _LOCK_ACCOUNT = """
-select u.id, u.name, u.disabled_at is not null as is_disabled from users u join sso_accounts a on a.user_id = u.id
+select u.id, u.name, u.disabled_at is not null as is_disabled, a.groups
+from users u join sso_accounts a on a.user_id = u.id
 where a.issuer = $1 and a.subject = $2 and u.password_hash = '' for no key update of u
 """
 _LOCK_ADMINISTRATORS = """

@@ -1,7 +1,8 @@
 """Asks the provider about each of its users every hour, and follows what it says.
 
 A refusal suspends all devices of the user, and so do seven days without a confirmation. A provider that is away or
-misconfigured changes nothing until then. Any number of servers may run this: each claims the accounts that it asks for.
+misconfigured, or leaves the groups unknown, changes nothing until then, and is asked again every few minutes.
+Any number of servers may run this: each claims the accounts that it asks for.
 """
 
 import asyncio
@@ -15,7 +16,7 @@ import structlog
 from cloudverge_auth import audit, epochs, members, signins, ssosettings
 from cloudverge_auth.audit import ACCOUNTS, OPERATOR
 from cloudverge_auth.sso import REFRESH_EVERY
-from cloudverge_auth.ssosettings import Person, Settings, provider_of
+from cloudverge_auth.ssosettings import TOO_MANY_GROUPS, Person, Settings, provider_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from cloudverge_auth.oidc import Provider
 
 TRUSTED_FOR: Final = timedelta(days=7)
+RETRY_AFTER: Final = timedelta(minutes=3)  # refresh tokens of Authelia last 90 minutes
 LOOK_EVERY_S: Final = 30.0
 AT_ONCE: Final = 4
 
@@ -49,6 +51,7 @@ class _Claimed(msgspec.Struct, frozen=True):
     subject: str
     refresh_token: str
     confirmed_at: datetime
+    groups: list[str]
     is_stale: bool
 
 
@@ -91,7 +94,7 @@ async def refresh_now(pool: asyncpg.Pool, name: str) -> None:
 async def refresh_due(pool: asyncpg.Pool, name: str | None = None) -> bool:
     """Refresh some accounts whose time has come, or the one with this name; returns whether there were any."""
     async with connection(pool) as connected:
-        rows = await connected.fetch(_CLAIM, name, AT_ONCE, REFRESH_EVERY, TRUSTED_FOR)
+        rows = await connected.fetch(_CLAIM, name, AT_ONCE, RETRY_AFTER, TRUSTED_FOR)
     if not rows:
         return False
     claimed = [_Claimed(**dict(row)) for row in rows]
@@ -113,7 +116,8 @@ async def _ask(pool: asyncpg.Pool, settings: Settings, provider: "Provider", acc
     if account.issuer != settings.issuer:
         raise Unavailable(Code.UNAVAILABLE, f"the account belongs to the earlier provider {account.issuer}")
     if not account.refresh_token:
-        raise Unavailable(Code.UNAVAILABLE, "the provider gave no refresh token: allow offline_access there")
+        advice = "allow refresh tokens (offline_access) there, and let the user sign in again"
+        raise Unavailable(Code.UNAVAILABLE, f"the provider gave no refresh token: {advice}")
     try:
         tokens = await provider.refresh(account.refresh_token)
     except Denied:  # or it would suspend the user again after a sign-in that brings no new one
@@ -122,6 +126,12 @@ async def _ask(pool: asyncpg.Pool, settings: Settings, provider: "Provider", acc
     if tokens.refresh_token:  # first, because the old one may be used up
         await _keep(pool, account, tokens.refresh_token)
     person = await provider.person(tokens, subject=account.subject)
+    # Without any rule or right that depends on groups, too many of them do not matter.
+    is_harmless = person.doubt == TOO_MANY_GROUPS and not settings.allowed and not account.groups
+    if person.doubt and not is_harmless:
+        raise Unavailable(Code.UNAVAILABLE, person.doubt)
+    if not settings.has_domain_of(person):
+        raise Denied(Code.FORBIDDEN, "the user is of no allowed domain")
     is_allowed = settings.allows(person.groups)
     await _follow(pool, account, person, is_allowed)
     if not is_allowed:
@@ -136,7 +146,7 @@ async def _keep(pool: asyncpg.Pool, account: _Claimed, token: str) -> None:
 async def _follow(pool: asyncpg.Pool, account: _Claimed, person: Person, is_allowed: bool) -> None:
     async with transaction(pool) as connected:
         await signins.lock_user(connected, account.user_id)
-        facts = (account.confirmed_at, list(person.groups), is_allowed)
+        facts = (account.confirmed_at, list(person.groups), is_allowed, REFRESH_EVERY)
         if await connected.fetchval(_FOLLOW, account.user_id, *facts):
             await members.follow_user(connected, account.user_id)
 
@@ -171,13 +181,13 @@ with due as (
 )
 update sso_accounts a set due_at = cluster_time() + $3::interval, busy_until = cluster_time() + interval '1 min'
 from due where a.user_id = due.user_id
-returning a.user_id, due.name, issuer, subject, refresh_token, confirmed_at,
+returning a.user_id, due.name, issuer, subject, refresh_token, confirmed_at, groups,
     confirmed_at < cluster_time() - $4::interval as is_stale
 """
 _KEEP = "update sso_accounts set refresh_token = $3 where user_id = $1 and refresh_token = $2"
 _FOLLOW = """
 update sso_accounts set groups = $3, confirmed_at = case when $4 then cluster_time() else confirmed_at end,
-    trouble = '', busy_until = cluster_time()
+    trouble = '', busy_until = cluster_time(), due_at = cluster_time() + $5::interval
 where user_id = $1 and confirmed_at = $2 returning true
 """
 _TROUBLE = """

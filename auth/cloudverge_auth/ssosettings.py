@@ -18,6 +18,16 @@ if TYPE_CHECKING:
 
 GROUP_NAME: Final = r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{1,255}"
 MAX_GROUPS: Final = 5000  # of one user
+# What a provider can say about a token without having found its user.
+_OF_TOKENS: Final = frozenset((
+    "sub", "iss", "aud", "azp", "exp", "iat", "nbf", "jti", "rat", "auth_time", "nonce", "acr", "amr", "sid", "at_hash",
+    "c_hash", "s_hash", "scope", "scp", "client_id", "updated_at",
+))  # fmt: skip
+TOO_MANY_GROUPS: Final = (
+    "the user has too many groups for a token: let the provider send only "
+    "those that are assigned to this application"
+)
+NO_DETAILS: Final = "the provider gave no details of the user: check its directory and the client's scopes"
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -30,6 +40,8 @@ class Settings(msgspec.Struct, frozen=True):
     groups_claim: str = "groups"
     scopes: tuple[str, ...] = ()  # in addition to the usual ones
     asks_consent: bool = True
+    only_scopes: tuple[str, ...] = ()  # in the place of the usual ones
+    domains: tuple[str, ...] = ()  # of Google Workspace; none: any
 
     def __repr__(self) -> str:
         return f"Settings({self.issuer!r})"
@@ -37,6 +49,10 @@ class Settings(msgspec.Struct, frozen=True):
     def allows(self, groups: tuple[str, ...]) -> bool:
         """Whether a user with these groups may sign in."""
         return not self.allowed or not set(self.allowed).isdisjoint(groups)
+
+    def has_domain_of(self, person: "Person") -> bool:
+        """Only the claim ``hd`` proves that: anybody can make a Google account with any e-mail address."""
+        return not self.domains or person.domain in self.domains
 
 
 class Person(msgspec.Struct, frozen=True):
@@ -46,16 +62,35 @@ class Person(msgspec.Struct, frozen=True):
     name: str
     groups: tuple[str, ...]
     proved_at: datetime | None
+    domain: str = ""
+    doubt: str = ""  # why the groups are unknown; "": they are known
 
 
-def person_of(claims: Mapping[str, Any], groups_claim: str) -> Person:
-    """From verified claims. A missing claim means no groups."""
+def person_of(
+    claims: Mapping[str, Any], groups_claim: str, userinfo: Mapping[str, Any] | None = None
+) -> Person:
+    """From verified claims, which include ``userinfo``. In a complete answer, a missing claim means no groups."""
     found = claims.get(groups_claim)
     listed = found if isinstance(found, list) else [found]
     groups = sorted({each for each in listed if isinstance(each, str) and re.fullmatch(GROUP_NAME, each)})
     at = claims.get("auth_time")
     proved_at = datetime.fromtimestamp(at, UTC) if isinstance(at, int | float) and 0 < at < 1 << 36 else None
-    return Person(claims["sub"], _name_in(claims), tuple(groups[:MAX_GROUPS]), proved_at)
+    doubt = (
+        TOO_MANY_GROUPS if len(groups) > MAX_GROUPS else _doubt_of(claims, userinfo or claims, groups_claim)
+    )
+    domain = claims["hd"].lower() if isinstance(claims.get("hd"), str) else ""
+    return Person(claims["sub"], _name_in(claims), () if doubt else tuple(groups), proved_at, domain, doubt)
+
+
+def _doubt_of(claims: Mapping[str, Any], answer: Mapping[str, Any], groups_claim: str) -> str:
+    """Entra ID refers to another service instead of many groups. Authelia omits a user whom it cannot load."""
+    if groups_claim in claims:
+        return ""
+    elsewhere = claims.get("_claim_names")
+    is_cut = groups_claim == "groups" and claims.get("hasgroups")
+    if is_cut or (isinstance(elsewhere, dict) and groups_claim in elsewhere):
+        return TOO_MANY_GROUPS
+    return NO_DETAILS if answer.keys() <= _OF_TOKENS else ""
 
 
 def _name_in(claims: Mapping[str, Any]) -> str:

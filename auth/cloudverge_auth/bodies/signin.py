@@ -5,10 +5,11 @@ from typing import Annotated
 
 from pydantic import BaseModel, Field
 
-from cloudverge_auth.bodies.fields import Body, GroupName, Label, Secret, SomeLabel, UserName
+from cloudverge_auth.bodies.fields import Body, Fine, GroupName, Label, Secret, SomeLabel, UserName
 from cloudverge_auth.bodies.people import SignedIn
 
 Word = Annotated[str, Field(pattern=r"^[!-~]+$", min_length=1, max_length=1024)]
+Domain = Annotated[str, Field(pattern=r"^[a-z0-9.-]+$", min_length=1, max_length=253)]
 Json = Annotated[str, Field(max_length=16384)]
 
 
@@ -161,6 +162,7 @@ class SsoSettings(Body):
     """A provider. ``allowed``: the groups whose users may sign in; none: all of its users.
 
     ``scopes``: in addition to the usual ones. ``asks_consent``: send ``prompt=consent``, for a refresh token.
+    ``only_scopes``: in the place of the usual ones. ``domains``: users must have one of them in the claim ``hd``.
     """
 
     issuer: Word
@@ -170,6 +172,14 @@ class SsoSettings(Body):
     groups_claim: Word = "groups"
     scopes: Annotated[list[Word], Field(max_length=20, default_factory=list)]
     asks_consent: bool = True
+    only_scopes: Annotated[list[Word], Field(max_length=20, default_factory=list)]
+    domains: Annotated[list[Domain], Field(max_length=100, default_factory=list)]
+
+
+class SsoSet(Fine):
+    """The provider is set."""
+
+    warnings: list[str]
 
 
 class LinkedOut(BaseModel):
@@ -188,6 +198,7 @@ class SsoOut(BaseModel):
     issuer: str
     client_id: str
     allowed: list[str]
+    domains: list[str]
     redirect_uri: str
     accounts: list[LinkedOut]
 

@@ -31,14 +31,16 @@ def make_sso_routes(services: Services) -> APIRouter:
         """The provider and its accounts."""
         now = await ssosettings.load(services.pool) or Settings("", "", "", ())
         known = {"issuer": now.issuer, "client_id": now.client_id, "redirect_uri": services.sso.back}
-        return bodies.SsoOut(**known, allowed=list(now.allowed), accounts=await linked())
+        return bodies.SsoOut(
+            **known, allowed=list(now.allowed), domains=list(now.domains), accounts=await linked()
+        )
 
     @router.put("/v1/admin/sso")
-    async def set_provider(request: Request, body: bodies.SsoSettings) -> Fine:
+    async def set_provider(request: Request, body: bodies.SsoSettings) -> bodies.SsoSet:
         """Use this provider, if it answers and accepts the client."""
         wanted = body.model_dump() | {"secret": body.secret.get_secret_value()}
-        await services.sso.set_provider(caller_of_request(request), msgspec.convert(wanted, Settings))
-        return Fine()
+        caller, settings = caller_of_request(request), msgspec.convert(wanted, Settings)
+        return bodies.SsoSet(warnings=await services.sso.set_provider(caller, settings))
 
     @router.delete("/v1/admin/sso")
     async def switch_off(request: Request) -> Fine:

@@ -33,6 +33,22 @@ Allowed = Annotated[
         "--allow-group", metavar="GROUP", help="The users of this group may sign in. Can be repeated."
     ),
 ]
+Domains = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--allow-domain",
+        metavar="DOMAIN",
+        help="Only users of this Google Workspace may sign in. Can be repeated.",
+    ),
+]
+OnlyScopes = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--only-scope",
+        metavar="SCOPE",
+        help="Ask for openid and this scope, not for the usual ones. Can be repeated.",
+    ),
+]
 Everyone = Annotated[bool, typer.Option("--allow-everyone", help="All users of the provider may sign in.")]
 Claim = Annotated[
     str, typer.Option("--groups-claim", metavar="NAME", help="The claim that lists the groups.")
@@ -61,6 +77,7 @@ def _state_of(account: Linked) -> str:
 
 def _tell(told: Sso) -> None:
     who = f"the groups {', '.join(told.allowed)}" if told.allowed else "all its users"
+    who += f" of {', '.join(told.domains)}" if told.domains else ""
     typer.echo(
         clean(
             f"provider: {told.issuer}, client {told.client_id}, for {who}"
@@ -81,6 +98,8 @@ def set_provider(
     groups_claim: Claim = "groups",
     scopes: Scopes = None,
     no_consent: NoConsent = False,
+    domains: Domains = None,
+    only_scopes: OnlyScopes = None,
     yes: Yes = False,
     password_stdin: PasswordStdin = False,
     server: Server = "",
@@ -88,20 +107,27 @@ def set_provider(
     user: User = "",
 ) -> None:
     """Set the provider. Each allowed user gets an account at the first sign-in, whatever the rule for sign-ups is."""
-    if bool(allowed) == everyone:
-        raise Refused(Code.INVALID, "say who may sign in: either --allow-group GROUP or --allow-everyone")
+    if (allowed and everyone) or not (allowed or everyone or domains):
+        raise Refused(
+            Code.INVALID,
+            "say who may sign in: either --allow-group GROUP or --allow-everyone; for Google, --allow-domain DOMAIN",
+        )
     issuer = issuer.strip().removesuffix("/.well-known/openid-configuration")
     issuer = issuer if "://" in issuer else f"https://{issuer}"
     body: Body = {
         "issuer": issuer, "client_id": client_id, "secret": prompts.secret_in(secret_file, "client's secret"),
         "allowed": allowed or [], "groups_claim": groups_claim, "scopes": scopes or [], "asks_consent": not no_consent,
     }  # fmt: skip
+    # Only if given, because older clusters refuse these fields.
+    body |= {"domains": [each.strip().lstrip("@").lower() for each in domains]} if domains else {}
+    body |= {"only_scopes": " ".join(only_scopes).replace(",", " ").split()} if only_scopes else {}
 
     async def ask(people: People) -> None:
         before = await people.sso()
         if before.accounts and before.issuer not in ("", issuer):
             prompts.approve(_stranded(before), yes=yes)
-        await proved(people, lambda: people.set_sso(body), from_stdin=password_stdin)
+        for warning in await proved(people, lambda: people.set_sso(body), from_stdin=password_stdin):
+            say(f"warning: {warning}")
         _tell(await people.sso())
 
     run(wish_of(server, cluster, user), ask)

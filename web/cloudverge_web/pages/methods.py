@@ -75,6 +75,8 @@ def _add_sso(router: APIRouter, entering: Entering) -> None:
         if error and kept:  # without the cookie, another site may have chosen these words
             said = ": ".join(filter(None, (error, request.query_params.get("error_description"))))[:300]
             message = f"the sign-in provider did not sign you in ({said}): try again, or ask an administrator"
+            if error == "invalid_scope":
+                message += ", who can choose the scopes with cv admin sso set --only-scope"
             return await entering.form(request, 403, message=message, next=target)
         try:
             response = await entering.sign_in(request, how, target)
