@@ -15,6 +15,7 @@ from typing import IO, Any, Final, TypeVar, cast
 from fsspec import AbstractFileSystem
 from fsspec.compression import compr
 from fsspec.core import get_compression
+from fsspec.spec import AbstractBufferedFile
 from fsspec.utils import other_paths, stringify_path
 
 from cloudverge_client.api.asyncspace import MISSING, Stat
@@ -24,8 +25,15 @@ from cloudverge_client.api.moves import Location, Move, move_all
 from cloudverge_client.api.opening import Options, check_options
 
 SPACES_MAX: Final = 256  # whose addresses are remembered
-# Options that fsspec and pandas give to any filesystem.
-IGNORED: Final = ("use_listings_cache", "listings_expiry_time", "max_paths", "skip_instance_cache", "anon")
+# Options that fsspec, pandas and zarr give to any filesystem.
+IGNORED: Final = (
+    "use_listings_cache",
+    "listings_expiry_time",
+    "max_paths",
+    "skip_instance_cache",
+    "anon",
+    "asynchronous",
+)
 
 T = TypeVar("T")
 Info = dict[str, Any]
@@ -69,6 +77,22 @@ def _info(name: str, found: Stat) -> Info:
 
 def _top(name: str) -> Info:
     return {"name": name, "size": 0, "type": "directory"}
+
+
+class _CachedFile(AbstractBufferedFile):  # type: ignore[misc]
+    """A file for reading, into which ``blockcache::`` puts its cache."""
+
+    def __init__(self, fs: AbstractFileSystem, path: str, file: IO[bytes], block_size: int | None) -> None:
+        self._file = file
+        super().__init__(fs, path, "rb", block_size, cache_type="none", size=file.seek(0, os.SEEK_END))
+
+    def _fetch_range(self, start: int, end: int) -> bytes:
+        self._file.seek(start)
+        return self._file.read(end - start)
+
+    def close(self) -> None:
+        self._file.close()
+        super().close()
 
 
 class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
@@ -182,6 +206,8 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def _open(self, path: str, mode: str = "rb", **more: Any) -> IO[Any]:  # noqa: ANN401
         """For fsspec's caching filesystems."""
+        if mode == "rb" and "cache_type" in more:
+            return cast("IO[Any]", _CachedFile(self, path, self.open(path), more.get("block_size")))
         return self.open(path, mode, autocommit=more.get("autocommit", True))
 
     def cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: object) -> bytes:

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives import serialization
 
 from cloudverge_embedded.settings import Wish
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.typed import pem_of
 from cloudverge_wire.publicurl import networks_in, public_url
 
 
@@ -90,8 +91,8 @@ def name_for_links(certificate: Path, key: Path, host: str, now: datetime.dateti
 
 def _load(certificate: Path, key: Path) -> x509.Certificate:
     try:
-        found = x509.load_pem_x509_certificate(certificate.read_bytes())
-        private = serialization.load_pem_private_key(key.read_bytes(), password=None)
+        found = x509.load_pem_x509_certificate(pem_of(certificate.read_bytes()))
+        private = serialization.load_pem_private_key(pem_of(key.read_bytes()), password=None)
     except OSError as error:
         raise Refused(Code.INVALID, f"{error.filename} cannot be read: {error.strerror}") from None
     except (ValueError, TypeError):

@@ -106,7 +106,7 @@ def drain_bucket(cluster: RunningCluster, name: str) -> None:
             )
         if bucket.objects != told and time.monotonic() > told_at_s + TELL_EVERY_S:
             told, told_at_s = bucket.objects, time.monotonic()
-            typer.echo(f"the bucket {name} still has {told} chunks ({bucket.stored_bytes / 1e9:.1f} GB)")
+            typer.echo(f"the bucket {name} still has {told} chunks ({bucket.stored_bytes / 2**30:.1f} GiB)")
         time.sleep(AGAIN_S)
     typer.echo(
         f"the bucket {name} is empty. cv bucket remove {name} removes it. cv bucket add {name} uses it again"

@@ -10,14 +10,22 @@ from pathlib import Path
 
 import asyncpg
 
+from cloudverge_embedded.binaries import OLDEST_MAJOR
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.owndatabase import check_database
 from cloudverge_embedded.secretfiles import DATABASE, ROLES, load_passwords, read_dsn
 from cloudverge_embedded.settings import Settings
-from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
+from cloudverge_wire.dsn import for_asyncpg
 
 _CONNECT_LIMIT_S = 10
 _COMMAND_LIMIT_S = 30
+_MAY_CREATE = "select to_regclass('public.timeline') is not null or has_schema_privilege('public', 'create')"
+_NOT_OFFERED = (
+    asyncpg.ObjectNotInPrerequisiteStateError,
+    asyncpg.FeatureNotSupportedError,
+    asyncpg.InsufficientPrivilegeError,
+)
 
 
 async def prepare_server(owner_dsn: str, passwords: dict[str, str]) -> None:
@@ -59,6 +67,7 @@ async def check_dsn(folder: Folder, settings: Settings, dsn: str) -> None:
     try:
         connection = await _connect(dsn)
         try:
+            await check_service(connection)
             await check_database(folder, settings, connection)
         finally:
             await connection.close()
@@ -68,9 +77,31 @@ async def check_dsn(folder: Folder, settings: Settings, dsn: str) -> None:
         ) from error
 
 
+async def check_service(connection: asyncpg.Connection) -> None:
+    """Raise Refused with the remedy if the servers could not start on this database."""
+    if (major := connection.get_server_version().major) < OLDEST_MAJOR:
+        raise Refused(
+            Code.INVALID, f"the database has PostgreSQL {major}: upgrade it to {OLDEST_MAJOR} or newer"
+        )
+    if not await connection.fetchval(_MAY_CREATE):
+        raise Refused(
+            Code.INVALID,
+            "the user in CLOUDVERGE_DSN may not create tables in the schema public: make it the owner of the "
+            "database, with ALTER DATABASE name OWNER TO user",
+        )
+    try:
+        await connection.execute("select pg_walfile_name(pg_current_wal_lsn()) from pg_control_system()")
+    except _NOT_OFFERED as error:
+        raise Refused(
+            Code.INVALID,
+            f"the database does not tell its timeline, which shows a failover or a restore ({error.args[0]}): connect "
+            "to the primary, and on Aurora, set rds.logical_replication to 1",
+        ) from None
+
+
 async def _connect(dsn: str, database: str | None = None) -> asyncpg.Connection:
     return await asyncpg.connect(
-        dsn, database=database, timeout=_CONNECT_LIMIT_S, command_timeout=_COMMAND_LIMIT_S
+        for_asyncpg(dsn), database=database, timeout=_CONNECT_LIMIT_S, command_timeout=_COMMAND_LIMIT_S
     )
 
 

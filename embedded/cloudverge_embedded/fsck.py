@@ -58,7 +58,7 @@ class LogCheck(msgspec.Struct):
 
 
 def _size(size_bytes: int) -> str:
-    return f"{size_bytes / 1e9:.1f} GB" if size_bytes >= 1e9 else f"{size_bytes / 1e6:.1f} MB"
+    return f"{size_bytes / 2**30:.1f} GiB" if size_bytes >= 1e9 else f"{size_bytes / 2**20:.1f} MiB"
 
 
 def _progress(check: Check) -> str:

@@ -252,7 +252,7 @@ def _show(read: Callable[[], T], text: Callable[[T], str], *, watch: bool, as_js
 
 def in_gigabytes(size_bytes: float) -> str:
     """A size for people."""
-    return f"{size_bytes / 1e6:.1f} MB" if size_bytes < 1e8 else f"{size_bytes / 1e9:.1f} GB"
+    return f"{size_bytes / 2**20:.1f} MiB" if size_bytes < 1e8 else f"{size_bytes / 2**30:.1f} GiB"
 
 
 def aligned(lines: Sequence[Sequence[str]]) -> list[str]:
@@ -353,7 +353,7 @@ def _why(wait: Wait, found: Repairs) -> str:
 def _progress(missing_bytes: int, bytes_per_s: float) -> str:
     if not bytes_per_s:
         return "waiting to be copied. If this lasts for more than a minute, the log of the metaserver has the reason"
-    speed = f"{bytes_per_s / 1e6:.0f} MB/s" if bytes_per_s >= 1e6 else "less than 1 MB/s"
+    speed = f"{bytes_per_s / 2**20:.0f} MiB/s" if bytes_per_s >= 2**20 else "less than 1 MiB/s"
     return f"{speed} in the last minute: {_about(missing_bytes / bytes_per_s)} left"
 
 

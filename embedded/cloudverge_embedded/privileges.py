@@ -22,6 +22,7 @@ from cloudverge_embedded.secretfiles import read_dsn
 from cloudverge_embedded.settings import FRONT, LINKS, WEB, Settings, server_names
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_wire import serviceusers
+from cloudverge_wire.dsn import for_asyncpg
 from cloudverge_wire.handover import ALL, OF_CHUNKSERVER, offer, real_home, take_back
 from cloudverge_wire.reach import able_user, last_words, try_as
 from cloudverge_wire.serviceusers import CORE, STORE, User, is_low
@@ -176,7 +177,7 @@ def _check_database(user: User, dsn: str) -> None:
 
 
 async def _connect(dsn: str) -> None:
-    await (await asyncpg.connect(dsn, timeout=_CONNECT_LIMIT_S)).close()
+    await (await asyncpg.connect(for_asyncpg(dsn), timeout=_CONNECT_LIMIT_S)).close()
 
 
 if __name__ == "__main__":

@@ -13,6 +13,7 @@ from cloudverge_embedded.atomicfile import read_optional, write_atomically, writ
 from cloudverge_embedded.folder import Folder
 from cloudverge_protocol.servertokens import CHUNKSERVER, GATEWAY, WEB, OwnServer
 from cloudverge_protocol.typed import text_of
+from cloudverge_wire.dsn import as_url
 
 ROLES = {"owner": "cloudverge", "auth": "cloudverge_auth", "meta": "cloudverge_meta"}
 DATABASE = "cloudverge"
@@ -21,7 +22,7 @@ EXTERNAL_DSN_VARIABLE = "CLOUDVERGE_DSN"
 
 def external_dsn() -> str | None:
     """The DSN of an external database, if one is given."""
-    return os.environ.get(EXTERNAL_DSN_VARIABLE) or None
+    return as_url(os.environ.get(EXTERNAL_DSN_VARIABLE, "")) or None
 
 
 def new_cluster_id() -> str:

@@ -12,10 +12,11 @@ from pathlib import Path
 import asyncpg
 
 from cloudverge_metaserver.database.keptstates import Losses, cluster_losses, cluster_time_s
+from cloudverge_wire.dsn import for_asyncpg
 
 
 async def _count(dsn: str, old: str, new: str) -> Losses:
-    connection = await asyncpg.connect(dsn, server_settings={"search_path": "meta, pg_catalog"})
+    connection = await asyncpg.connect(for_asyncpg(dsn), server_settings={"search_path": "meta, pg_catalog"})
     try:
         return await cluster_losses(connection, old, new, await cluster_time_s(connection))
     finally:

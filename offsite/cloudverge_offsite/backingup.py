@@ -253,7 +253,9 @@ class Backup:
                 break
             except Damaged:
                 continue  # pruning reports it
-        _, damaged = read_back(vault, catalog, self._progress, everything=False)
+        _, damaged = read_back(
+            vault, catalog, self._progress, everything=False, percent=self._config.read_back
+        )
         return faults + [vault.damage(name).message for name in damaged]
 
     def _older_backups(self) -> tuple[list[Head], list[str]]:

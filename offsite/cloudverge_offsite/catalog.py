@@ -4,6 +4,7 @@ A cluster keeps one between its runs: an interrupted run continues with it. It i
 with the target, and without it the newest backup tells what is there.
 """
 
+import math
 import sqlite3
 import threading
 import time
@@ -17,7 +18,7 @@ import msgspec
 from cloudverge_offsite.formats import Piece, Stored
 from cloudverge_protocol.ranges import Range
 
-SAMPLE: Final = 30  # one of so many objects is read in each run
+SAMPLE_PERCENT: Final = 100 / 30  # of the objects are read in each run, by default
 _AT_ONCE: Final = 1000
 _SCHEMA: Final = """
     pragma journal_mode = wal; pragma synchronous = normal;
@@ -141,7 +142,9 @@ class Catalog:
         rows = self._run("select size from listed where name = ?", name)
         return int(rows[0][0]) if rows else None
 
-    def to_read(self, *, everything: bool = False) -> tuple[int, int, Iterator[str]]:
+    def to_read(
+        self, *, everything: bool = False, percent: float = SAMPLE_PERCENT
+    ) -> tuple[int, int, Iterator[str]]:
         """The number and size of the objects to verify, and their names: those that were not read for longest."""
         ((count,),) = self._run("select count(*) from objects")
         wanted = "from objects" if everything else "from objects where name not in damaged"
@@ -149,7 +152,7 @@ class Catalog:
         self._run("drop table if exists sample")
         self._run(
             f"create temp table sample as select name, size {wanted} order by good_at, random() limit ?",
-            count if everything else -(-count // SAMPLE),
+            count if everything else math.ceil(round(count * percent / 100, 6)),
         )
         self._run("create index temp.sample_by_name on sample (name)")
         ((count, size),) = self._run("select count(*), total(size) from sample")

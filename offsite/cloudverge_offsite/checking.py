@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from cloudverge_offsite import wrongbackups
-from cloudverge_offsite.catalog import Catalog
+from cloudverge_offsite.catalog import SAMPLE_PERCENT, Catalog
 from cloudverge_offsite.formats import Head, Piece, Stored, cover
 from cloudverge_offsite.identities import Identity
 from cloudverge_offsite.progress import Progress
@@ -25,10 +25,10 @@ class Findings:
 
 
 def read_back(
-    vault: Vault, catalog: Catalog, progress: Progress, *, everything: bool
+    vault: Vault, catalog: Catalog, progress: Progress, *, everything: bool, percent: float = SAMPLE_PERCENT
 ) -> tuple[int, list[str]]:
     """Read objects, and note the damaged ones in the catalog. Returns how many were read, and these."""
-    count, size, names = catalog.to_read(everything=everything)
+    count, size, names = catalog.to_read(everything=everything, percent=percent)
     progress.begin("reading objects back", size)
     damaged = [name for name in names if not _is_good(vault, catalog, name, progress)]
     return count, damaged

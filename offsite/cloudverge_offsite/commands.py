@@ -41,6 +41,7 @@ from cloudverge_offsite.record import State, opened
 from cloudverge_offsite.targets import open_target
 from cloudverge_offsite.vault import RecoveryKey, Vault
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Refused, file_error
+from cloudverge_protocol.typed import parse_percent
 
 LIMIT_MIN = 10 * 1024
 
@@ -54,6 +55,14 @@ AnyTarget = Annotated[
 ]
 Limit = Annotated[
     str, typer.Option(metavar="RATE", help="Bytes per second, such as 5M, or none.", show_default=False)
+]
+ReadBack = Annotated[
+    str,
+    typer.Option(
+        metavar="PERCENT",
+        help="How much of the target each run reads back, such as 1% or none.",
+        show_default="3.3%",
+    ),
 ]
 Keep = Annotated[
     str,
@@ -83,6 +92,7 @@ def set_(
     key_file: NewKeyFile = None,
     keep: Keep = "",
     limit: Limit = "",
+    read_back: ReadBack = "",
     take_over: TakeOver = False,
     yes: Yes = False,
     folder: ClusterFolder = None,
@@ -92,6 +102,7 @@ def set_(
     old, address = load_config(cluster), address_for(cluster, target, endpoint, region, credentials_file)
     new = _with_limit(replace(old, address=address) if old else Config(address), limit)
     new = replace(new, keep=keeping.changed(new.keep, keep))
+    new = replace(new, read_back=parse_percent(read_back)) if read_back else new
     asking = Asking(
         partial(_new_key, cluster, key_file, address.location),
         lambda _: key_for(cluster, open_target(address), key_file),
@@ -106,6 +117,8 @@ def set_(
     typer.echo(
         f"every day, a complete backup goes to {address.location} (kept: {keeping.in_words(new.keep)})"
     )
+    if read_back:
+        typer.echo(f"each run reads {new.read_back:g}% of it back; cv offsite check --all reads everything")
     typer.echo("cv offsite run makes one now")
     if samebucket.backups_share_a_bucket(cluster):
         say(samebucket.WARNING)

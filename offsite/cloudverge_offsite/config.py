@@ -8,6 +8,7 @@ from cloudverge_embedded.accesskeys import read_credentials, secret_text
 from cloudverge_embedded.atomicfile import read_optional, write_atomically
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.folder import Folder
+from cloudverge_offsite.catalog import SAMPLE_PERCENT
 from cloudverge_offsite.keeping import DEFAULT
 from cloudverge_offsite.targets import S3, Address
 from cloudverge_offsite.vault import RecoveryKey
@@ -16,11 +17,12 @@ from cloudverge_protocol.errors import Code, Refused
 
 
 class Config(msgspec.Struct, frozen=True):
-    """``limit``: bytes per second; 0: none."""
+    """``limit``: bytes per second; 0: none. ``read_back``: the percentage of the objects that each run verifies."""
 
     address: Address
     keep: dict[str, int] = msgspec.field(default_factory=DEFAULT.copy)
     limit: int = 0
+    read_back: float = SAMPLE_PERCENT
 
 
 def load_config(folder: Folder) -> Config | None:

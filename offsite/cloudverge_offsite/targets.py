@@ -2,15 +2,14 @@
 
 import errno
 import os
-import re
 import secrets
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -20,14 +19,20 @@ from obstore.store import S3Store
 from cloudverge_embedded.atomicfile import sync_path
 from cloudverge_offsite.formats import STORED_BYTES_MAX, path_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Refused, Unavailable
+from cloudverge_protocol.s3answers import answer_in
+
+if TYPE_CHECKING:
+    from obstore import ObjectMeta
+    from obstore.store import S3Config
 
 S3: Final = "s3://"
 REQUEST_WITHIN: Final = timedelta(minutes=10)  # three objects share a line of 0.5 Mbit/s
 RETRY_WITHIN: Final = timedelta(minutes=2)
-RETRIES: Final = 6
+RETRIES: Final = 6  # by the library, within seconds, so that a wrong address fails soon
+THROTTLED_PAUSE_S: Final = 2.0
 _OF_NEW_DISKS: Final = {"lost+found", "System Volume Information", "$RECYCLE.BIN"}
-_S3_CODE: Final = re.compile(r"<Code>(\w+)</Code>")
-_S3_FULL: Final = re.compile(r"Quota|StorageFull|InsufficientStorage|cap exceeded|507 ", re.IGNORECASE)
+
+T = TypeVar("T")
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -166,17 +171,38 @@ class Bucket:
         assert address.secret
         for name in [name for name in os.environ if name.startswith("AWS_")]:
             del os.environ[name]  # they could choose another endpoint
-        with self._errors():
-            self._store = S3Store(
+
+        def open_store(config: "S3Config") -> S3Store:
+            return S3Store(
                 bucket,
                 prefix=prefix.strip("/") or None,
-                config={"endpoint": address.endpoint.rstrip("/")} if address.endpoint else None,
+                config={**config, "endpoint": address.endpoint.rstrip("/")} if address.endpoint else config,
                 region=address.region or "us-east-1",
                 access_key_id=address.key_id,
                 secret_access_key=address.secret,
                 client_options={"allow_http": endpoint.scheme == "http", "timeout": REQUEST_WITHIN},
                 retry_config={"max_retries": RETRIES, "retry_timeout": RETRY_WITHIN},
+                disable_bulk_delete=True,  # not all services have it
             )
+
+        self._open_store = open_store
+        with self._errors():
+            self._store = open_store({})
+
+    def _ask(self, request: Callable[[S3Store], T]) -> T:
+        """Wait while the service throttles us, and send checksums from the first time that it demands one."""
+        give_up_s, has_checksum = time.monotonic() + RETRY_WITHIN.total_seconds(), False
+        while True:
+            try:
+                return request(self._store)
+            except exceptions.BaseError as error:
+                answer = answer_in(str(error))
+                if answer.wants_checksum and not has_checksum:
+                    self._store, has_checksum = self._open_store({"checksum_algorithm": "SHA256"}), True
+                elif answer.is_throttling and time.monotonic() < give_up_s:
+                    time.sleep(THROTTLED_PAUSE_S)
+                else:
+                    raise
 
     @contextmanager
     def _errors(self) -> Iterator[None]:
@@ -186,14 +212,26 @@ class Bucket:
             raise _s3_error(self.location, error) from None
 
     def list(self, folder: str) -> Iterator[tuple[str, int]]:
+        pages: Iterator[Sequence[ObjectMeta]] | None = None
+        last: str | None = None
+
+        def next_page(store: S3Store) -> Sequence["ObjectMeta"]:
+            nonlocal pages
+            # After an error, the library's listing seems to be at its end. So it is begun again.
+            going_on, pages = pages or iter(store.list(folder, offset=last, chunk_size=1000)), None
+            page = next(going_on, ())
+            pages = going_on
+            return page
+
         with self._errors():
-            for page in self._store.list(folder, chunk_size=1000):
+            while page := self._ask(next_page):
+                last = page[-1]["path"]
                 yield from ((each["path"].rpartition("/")[2], each["size"]) for each in page)
 
     def get(self, path: str) -> bytes | None:
         with self._errors():
             try:
-                found = self._store.get(path)
+                found = self._ask(lambda store: store.get(path))
             except (FileNotFoundError, exceptions.NotFoundError) as error:
                 if "NoSuchBucket" in str(error):
                     raise
@@ -202,18 +240,18 @@ class Bucket:
 
     def put(self, path: str, data: bytes) -> None:
         with self._errors():
-            self._store.put(path, data, use_multipart=False)
+            self._ask(lambda store: store.put(path, data, use_multipart=False))
 
     def delete(self, path: str) -> None:
         with self._errors(), suppress(FileNotFoundError, exceptions.NotFoundError):
-            self._store.delete(path)
+            self._ask(lambda store: store.delete(path))
 
     def flush(self) -> None:
         """The answer to a PUT is the store's promise."""
 
     def is_empty(self) -> bool:
         with self._errors():
-            return not any(self._store.list(chunk_size=1))
+            return not self._ask(lambda store: any(store.list(chunk_size=1)))
 
 
 class Limited:
@@ -244,31 +282,26 @@ class Limited:
         time.sleep(max(0.0, due_s - time.monotonic()))
 
 
-def _full(location: str) -> NoRoom:
+def _full(location: str, said: str = "") -> NoRoom:
     return NoRoom(
         Code.NO_SPACE,
-        f"{location} is full; the backups in it are unharmed. Make room there, choose a larger target, or keep "
+        f"{location} is full{said}; the backups in it are unharmed. Make room there, choose a larger target, or keep "
         "fewer backups: cv offsite set --keep RULES, then cv offsite prune",
     )
 
 
 def _s3_error(location: str, error: Exception) -> CloudVergeError:
-    text = str(error).partition("\n\nDebug source")[0]
-    code = found[1] if (found := _S3_CODE.search(text)) else ""
-    if _S3_FULL.search(code or text):
-        return _full(location)
-    if code == "NoSuchBucket":
+    answer = answer_in(str(error))
+    if answer.is_full:
+        return _full(location, f" ({answer.reason})")
+    if answer.code == "NoSuchBucket":
         return Refused(
             Code.NOT_FOUND, f"the bucket of {location} does not exist: create it, or check --endpoint"
         )
     is_denied = isinstance(error, exceptions.PermissionDeniedError | exceptions.UnauthenticatedError)
-    if is_denied or "403 Forbidden" in text:
-        return Denied(
-            Code.FORBIDDEN,
-            f"{location} refuses access ({code or 'status 403'}): check --credentials-file, --region, and the rights "
-            "of this access key",
-        )
-    reason = code or " ".join(text.split())[-200:]
-    return Unavailable(
-        Code.UNREACHABLE, f"{location} cannot be used ({reason}): check the network, --endpoint and --region"
-    )
+    if is_denied or answer.status == 403:
+        advice = answer.advice or "check --credentials-file, --region, and the rights of this access key"
+        reason = answer.reason if answer.code else "status 403"
+        return Denied(Code.FORBIDDEN, f"{location} refuses access ({reason}): {advice}")
+    advice = answer.advice or "check the network, --endpoint and --region"
+    return Unavailable(Code.UNREACHABLE, f"{location} cannot be used ({answer.reason}): {advice}")

@@ -100,6 +100,12 @@ def encoding_of(first: bytes) -> str:
     return "utf-8-sig"
 
 
+def pem_of(data: bytes) -> bytes:
+    """A certificate or a key as OpenSSL takes it, whatever editor has saved it."""
+    text = data.decode(encoding_of(data), errors="replace")
+    return "".join(f"{line.strip()}\n" for line in text.splitlines()).encode("ascii", "ignore")
+
+
 def text_of(data: bytes) -> str:
     """The text of a file in UTF-8 or UTF-16, as editors and shells of any system save it. Raises ValueError."""
     return data.decode(encoding_of(data)).replace("\r\n", "\n").replace("\r", "\n")
@@ -149,6 +155,15 @@ def parse_count(text: str) -> int:
     if not number.isdecimal() or len(number) > 30 or not 0 < int(number) <= ID_MAX:
         raise _refused(f"{text!r} is not a number of files: write 100000 or none")
     return int(number)
+
+
+def parse_percent(text: str) -> float:
+    """From 0 to 100."""
+    plain = {"none": "0", "all": "100"}.get(_plain(text), _plain(text)).replace(",", ".")
+    found = re.fullmatch(r"([0-9]{1,3}(?:\.[0-9]{1,3})?) ?%?", plain)
+    if found is None or float(found[1]) > 100:
+        raise _refused(f"{text!r} is not a percentage: write 1%, 100% or none")
+    return float(found[1])
 
 
 def _digits(number: str) -> str:

@@ -146,3 +146,29 @@ def test_a_tilde_is_refused_because_pyarrow_makes_another_space_of_it(
     with pytest.raises(OSError, match="name of a space"):
         table.to_parquet("~/set", partition_cols=["year"], filesystem=fs)
     assert space.listdir(folder) == []
+
+
+@pytest.mark.filterwarnings("ignore::UserWarning")  # zarr's, about its own formats
+def test_zarr_and_xarray_take_a_url(top, options):
+    import xarray
+    import zarr
+
+    zarr.create_array(f"{top}/a", shape=(20, 20), chunks=(10, 10), dtype="i4", storage_options=options)[:] = 7
+    assert zarr.open_array(f"{top}/a", mode="r", storage_options=options)[:].sum() == 2800
+    data = xarray.Dataset({"rain": ("day", [1.5, 0.0])})
+    for mode in ({"mode": "w"}, {"mode": "w"}, {"append_dim": "day"}):
+        data.to_zarr(f"{top}/b", storage_options=options, **mode)
+    assert xarray.open_zarr(f"{top}/b", storage_options=options).rain.values.tolist() == [1.5, 0.0] * 2
+
+
+@pytest.mark.parametrize("size", [0, 12_000_000])
+def test_blockcache_reads_parts_and_keeps_them(fs, top, options, tmp_path, size):
+    fs.pipe_file(f"{top}/f", data := os.urandom(size))
+    for start in (size // 2, 0, 0):
+        chained = fsspec.open(
+            f"blockcache::{top}/f", cloudverge=options, blockcache={"cache_storage": str(tmp_path)}
+        )
+        with chained as file:
+            file.seek(start)
+            assert file.read() == data[start:]
+    assert not size or data in [path.read_bytes() for path in tmp_path.iterdir() if path.is_file()]

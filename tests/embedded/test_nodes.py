@@ -26,7 +26,7 @@ def test_a_storage_node_is_chosen_by_its_number_or_its_address():
         (Repairs(0, 0, 0, 0.0), "all chunks have all their copies"),
         (
             Repairs(0, 9, 6 * 10**9, 50e6),
-            "9 chunks have too few copies; 6.0 GB .*\n50 MB/s .* about 2 minutes left",
+            "9 chunks have too few copies; 5.6 GiB .*\n48 MiB/s .* about 2 minutes left",
         ),
         (
             Repairs(2, 9, 6 * 10**9, 0.0),
@@ -34,7 +34,7 @@ def test_a_storage_node_is_chosen_by_its_number_or_its_address():
         ),
         (
             Repairs(0, 1, 23 * 10**6, 1e6),
-            "1 chunk has too few copies; .*\n1 MB/s .*: less than a minute left$",
+            "1 chunk has too few copies; .*\n1 MiB/s .*: less than a minute left$",
         ),
         (Repairs(0, 2, 70 * 10**6, 1e6), "about a minute left$"),
         (

@@ -92,12 +92,31 @@ def test_copies_go_to_different_disks_that_have_room():
         '{"AccessKeyId": "ID", "SecretAccessKey": "a/b+c"}',
         "access_key = ID\nsecret_key = a/b+c",
         "ID:a/b+c\n",
+        "User name,Password,Access key ID,Secret access key,Console login link\nann,,ID,a/b+c,https://x.example\n",
+        '"Secret access key";"Access key ID"\r"a/b+c";"ID"\r',
+        '{"AccessKey": {\n "UserName": "ann",\n "AccessKeyId": "ID",\n "SecretAccessKey": "a/b+c"}}',
+        "[a]\naccess_key=A\nsecret_key=B\naws_session_token=C\n[default]\naccess_key\xa0=\xa0ID\nsecret_key=a/b+c",
     ],
 )
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le"])
 def test_access_keys_are_read_as_tools_and_consoles_save_them(tmp_path, text, encoding):
     (tmp_path / "file").write_bytes(text.encode(encoding))
     assert read_credentials(tmp_path / "file") == ("ID", "a/b+c")
+
+
+@pytest.mark.parametrize(
+    ("text", "fault"),
+    [
+        ("access_key=\x1b[32mID\nsecret_key=S", "invalid characters"),
+        ("access_key=ID\nsecret_key=S\naws_session_token=T", "temporary"),
+        ('{"Credentials": {"AccessKeyId": "I", "SecretAccessKey": "S", "SessionToken": "T"}}', "temporary"),
+        ("Access key ID,Secret access key\nA,B\nC,D", "several"),
+    ],
+)
+def test_an_access_key_that_cannot_work_is_refused_with_the_cause(tmp_path, text, fault):
+    (tmp_path / "file").write_text(text)
+    with pytest.raises(Refused, match=fault):
+        read_credentials(tmp_path / "file")
 
 
 def test_a_file_with_two_access_keys_is_refused(tmp_path):

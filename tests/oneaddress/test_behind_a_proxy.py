@@ -1,4 +1,4 @@
-"""A cluster on loopback behind nginx or Caddy, used from a laptop that reaches only port 443."""
+"""A cluster on loopback behind nginx, Caddy or Traefik, used from a laptop that reaches only port 443."""
 
 import base64
 import contextlib
@@ -20,7 +20,7 @@ from cloudverge_web.connections import MESSAGE_BYTES_MAX
 from cloudverge_wire.httperrors import UNAUTHORIZED_BODY
 from tests.fixtures.cluster import detach, wait_until
 from tests.fixtures.needs import needs
-from tests.fixtures.oneaddress import PASSWORD, OneAddress, inside
+from tests.fixtures.oneaddress import PASSWORD, TRAEFIK, OneAddress, inside
 
 pytestmark = [needs("nginx"), needs("nft")]
 NOBODY = 65534
@@ -44,7 +44,13 @@ def site(lasting_site):
         lasting_site.start_proxy("nginx")
 
 
-@pytest.fixture(params=["nginx", pytest.param("caddy", marks=needs("caddy"))])
+@pytest.fixture(
+    params=[
+        "nginx",
+        pytest.param("caddy", marks=needs("caddy")),
+        pytest.param("traefik", marks=needs(TRAEFIK)),
+    ]
+)
 def each_proxy(site, request):
     site.stop_proxy()
     site.start_proxy(request.param)

@@ -241,6 +241,9 @@ class Doors:
                 headers = MutableHeaders(scope=message)
                 for name, value in HEADERS.items():
                     headers.setdefault(name, value)
+                headers["cache-control"] += (
+                    ", no-transform"  # or Cloudflare rewrites e-mail addresses in HTML
+                )
             if message["type"] == "http.response.start" or message.get("more_body"):
                 return await send(message)
             async with trio.open_nursery() as nursery:  # Hypercorn waits until the rest of the body was taken

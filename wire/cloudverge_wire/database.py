@@ -23,6 +23,7 @@ import structlog
 
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_protocol.typed import text_of
+from cloudverge_wire.dsn import for_asyncpg
 
 if TYPE_CHECKING:
     from asyncpg.pool import PoolConnectionProxy
@@ -72,7 +73,7 @@ def hosts_of(dsn: str) -> list[str]:
 
 async def connect(dsn: str, **options: Any) -> asyncpg.Connection:  # noqa: ANN401  # those of asyncpg.connect
     """A connection to the first host that answers and fits the DSN."""
-    pending = {asyncio.ensure_future(asyncpg.connect(host, **options)) for host in hosts_of(dsn)}
+    pending = {asyncio.ensure_future(asyncpg.connect(host, **options)) for host in hosts_of(for_asyncpg(dsn))}
     chosen: asyncpg.Connection | None = None
     error: BaseException | None = None
     try:

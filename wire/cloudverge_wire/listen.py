@@ -8,9 +8,12 @@ A running server loads renewed certificates: it checks the files at new connecti
 
 import errno
 import ipaddress
+import os
 import socket
 import ssl
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,6 +21,7 @@ from typing import Any
 import structlog
 
 from cloudverge_protocol.errors import Code, ProtocolFault
+from cloudverge_protocol.typed import pem_of
 
 BACKLOG = 512
 SOCKET_BUFFER_BYTES = 4 * 1024 * 1024
@@ -91,9 +95,22 @@ def trust_for(url: str, tls: ssl.SSLContext | None) -> ssl.SSLContext | bool:
     return tls or not url.startswith("http:") or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
+@contextmanager
+def _as_ascii(path: Path) -> Iterator[Path]:
+    """OpenSSL takes only paths, and no UTF-16. A converted key must not reach a disk."""
+    data = path.read_bytes()
+    if data.isascii() and b"\0" not in data and b"\n" in data:
+        yield path
+        return
+    with open(os.memfd_create("pem"), "wb", buffering=0) as converted:
+        converted.write(pem_of(data))
+        yield Path(f"/proc/self/fd/{converted.fileno()}")
+
+
 def _load_chain(context: ssl.SSLContext, files: TlsFiles) -> None:
     try:
-        context.load_cert_chain(files.certificate, files.key)
+        with _as_ascii(files.certificate) as certificate, _as_ascii(files.key) as key:
+            context.load_cert_chain(certificate, key)
     except OSError as error:
         raise ProtocolFault(
             Code.INVALID,

@@ -7,10 +7,10 @@ request has a condition, because some stores ignore those.
 import asyncio
 import os
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
 
 from obstore import exceptions
@@ -18,19 +18,16 @@ from obstore.store import MemoryStore, S3Store
 
 from cloudverge_protocol.bucketfile import BucketFile
 from cloudverge_protocol.errors import Code, Refused, Unavailable
+from cloudverge_protocol.s3answers import answer_in
+
+if TYPE_CHECKING:
+    from obstore.store import S3Config
 
 REQUEST_WITHIN_S: Final = 20.0
 PUT_WITHIN_S: Final = 600.0  # a whole chunk at 1 Mbit/s
+PROGRESS_BYTES: Final = 128 * 1024
 PAGE: Final = 1000
 _RETRIES: Final = 3  # by the library, after 5xx and broken connections. Each of our requests may be repeated
-_S3_CODE: Final = re.compile(r"<Code>(\w+)</Code>")
-_ADVICE: Final = {
-    "NoSuchBucket": "create the bucket, or check --endpoint",
-    "AuthorizationHeaderMalformed": "check --region",
-    "AccessDenied": "check --credentials-file, and that this key may get, put, list and delete",
-    "InvalidAccessKeyId": "check --credentials-file",
-    "SignatureDoesNotMatch": "check --credentials-file and --region",
-}
 
 
 class Got(NamedTuple):
@@ -43,27 +40,29 @@ class Got(NamedTuple):
 class Store:
     """The objects below one prefix. ``requests`` counts the calls."""
 
-    def __init__(self, name: str, objects: S3Store | MemoryStore) -> None:
-        self._name, self._objects = name, objects
+    def __init__(
+        self, name: str, objects: S3Store | MemoryStore, with_checksums: Callable[[], S3Store] | None = None
+    ) -> None:
+        self._name, self._objects, self._with_checksums = name, objects, with_checksums
         self.requests = 0
 
     @asynccontextmanager
-    async def _request(self, within_s: float = REQUEST_WITHIN_S) -> AsyncIterator[None]:
+    async def _request(self, within_s: float = 0.0) -> AsyncIterator[asyncio.Timeout]:
         self.requests += 1
+        within_s = within_s or REQUEST_WITHIN_S
         try:
-            async with asyncio.timeout(within_s):
-                yield
+            async with asyncio.timeout(within_s) as deadline:
+                yield deadline
         except (exceptions.BaseError, OSError, ValueError) as error:
-            text = str(error).partition("\n\nDebug source")[0] or f"no answer within {within_s:g} s"
-            reason = found[1] if (found := _S3_CODE.search(text)) else " ".join(text.split())[-200:]
-            advice = _ADVICE.get(reason, "check the store, the network and --endpoint")
+            answer = answer_in(str(error) or f"no answer within {within_s:g} s")
+            advice = answer.advice or "check the store, the network and --endpoint"
             raise Unavailable(
-                Code.UNAVAILABLE, f"the bucket {self._name} cannot be used ({reason}): {advice}"
+                Code.UNAVAILABLE, f"the bucket {self._name} cannot be used ({answer.reason}): {advice}"
             ) from None
 
     async def get(self, path: str, start: int, end: int) -> Got | None:
         """This range of an object, as far as it reaches; None if there is no such object."""
-        async with self._request():
+        async with self._request() as deadline:
             try:
                 found = await self._objects.get_async(path, options={"range": (start, end)})
             except (FileNotFoundError, exceptions.NotFoundError) as error:
@@ -74,13 +73,22 @@ class Store:
                 if not re.search("416 Range|InvalidRange|Wanted range starting at", str(error)):
                     raise
                 return Got(memoryview(b""), 0)
-            size_bytes = found.meta["size"]
-            return Got(memoryview(await found.bytes_async()), size_bytes)
+            size_bytes, pieces = found.meta["size"], []
+            async for piece in found.stream(PROGRESS_BYTES):  # a slow network is no dead one
+                pieces.append(piece)
+                deadline.reschedule(asyncio.get_running_loop().time() + REQUEST_WITHIN_S)
+            return Got(memoryview(b"".join(pieces)), size_bytes)
 
     async def put(self, path: str, data: memoryview) -> None:
         """Store an object with one request, so that it appears whole or not at all, and leaves no parts behind."""
         async with self._request(PUT_WITHIN_S):
-            await self._objects.put_async(path, data, use_multipart=False)
+            try:
+                await self._objects.put_async(path, data, use_multipart=False)
+            except exceptions.BaseError as error:
+                if self._with_checksums is None or not answer_in(str(error)).wants_checksum:
+                    raise
+                self._objects = self._with_checksums()  # not from the start, because some stores refuse them
+                await self._objects.put_async(path, data, use_multipart=False)
 
     async def delete(self, path: str) -> None:
         """Remove an object, if it exists."""
@@ -105,11 +113,13 @@ def open_store(access: BucketFile) -> Store:
     bucket, _, prefix = access.location.removeprefix("s3://").partition("/")
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         del os.environ[name]  # they could choose another endpoint
-    try:
-        objects = S3Store(
+
+    def objects(config: "S3Config") -> S3Store:
+        return S3Store(
             bucket,
             prefix=f"{prefix}/{access.cluster}".strip("/"),
-            config={"endpoint": access.endpoint} if access.endpoint else None,
+            config={**config, "endpoint": access.endpoint} if access.endpoint else config,
+            disable_bulk_delete=True,  # not all stores have it
             region=access.region or "us-east-1",
             access_key_id=access.key_id,
             secret_access_key=access.secret,
@@ -119,9 +129,11 @@ def open_store(access: BucketFile) -> Store:
             },
             retry_config={"max_retries": _RETRIES, "retry_timeout": timedelta(seconds=REQUEST_WITHIN_S)},
         )
+
+    try:
+        return Store(access.name, objects({}), lambda: objects({"checksum_algorithm": "SHA256"}))
     except (exceptions.BaseError, ValueError) as error:
         reason = str(error).partition("\n")[0]
         raise Refused(
             Code.INVALID, f"{access.location} cannot be used ({reason}): check its spelling"
         ) from None
-    return Store(access.name, objects)

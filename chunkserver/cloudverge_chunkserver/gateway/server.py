@@ -19,6 +19,7 @@ log = structlog.get_logger("cloudverge.chunkserver")
 
 LOOK_EVERY_S: Final = 5.0
 LOOK_AGAIN_S: Final = 1.0  # while the operator may be waiting for a change
+QUICK_LOOKS: Final = 300  # providers charge for each
 
 
 class Gateway(Member):
@@ -48,7 +49,9 @@ class Gateway(Member):
 
     async def _watch(self, poke: Callable[[], None]) -> None:
         """Find out whether the bucket answers, and who owns it."""
+        unchanged = 0
         while True:
+            unchanged += 1
             before = self._owner, self._trouble
             try:
                 self._take_new_credentials()
@@ -58,10 +61,11 @@ class Gateway(Member):
                     log.warning("the bucket is away", why=error.message)
                 self._trouble = error.message
             if (self._owner, bool(self._trouble)) != (before[0], bool(before[1])):
+                unchanged = 0
                 poke()
             await asyncio.to_thread(self.home.marks.save)
             is_well = not self._trouble and self._owner == self._history()
-            await asyncio.sleep(LOOK_EVERY_S if is_well else LOOK_AGAIN_S)
+            await asyncio.sleep(LOOK_EVERY_S if is_well or unchanged > QUICK_LOOKS else LOOK_AGAIN_S)
 
     def _take_new_credentials(self) -> None:
         old, new = self.bucket, read_bucket_file(self._file)

@@ -52,6 +52,7 @@ class Unit:
         service += [f"ExecStop={_command(self.stop)}"] if self.stop else []
         service += [f"Environment={_quoted(each)}" for each in environment]
         service += ["Restart=on-failure", "RestartSec=10", "TimeoutStartSec=300", "TimeoutStopSec=90"]
+        service += ["OOMPolicy=continue"]  # the supervisor restarts what the kernel kills
         install = [f"WantedBy={'multi-user' if of_system else 'default'}.target"]
         sections = {"Unit": unit, "Service": service, "Install": install}
         return "\n".join(f"[{name}]\n{chr(10).join(lines)}\n" for name, lines in sections.items())

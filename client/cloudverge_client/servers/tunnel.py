@@ -6,6 +6,7 @@ arrive has failed. A ping of our own would wait behind our uploads, and so end t
 """
 
 from collections.abc import Sequence
+from functools import cache
 from typing import Final, NamedTuple
 
 import trio
@@ -49,7 +50,8 @@ class Tunnel:
 
     async def upgrade(self, host: str, path: str) -> None:
         """Ask for the WebSocket. Raises OSError."""
-        await self._wire.send([self._socket.send(events.Request(host, path))])
+        request = events.Request(host, path, extra_headers=[(b"user-agent", _user_agent())])
+        await self._wire.send([self._socket.send(request)])
         while not self._is_open:
             if self._has_ended:
                 raise ConnectionResetError("the connection was closed")
@@ -119,3 +121,11 @@ class Tunnel:
     def close(self) -> None:
         """See ``Transport``."""
         self._wire.close()
+
+
+@cache
+def _user_agent() -> bytes:
+    """Cloudflare answers a request without one with a challenge for browsers."""
+    from importlib.metadata import version  # slow, and most mounts have no tunnel
+
+    return f"CloudVerge/{version('cloudverge')}".encode()

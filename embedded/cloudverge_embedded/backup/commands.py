@@ -209,7 +209,11 @@ def upgrade_database(folder: ClusterFolder = None) -> None:
     """
     cluster, settings = existing_cluster(folder)
     if settings.external_database or external_dsn():
-        raise Refused(Code.INVALID, "an external database (CLOUDVERGE_DSN) is upgraded with its own tools")
+        raise Refused(
+            Code.INVALID,
+            "an external database (CLOUDVERGE_DSN) is upgraded with its own tools. Afterwards, run cv up, "
+            "then cv offsite set --take-over and cv bucket adopt NAME if you use these",
+        )
     check_data_folder(cluster)
     account = postgres_account(cluster.postgres)
     old = find_binaries(cluster.postgres_data, account)

@@ -50,6 +50,7 @@ from cloudverge_embedded.secretfiles import read_dsn
 from cloudverge_embedded.settings import WEB, Settings
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, file_error
 from cloudverge_protocol.jsontext import readable
+from cloudverge_wire.dsn import for_asyncpg, for_libpq
 
 NAME_FORMAT: Final = "%Y-%m-%d_%H%M%S"
 KEEP_DAYS: Final = 7.0  # the contents that a daily backup needs
@@ -204,6 +205,7 @@ async def server_major(dsn: str) -> int:
 
 def client_access(dsn: str) -> tuple[str, dict[str, str]]:
     """The DSN without its password, for the command line, and the environment with it."""
+    dsn = for_libpq(dsn)
     parts = urlsplit(dsn)
     user, _, hosts = parts.netloc.rpartition("@")
     name, _, password = user.partition(":")
@@ -258,7 +260,9 @@ async def connected(dsn: str) -> AsyncIterator[asyncpg.Connection]:
     """A connection to the database, on which ``now()`` is the metaserver's cluster clock; raises Unavailable."""
     try:
         settings = {"search_path": "meta, pg_catalog, public"}
-        connection = await asyncpg.connect(dsn, timeout=_CONNECT_LIMIT_S, server_settings=settings)
+        connection = await asyncpg.connect(
+            for_asyncpg(dsn), timeout=_CONNECT_LIMIT_S, server_settings=settings
+        )
     except (OSError, TimeoutError, asyncpg.PostgresError) as error:
         raise Unavailable(
             Code.UNAVAILABLE, f"the cluster's database does not answer, is the cluster up? ({error})"

@@ -34,7 +34,7 @@ async def test_pages_hold_nothing_that_runs_or_is_elsewhere(browser, share, smal
         assert page.headers["referrer-policy"] == "no-referrer"
         assert page.headers["x-content-type-options"] == "nosniff"
         assert page.headers["x-robots-tag"] == "noindex, nofollow"
-        assert page.headers["cache-control"] == "no-store"
+        assert page.headers["cache-control"] == "no-store, no-transform"
         assert '<html lang="en">' in page.text
 
 

@@ -19,7 +19,14 @@ VERSION_TEXT: Final = "31.0.0"
 CAPABILITIES: Final = {
     "core": {"pollinterval": 30, "webdav-root": "remote.php/webdav"},
     "dav": {"chunking": "1.0", "httpErrorCodesThatResetFailingChunkedUploads": [400, 404, 409, 500]},
-    "files": {"bigfilechunking": True, "versioning": True, "undelete": True, "comments": False},
+    "files": {
+        "bigfilechunking": True,
+        "versioning": True,
+        "undelete": True,
+        "comments": False,
+        # Cloudflare refuses requests of 100 MB.
+        "chunked_upload": {"max_size": 64 << 20},
+    },
     "files_sharing": shares.CAPABILITIES,
     "uploadConflictFiles": True,  # both versions of a conflict appear on all devices
     "theming": {"name": "CloudVerge", "slogan": "", "url": "", "color": "#1262a0"},

@@ -1,0 +1,60 @@
+"""Connection strings as providers give them out, for asyncpg and for older programs of PostgreSQL.
+
+They are written for a recent libpq. asyncpg would send the parameters that it does not know to the server, which
+refuses them.
+"""
+
+import re
+import ssl
+from typing import Final
+from urllib.parse import quote
+
+# The servers have time limits and checks of their own. asyncpg cannot bind a password to its TLS connection.
+_ONLY_OF_LIBPQ: Final = (
+    "channel_binding", "connect_timeout", "keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count",
+    "tcp_user_timeout", "fallback_application_name", "gssencmode", "sslcompression", "sslsni", "load_balance_hosts",
+)  # fmt: skip
+_SETTING: Final = re.compile(r"(\w+) ?= ?(?:'((?:[^'\\]|\\.)*)'|((?:[^\s'\\]|\\.)+))(?:\s+|$)")
+
+
+def as_url(dsn: str) -> str:
+    """The URL for a string such as ``host=db user=ann``. Other texts stay as they are."""
+    text, at, found = dsn.strip(), 0, dict[str, str]()
+    while setting := _SETTING.match(text, at):
+        value = re.sub(r"\\(.)", r"\1", setting[3] or setting[2])
+        found[setting[1]], at = quote(value, safe="", errors="surrogateescape"), setting.end()
+    if not found or at < len(text):
+        return text
+    user, password, name = (found.pop(key, "") for key in ("user", "password", "dbname"))
+    login = f"{user}:{password}@" if password else user and f"{user}@"
+    host = ""
+    if re.fullmatch(r"[\w.-]+", found.get("host", "")):  # sockets, IPv6 and lists work as parameters
+        host = ":".join(found.pop(key) for key in ("host", "port") if key in found)
+    return _joined(f"postgresql://{login}{host}/{name}", found)
+
+
+def for_libpq(dsn: str) -> str:
+    """Before version 16, it takes ``sslrootcert=system`` for the name of a file."""
+    return _joined(*_split(dsn))
+
+
+def for_asyncpg(dsn: str) -> str:
+    """Without the parameters that it lacks."""
+    start, given = _split(dsn)
+    if given.get("channel_binding") == "require" and given.get("sslmode", "prefer") in ("prefer", "allow"):
+        given["sslmode"] = "require"
+    return _joined(start, {key: value for key, value in given.items() if key not in _ONLY_OF_LIBPQ})
+
+
+def _split(dsn: str) -> tuple[str, dict[str, str]]:
+    start, _, query = as_url(dsn).partition("?")
+    given = dict(each.partition("=")[::2] for each in query.split("&") if each)
+    if given.get("sslrootcert") == "system":
+        paths = ssl.get_default_verify_paths()
+        # Anybody can get a certificate from these CAs, so the name must be checked, too.
+        given |= {"sslrootcert": quote(paths.cafile or paths.openssl_cafile), "sslmode": "verify-full"}
+    return start, given
+
+
+def _joined(start: str, given: dict[str, str]) -> str:
+    return start + "?" * bool(given) + "&".join(f"{key}={value}" for key, value in given.items())
