@@ -112,8 +112,9 @@ class Link:
             if (probes or not contact.is_away) and (error.code == Code.UNREACHABLE or not self.connected):
                 contact.failed(asked_at, error)
             raise
-        except CloudVergeError:
-            contact.answered()
+        except CloudVergeError as error:
+            if not _is_refusal(error):  # the session decides what a refused ticket means
+                contact.answered()
             raise
         contact.answered()
         return answer

@@ -8,6 +8,8 @@ renewed at once when a server refuses our ticket (``doubt``). Possible problems 
 * The lease is lost (FENCED) after a restart of the server, a restored database or a takeover: the session is opened
   again, with a new incarnation. The ``on_reopened`` callbacks drop open chunks and use new numbers.
 * The right to the space was revoked: auth confirms this, and the ``on_revoked`` callback ends the mount's work.
+* The metaserver refuses the ticket, but auth is away or still grants the right, as just after a change of its key:
+  the servers count as away, so programs go on saving.
 * Another device uses the space (SPACE_IN_USE), or the user may no longer change it: ``read_only`` becomes true, and
   ``trouble`` contains the reason. The session tries to open again every few seconds. No operation waits for that.
 
@@ -43,6 +45,7 @@ READER_EVERY_S: Final = 1.0
 WRITER_EVERY_S: Final = 2.0
 REVOKING: Final = (Code.UNAUTHORIZED, Code.FORBIDDEN, Code.NOT_FOUND)
 GRACE_S: Final = 2.0  # after the expected end of another device's lease
+TICKET_REFUSED: Final = "the metaserver does not accept this device's ticket; check that it reaches auth"
 
 _log = structlog.get_logger()
 
@@ -337,19 +340,29 @@ class Session:
         return renewed.seq
 
     async def _lost(self, error: CloudVergeError) -> None:
-        if not self.trouble:
+        if not self.trouble and not self.contact.is_away:
             _log.warning("the lease is lost", reason=error.message, code=error.code.name)
         try:
             await self._reopen()
         except Unavailable:
             await trio.sleep(RETRY_S)
         except CloudVergeError as refusal:
+            await self._refused(refusal)
+
+    async def _refused(self, refusal: CloudVergeError) -> None:
+        is_about_ticket = refusal.code == Code.UNAUTHORIZED and self._entitled is not None
+        if not is_about_ticket:
             self.trouble = refusal.message
-            if await self._is_revoked(refusal):
-                _log.critical("the right to this space is lost", reason=refusal.message)
-                if self._on_revoked is not None:
-                    self._on_revoked(refusal)
-                await trio.sleep_forever()
+        if await self._is_revoked(refusal):
+            self.trouble = refusal.message
+            self.contact.answered()
+            _log.critical("the right to this space is lost", reason=refusal.message)
+            if self._on_revoked is not None:
+                self._on_revoked(refusal)
+            await trio.sleep_forever()
+        if is_about_ticket:
+            self.contact.lapsed(Unavailable(Code.UNAVAILABLE, TICKET_REFUSED))
+            await trio.sleep(REOPEN_EVERY_S / 2)
 
     async def _is_revoked(self, refusal: CloudVergeError) -> bool:
         """Whether a refusal is final: auth confirms it, or the granted folder does not exist any more."""

@@ -73,7 +73,9 @@ async def test_what_only_the_metaserver_refuses_is_not_the_end(
     meta.renewal_error = Denied(Code.UNAUTHORIZED, "this is no valid ticket")
     meta.opening_errors = [Denied(Code.UNAUTHORIZED, "this is no valid ticket")] * 5
     await trio.sleep(8)
-    assert revocable.read_only
+    assert not revocable.read_only, "programs go on saving, as they do without a network"
+    assert revocable.contact.is_away
+    assert "does not accept this device's ticket" in revocable.contact.reason
     meta.renewal_error = None
     await trio.sleep(30)
     assert auth.asked
