@@ -16,6 +16,7 @@ from typer.core import TyperCommand, TyperGroup, TyperOption
 from cloudverge_cli.exits import exit_code
 from cloudverge_protocol.errors import CloudVergeError, file_error
 from cloudverge_protocol.refusals import plain_complaint
+from cloudverge_protocol.terminaltext import clean_lines
 
 Command: TypeAlias = TyperCommand | TyperGroup
 
@@ -29,7 +30,7 @@ def run_app(app: typer.Typer, program: str, arguments: Sequence[str]) -> int:
     except SystemExit as ended:
         return complain(program, ended.code, 1) if isinstance(ended.code, str) else ended.code or 0
     except typer.TyperException as error:  # wrong usage
-        error.message = plain_complaint(error.message)
+        error.message = clean_lines(plain_complaint(error.message), arguments)
         error.show()  # type: ignore[attr-defined]  # typer exports only the base class
         return error.exit_code
     except typer.Abort:
@@ -43,7 +44,7 @@ def run_app(app: typer.Typer, program: str, arguments: Sequence[str]) -> int:
 
 def complain(program: str, message: str, code: int) -> int:
     """Print an error; returns the exit code."""
-    print(f"{program}: {message}", file=sys.stderr)
+    print(f"{program}: {clean_lines(message, sys.argv)}", file=sys.stderr)
     return code
 
 

@@ -9,6 +9,7 @@ import typer
 
 from cloudverge_embedded.operatorclient import ClusterFolder, RunningCluster
 from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_protocol.terminaltext import clean
 
 AGAIN_S: Final = 0.5
 TELL_EVERY_S: Final = 10.0  # without a terminal
@@ -121,7 +122,7 @@ def fsck(
     if check.rollback:
         typer.echo(check.rollback)
     for finding in check.findings:
-        typer.echo(str(finding))
+        typer.echo(clean(str(finding)))
     if check.unreadable_files:
         typer.echo(
             "in a mount, cv doctor lists the files, and says whether they are damaged or their servers are away"

@@ -244,7 +244,7 @@ class Backup:
             try:
                 for part in (
                     head.metadata,
-                    *(formats.decode_index(vault.get(each.name)) for each in head.index),
+                    *(vault.pieces_in(each.name) for each in head.index),
                 ):
                     sizes = {each: catalog.listed_size(each.name) for each in part}
                     catalog.add(each for each, size in sizes.items() if size == each.size)

@@ -4,6 +4,7 @@ import gzip
 import math
 import re
 import time
+import zlib
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from typing import Final
@@ -159,8 +160,15 @@ def encode_index(pieces: Iterable[Piece]) -> Iterator[bytes]:
 
 
 def decode_index(data: bytes) -> list[Piece]:
-    """The lines in one object of an index."""
-    return msgspec.json.Decoder(Piece).decode_lines(gzip.decompress(data))
+    """The lines in one object of an index. Raises ValueError."""
+    unpacker = zlib.decompressobj(16 + zlib.MAX_WBITS)  # with the header of gzip
+    try:
+        lines = unpacker.decompress(data, 16 * OBJECT_BYTES)
+        if not unpacker.eof or unpacker.unused_data:
+            raise ValueError("the index is cut short or too long")
+        return msgspec.json.Decoder(Piece).decode_lines(lines)
+    except (zlib.error, msgspec.MsgspecError, RecursionError) as error:
+        raise ValueError(str(error)) from None
 
 
 def cover(

@@ -42,6 +42,7 @@ from cloudverge_offsite.tables import Dump
 from cloudverge_offsite.vault import Damaged, Vault
 from cloudverge_offsite.wrongbackups import dispute_in_words
 from cloudverge_protocol.errors import ChunkFault, Code, Refused
+from cloudverge_protocol.terminaltext import clean
 
 Backup = Annotated[
     str,
@@ -185,7 +186,7 @@ def _replace(
     restore = partial(restore, adjust=partial(rights.adjust, backup))
     old = commands.replace_cluster(cluster, backup, listen, yes, restore)
     for line in rights.lines:
-        typer.echo(line)
+        typer.echo(clean(line))
     return old
 
 

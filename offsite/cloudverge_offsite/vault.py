@@ -151,7 +151,15 @@ class Vault:
     def index(self, head: Head) -> Iterator[Piece]:
         """The objects with the contents of a backup."""
         for part in head.index:
-            yield from formats.decode_index(self.get(part.name))
+            yield from self.pieces_in(part.name)
+
+    def pieces_in(self, name: str) -> list[Piece]:
+        """The lines in one object of an index. Raises Damaged."""
+        data = self.get(name)
+        try:
+            return formats.decode_index(data)
+        except ValueError:
+            raise self.damage(name) from None
 
     def unpack_metadata(self, head: Head, folder: Path) -> None:
         """Write the files of its metadata backup into an empty folder. It gets none before all are verified."""

@@ -203,6 +203,7 @@ def duration_of(text: str) -> float | None:
 
 # --- times ---------------------------------------------------------------------------------------------------
 
+TIME_CHARS: Final = 300
 _UNIX: Final = re.compile(r"[0-9]{9,10}(\.[0-9]+)?")  # as in the output of --json
 _DAYS: Final = {"yesterday": -1, "today": 0, "tomorrow": 1}
 # As in the names of .snapshots, and with a dot before the minutes. ISO 8601 would read offsets and fractions there.
@@ -235,6 +236,8 @@ def parse_past(text: str, now_s: float, skew_s: float = 0.0) -> float:
 
 def _moment(text: str, now_s: float, direction: int) -> float:
     """``direction``: 1 if an incomplete time is the next such one, -1 if it is the last one."""
+    if len(text) > TIME_CHARS:
+        raise _refused(f"a time has at most {TIME_CHARS} characters: write {EXPECTED}")
     plain = _plain(text)
     way = -1 if plain.endswith(" ago") else 1 if plain.startswith("in ") else direction
     try:
@@ -245,7 +248,7 @@ def _moment(text: str, now_s: float, direction: int) -> float:
         if _UNIX.fullmatch(plain):
             return datetime.fromtimestamp(float(plain), UTC).timestamp()
         return _calendar(text, plain, datetime.fromtimestamp(now_s), direction).timestamp()
-    except (ValueError, OverflowError, OSError):
+    except (ValueError, ArithmeticError, OSError, StopIteration):
         raise _refused(f"{text!r} is not a time: write {EXPECTED}") from None
 
 

@@ -161,6 +161,9 @@ def test_zarr_and_xarray_take_a_url(top, options):
     assert xarray.open_zarr(f"{top}/b", storage_options=options).rain.values.tolist() == [1.5, 0.0] * 2
 
 
+@pytest.mark.filterwarnings(
+    "ignore:unclosed file:ResourceWarning"
+)  # fsspec does not close the file of its cache
 @pytest.mark.parametrize("size", [0, 12_000_000])
 def test_blockcache_reads_parts_and_keeps_them(fs, top, options, tmp_path, size):
     fs.pipe_file(f"{top}/f", data := os.urandom(size))

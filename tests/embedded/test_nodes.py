@@ -33,10 +33,10 @@ def test_a_storage_node_is_chosen_by_its_number_or_its_address():
             "2 of them have no good copy on a running server.*\nwaiting to be copied",
         ),
         (
-            Repairs(0, 1, 23 * 10**6, 1e6),
+            Repairs(0, 1, 23 * 10**6, 2**20),
             "1 chunk has too few copies; .*\n1 MiB/s .*: less than a minute left$",
         ),
-        (Repairs(0, 2, 70 * 10**6, 1e6), "about a minute left$"),
+        (Repairs(0, 2, 70 * 10**6, 2**20), "about a minute left$"),
         (
             Repairs(0, 2, 10**8, 1e6, waits=[Wait("server_away", 2, 10**8, ["storage node 3"], 250)]),
             "copied\n2 of them .* return of storage node 3, and begins in about 4 minutes.* now$",

@@ -192,6 +192,12 @@ def test_only_auth_is_given_the_authoritys_key(folder):
     assert given == {"auth"}
 
 
+def test_only_auth_and_the_metaserver_are_given_the_join_token(folder):
+    plan = server_plan(folder, with_ports(NEW), "python")
+    given = {spec.name for spec in plan if any(part.endswith("/join-token") for part in spec.argv)}
+    assert given == {"auth", "metaserver-1"} < {spec.name for spec in plan}
+
+
 def test_without_tls_no_server_is_told_of_certificates(folder):
     for spec in server_plan(folder, with_ports(NEW), "python"):
         assert not [part for part in spec.argv if part.startswith("--tls") or part == str(folder.ca_key)]

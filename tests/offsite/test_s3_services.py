@@ -47,7 +47,7 @@ class Handler(BaseHTTPRequestHandler):
             time.sleep(self.server.pause_s)
             self.wfile.write(data[at : at + s3.PROGRESS_BYTES])
 
-    do_GET = do_PUT = do_DELETE = answer  # noqa: N815
+    do_GET = do_PUT = do_DELETE = answer
 
     def listing(self, asked):
         after = asked.get("continuation-token") or asked.get("start-after", "")

@@ -107,7 +107,8 @@ def test_each_file_and_zip_counts_and_no_range_or_preview_escapes_the_limit(ann,
         ann.upload(f"trip/{name}.jpg", picture(size=(1000, 500)))
     link, later = ann.link("trip", max_downloads="3"), {"range": "bytes=1-"}
     assert Image.open(io.BytesIO(stranger.get(f"{link}/thumb/a.jpg?size=2048").content)).width == 320
-    stranger.get(f"{link}/raw/a.jpg")
+    known = {"if-none-match": stranger.get(f"{link}/raw/a.jpg").headers["etag"]}
+    assert stranger.get(f"{link}/raw/a.jpg", headers=known).status_code == 304
     stranger.get(f"{link}/raw/a.jpg", headers=later)
     stranger.get(f"{link}/raw/b.jpg", headers=later)
     assert "2 of 3 downloads" in ann.get(f"{ann.home}/trip?share").text

@@ -1,12 +1,13 @@
 """What the page shows of a file."""
 
 import base64
+import html
 import io
 
 import pytest
 from PIL import Image
 
-from cloudverge_web.pages.previews import TEXT_BYTES, text_in
+from cloudverge_web.pages.previews import TEXT_BYTES
 from tests.web.browsing import picture
 
 # 96 by 64 pixels of teal
@@ -29,12 +30,14 @@ HEIC = base64.b64decode(
         ("Привет! Это отчёт о работе за прошлый месяц.", "cp1251"),
     ],
 )  # fmt: skip
-def test_text_is_read_in_its_encoding(text, encoding):
-    assert text_in(text.encode(encoding)) == text
+def test_text_is_read_in_its_encoding(ann, text, encoding):
+    ann.upload("a.txt", text.encode(encoding))
+    assert text in html.unescape(ann.get(f"{ann.home}/a.txt").text)
 
 
-def test_a_text_that_is_cut_inside_a_letter_is_still_utf8():
-    assert set(text_in(("x" + "ü" * TEXT_BYTES).encode()[:TEXT_BYTES])) == {"x", "ü"}
+def test_a_text_that_is_cut_inside_a_letter_is_still_utf8(ann):
+    ann.upload("a.txt", ("x" + "ü" * TEXT_BYTES).encode())
+    assert "x" + "ü" * (TEXT_BYTES // 2 - 1) + "<" in ann.get(f"{ann.home}/a.txt").text
 
 
 @pytest.mark.parametrize(

@@ -143,6 +143,7 @@ async def serve(settings: WebSettings) -> None:
             auth_port=0 if settings.url else urlsplit(settings.auth_url).port or 443,
         )  # fmt: skip
         nursery.start_soon(_expire, app)
+        memory.settle()
         async with _at_one_address(app.serve, settings, ports, cluster, proof) as (served, stopping):
             await _serve_until_signal(Forwarded(served, settings.proxies), ports, settings, stopping)
         if settings.ready_file is not None:
@@ -206,6 +207,9 @@ def main() -> None:
     set_up_logging("web")
     raise_file_limit()
     memory.tune_allocator()
+    sys.setswitchinterval(
+        0.0005
+    )  # after each system call, the event loop waits so long for a thread of WsgiDAV
     try:
         trio.run(serve, settings)
     except Exception as group:

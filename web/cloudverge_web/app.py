@@ -55,6 +55,7 @@ from cloudverge_web.tus import Uploads, make_upload_routes
 from cloudverge_web.uploadcopies import UploadCopies
 from cloudverge_web.uploadlinks import UploadLinks
 from cloudverge_web.visits import Doors
+from cloudverge_web.workers import Worker
 from cloudverge_wire.limits import Turns
 from cloudverge_wire.rights import WEB
 from cloudverge_wire.routerights import check_declared, routes_of
@@ -138,7 +139,7 @@ def make_app(
 def _page_routes(
     pages: Pages, devices: Devices, upload_links: UploadLinks, thumbnails: Thumbnails
 ) -> list[APIRouter]:
-    browser, selections = Browser(pages), Selections()
+    browser, selections = Browser(pages, Worker("cloudverge_web.textviewer")), Selections()
     return [
         make_browse_routes(browser, thumbnails),
         make_change_routes(browser, upload_links, selections),

@@ -31,6 +31,7 @@ def _opened(data: bytes, side: int) -> Image.Image:
     if not data.startswith(b"%PDF"):
         pi_heif.register_heif_opener()
         Image.init()
+        Image.MAX_IMAGE_PIXELS = None  # see ``small``
         return Image.open(io.BytesIO(data), formats=[each for each in FORMATS if each in Image.OPEN])
     with contextlib.closing(pypdfium2.PdfDocument(data)) as document:
         page = document[0]
@@ -43,9 +44,9 @@ def small(data: bytes, png_size: int, size: int = SIZE) -> bytes:
     sides = (png_size or size,) * 2
     try:
         with _opened(data, sides[0]) as image:
+            image.draft("RGB", sides)  # a JPEG is then read with fewer pixels
             if image.width * image.height > PIXELS_MAX:
                 return b""
-            image.draft("RGB", sides)
             upright = ImageOps.exif_transpose(image) or image
             upright.thumbnail(sides)
             written = io.BytesIO()

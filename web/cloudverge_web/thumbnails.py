@@ -6,13 +6,10 @@
 import hashlib
 import secrets
 import struct
-import subprocess
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-import structlog
 import trio
 from starlette.responses import Response
 
@@ -20,6 +17,8 @@ from cloudverge_client.api.contenttags import etag_of
 from cloudverge_client.api.files import Files
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.download import READ_BYTES, type_of
+from cloudverge_web.workers import Worker
+from cloudverge_wire.limits import Turns
 
 SOURCE_BYTES_MAX: Final = 64 * 1024 * 1024
 READERS: Final = 3
@@ -29,8 +28,6 @@ LOOK_EVERY: Final = 500  # new ones, before old ones are deleted
 TYPES: Final = ("image/jpeg", "image/png", "image/webp", "image/gif", "image/bmp", "image/tiff", "image/heic",
                 "image/heif", "image/avif", "application/pdf")  # fmt: skip
 SIZES: Final = (320, 1024, 2048)  # of the longer side
-
-_log = structlog.get_logger()
 
 
 def has_thumbnail(name: bytes, inode: Inode) -> bool:
@@ -54,9 +51,9 @@ class Thumbnails:
 
     def __init__(self, folder: Path) -> None:
         self._folder, self._made = folder, 0
-        self._turn = trio.Lock()
+        self._worker = Worker("cloudverge_web.thumbnailer")
         self._readers = trio.Semaphore(READERS)  # whose pictures are in memory
-        self._process: trio.Process | None = None
+        self._of_space = Turns(READERS - 1, trio.Semaphore)
 
     async def get(
         self, files: Files, path: Sequence[bytes], inode: Inode, png_size: int = 0, size: int = 0
@@ -68,7 +65,11 @@ class Thumbnails:
         found = await self._webp(
             files, path, inode, next((each for each in SIZES if each >= size), SIZES[-1])
         )
-        return (await self.make(found, png_size) or b"") if found and png_size else found
+        return (
+            (await self.make(found, png_size, space=files.session.space) or b"")
+            if found and png_size
+            else found
+        )
 
     async def _webp(self, files: Files, path: Sequence[bytes], inode: Inode, size: int) -> bytes:
         if not path or not has_thumbnail(path[-1], inode):
@@ -79,8 +80,8 @@ class Thumbnails:
             return await trio.to_thread.run_sync(kept.read_bytes)
         except FileNotFoundError:
             pass
-        async with self._readers:
-            made = await self.make(await _read(files, inode), size=size)
+        async with self._of_space.of(files.session.space), self._readers:
+            made = await self.make(await _read(files, inode), size=size, space=files.session.space)
         if made is None:
             return b""
         await trio.to_thread.run_sync(_write, kept, made)
@@ -89,51 +90,17 @@ class Thumbnails:
             await trio.to_thread.run_sync(_sweep, self._folder)
         return made
 
-    async def make(self, picture: bytes, png_size: int = 0, size: int = SIZES[0]) -> bytes | None:
+    async def make(
+        self, picture: bytes, png_size: int = 0, size: int = SIZES[0], space: int = 0
+    ) -> bytes | None:
         """The thumbnail of a picture; empty if there is none, and None if that is not known now."""
-        async with self._turn:
-            made = None
-            try:
-                with trio.move_on_after(LIMIT_S):
-                    made = await self._ask(picture, png_size, size)
-            except (trio.BrokenResourceError, trio.ClosedResourceError, EOFError):
-                _log.info("the program for thumbnails has ended")
-            finally:
-                if made is None:  # also if the request was cancelled: the next one must not get this answer
-                    await self.aclose()
-        return made
-
-    async def _ask(self, picture: bytes, png_size: int, size: int) -> bytes:
-        if self._process is None or self._process.poll() is not None:
-            command = [sys.executable, "-P", "-m", "cloudverge_web.thumbnailer"]
-            self._process = await trio.lowlevel.open_process(
-                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env={}, cwd="/"
-            )
-        process = self._process
-        assert process.stdin is not None
-        await process.stdin.send_all(struct.pack("<LHH", len(picture), png_size, size))
-        await process.stdin.send_all(picture)
-        (length,) = struct.unpack("<L", await _exactly(process, 4))
-        return await _exactly(process, length)
+        return await self._worker.ask(
+            space, LIMIT_S, struct.pack("<LHH", len(picture), png_size, size), picture
+        )
 
     async def aclose(self) -> None:
         """End the program."""
-        if self._process is not None:
-            self._process.kill()
-            with trio.CancelScope(shield=True):
-                await self._process.wait()
-            self._process = None
-
-
-async def _exactly(process: trio.Process, length: int) -> bytes:
-    assert process.stdout is not None
-    data = bytearray()
-    while len(data) < length:
-        piece = await process.stdout.receive_some(length - len(data))
-        if not piece:
-            raise EOFError
-        data += piece
-    return bytes(data)
+        await self._worker.aclose()
 
 
 async def _read(files: Files, inode: Inode) -> bytes:

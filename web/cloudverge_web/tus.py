@@ -9,7 +9,6 @@ empty folder.
 """
 
 import base64
-import binascii
 import re
 import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -94,7 +93,7 @@ def metadata_of(header: str) -> dict[str, bytes]:
         key, _, encoded = pair.strip().partition(" ")
         try:
             found[key] = base64.b64decode(encoded, validate=True)
-        except binascii.Error:
+        except ValueError:
             raise Refused(Code.INVALID, f"the value of {key} in Upload-Metadata is not base64") from None
     return found
 

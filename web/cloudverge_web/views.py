@@ -1,9 +1,9 @@
-"""Files and folders as the page shows them: names, kinds, sizes, addresses, and their order. Pure."""
+"""Files and folders as the page shows them: names, kinds, sizes, addresses, and their order. No I/O."""
 
 import os
 import re
 import stat
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
@@ -11,6 +11,7 @@ from urllib.parse import quote, unquote_to_bytes
 from cloudverge_client.account.answers import Grant, ListedFile, Space
 from cloudverge_client.api.contenttags import etag_of
 from cloudverge_client.api.files import Path
+from cloudverge_client.operations.pacing import sorted_in_turns
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import InodeId
@@ -64,10 +65,14 @@ def key_of(name: bytes) -> str:
 
 def path_in(raw: bytes) -> Path:
     """The names in a part of a URL. Raises Refused for '.' and '..', which browsers never send."""
-    names = tuple(unquote_to_bytes(part) for part in raw.split(b"/") if part)
-    if len(names) > DEPTH_MAX or any(
-        name in (b".", b"..") or b"/" in name or b"\0" in name for name in names
-    ):
+    parts = list(filter(None, raw.split(b"/")))
+    if len(parts) > DEPTH_MAX:  # a sync client would take NOT_FOUND for a deletion
+        raise Refused(
+            Code.INVALID,
+            f"this path is more than {DEPTH_MAX} folders deep, the limit on the web: use a mount",
+        )
+    names = tuple(map(unquote_to_bytes, parts))
+    if any(name in (b".", b"..") or b"/" in name or b"\0" in name for name in names):
         raise Refused(Code.NOT_FOUND, "there is no such file")
     return names
 
@@ -135,22 +140,23 @@ def may_write(found: Space | Grant) -> bool:
     return found.role != "reader" if isinstance(found, Space) else found.rw
 
 
-def natural(name: bytes) -> list[tuple[int, int, str]]:
-    """An order in which photo 2 comes before photo 10, and Ärzte before Zoo."""
-    parts = _DIGITS.split(folded(os.fsdecode(name)))
-    return [(0, int(part), "") if part.isdecimal() else (1, 0, part) for part in parts if part]
+def natural(name: bytes) -> str:
+    """An order in which photo 2 comes before photo 10, and Ärzte before Zoo. A number begins with its length."""
+    return _DIGITS.sub(lambda found: f"\0{chr(len(n := str(int(found[0]))))}{n}", folded(os.fsdecode(name)))
 
 
-def in_order(
-    found: Iterable[tuple[bytes, Inode]], sort: str, *, is_reversed: bool
+async def in_order(
+    found: Sequence[tuple[bytes, Inode]], sort: str, *, is_reversed: bool
 ) -> list[tuple[bytes, Inode]]:
     """Folders first, then by name, size or time."""
-    rows = sorted(found, key=lambda each: natural(each[0]), reverse=is_reversed and sort == "name")
-    if sort == "size":
-        rows.sort(key=lambda each: each[1].size, reverse=not is_reversed)
-    elif sort == "time":
-        rows.sort(key=lambda each: each[1].mtime_ns, reverse=not is_reversed)
-    return sorted(rows, key=lambda each: not each[1].is_dir)
+    is_backwards = is_reversed and sort == "name"
+
+    def key(each: tuple[bytes, Inode]) -> tuple[bool, int, str]:
+        name, inode = each
+        number = inode.size if sort == "size" else inode.mtime_ns if sort == "time" else 0
+        return inode.is_dir == is_backwards, number if is_reversed else -number, natural(name)
+
+    return await sorted_in_turns(found, key, reverse=is_backwards)
 
 
 def name_of(found: Space | Grant) -> str:

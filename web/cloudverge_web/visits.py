@@ -8,7 +8,7 @@ import base64
 import binascii
 import re
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
@@ -86,6 +86,11 @@ class Visit:
     async def briefly(self, place: Place) -> AsyncIterator[Files]:
         """The files of a space, which stays open within this block."""
         user, device = self.who.key, self.device
+        with suppress(
+            Unavailable
+        ):  # an open space answers from its cache until it learns that the right has ended
+            if place not in dict(await self.places()):
+                await self.ticket(place)
         if self._spaces.is_read_only(user, place, device) and await self._may_write(place):
             self.forget_places()  # the list may be older than the session
             if await self._may_write(place):

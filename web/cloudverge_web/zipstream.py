@@ -10,7 +10,7 @@ import stat
 import struct
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable
 from typing import IO, Final
 from urllib.parse import quote
 from zlib import crc32
@@ -20,15 +20,18 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from cloudverge_client.api.files import Files
+from cloudverge_client.operations.pacing import Pace
 from cloudverge_client.words.utf8names import for_zip
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.download import READ_BYTES, until_gone
+from cloudverge_web.wholefolders import numbers_by_name
 
 VERSION: Final = 45  # of the format, with zip64
 UNIX: Final = 3
 FLAGS: Final = 1 << 3 | 1 << 11  # the checksum comes after the contents; names are UTF-8
 IN_EXTRA: Final = 0xFFFFFFFF  # the number is in the zip64 field
+PATH_BYTES_MAX: Final = 0xFFFF
 FIRST_YEAR: Final = 1980
 LAST_YEAR: Final = 2107
 IN_MEMORY_BYTES: Final = 1024 * 1024  # of the list
@@ -39,13 +42,13 @@ class Zip(Response):
     """The answer with some files and folders of one folder. ``has_symlinks``: False leaves them out."""
 
     def __init__(
-        self, files: Files, names: Sequence[bytes], folder: Inode, title: bytes, *, has_symlinks: bool = True
+        self, files: Files, names: Iterable[bytes], folder: Inode, title: bytes, *, has_symlinks: bool = True
     ) -> None:
         super().__init__(media_type="application/zip")
         self._has_symlinks = has_symlinks
         del self.headers["content-length"]
         self.headers["content-disposition"] = f"attachment; filename*=UTF-8''{quote(for_zip(title))}.zip"
-        self._files, self._names, self._folder = files, names, folder
+        self._files, self._names, self._folder = files, list(names), folder
         self._list: IO[bytes] = tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES)  # noqa: SIM115  closed in __call__
         self._count, self._sent_bytes = 0, 0
         self._waiting = bytearray()
@@ -56,8 +59,7 @@ class Zip(Response):
         with self._list:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(until_gone, receive, nursery.cancel_scope)
-                for name in dict.fromkeys(self._names):
-                    await self._add(send, self._folder.ino, name, for_zip(name))
+                await self._add_all(send)
                 await self._end(send)
                 nursery.cancel_scope.cancel()
         await send({"type": "http.response.body", "body": b""})
@@ -72,27 +74,39 @@ class Zip(Response):
         data, self._waiting = bytes(self._waiting), bytearray()
         await send({"type": "http.response.body", "body": data, "more_body": True})
 
-    async def _add(self, send: Send, folder: int, name: bytes, path: bytes) -> None:
-        """Add a file, or a folder with all that is in it. Fifos, sockets and devices are left out.
+    async def _add_all(self, send: Send) -> None:
+        path, pace = b"", Pace()
+        levels = [(self._folder.ino, 0, iter(self._names))]  # each with the length of its path
+        while levels:
+            await pace.give_way()
+            folder, length, names = levels[-1]
+            if (name := next(names, None)) is None:
+                levels.pop()
+            elif entered := await self._add(send, folder, name, path := path[:length] + for_zip(name)):
+                path += b"/"
+                levels.append((entered.ino, len(path), iter([*await numbers_by_name(self._files, entered)])))
+
+    async def _add(self, send: Send, folder: int, name: bytes, path: bytes) -> Inode | None:
+        """Add one entry, and return it if it is a folder. Fifos, sockets and devices are left out.
 
         A slow client takes hours, and other devices change files meanwhile. So each name is looked up when it is due.
         """
+        if len(path) >= PATH_BYTES_MAX:
+            raise Refused(Code.NAME_TOO_LONG, f"a path in a zip file has at most {PATH_BYTES_MAX:,} bytes")
         try:
             inode = await self._files.fs.lookup(folder, name)
         except Refused as error:
             if error.code == Code.NOT_FOUND:
-                return
+                return None
             raise
         if inode.is_dir:
-            below = await self._files.children(inode)
             await self._entry(send, path + b"/", inode)
-            for child, _ in below:
-                await self._add(send, inode.ino, child, path + b"/" + for_zip(child))
         elif stat.S_ISLNK(inode.mode) and self._has_symlinks:
             await self._entry(send, path, inode, await self._files.fs.readlink(inode.ino))
         elif inode.is_file:
             async with self._files.opened(inode) as fh:
                 await self._entry(send, path, inode, fh=fh)
+        return inode if inode.is_dir else None
 
     async def _entry(self, send: Send, name: bytes, inode: Inode, data: bytes = b"", fh: int = 0) -> None:
         """Add one entry with this data, or with the contents of the open file ``fh``."""

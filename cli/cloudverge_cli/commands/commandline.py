@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.terminaltext import clean_lines
 
 
 @dataclass(frozen=True)
@@ -130,7 +131,7 @@ def cvmount(
         )
     )  # fmt: skip
     if not foreground:
-        typer.echo(summary(config))
+        typer.echo(clean_lines(summary(config)))
 
 
 def cvumount(

@@ -44,6 +44,7 @@ from cloudverge_mount.process.shares import siblingfolder
 from cloudverge_mount.process.shares.grantnames import with_grant_number
 from cloudverge_mount.process.statefolders import unsafe_place
 from cloudverge_protocol.errors import Code, Refused, Unavailable
+from cloudverge_protocol.terminaltext import clean_lines
 
 CLUSTER_START_S: Final = 180.0
 FIRST_MOUNT_DONE: Final = "first-mount-done"  # an empty file in the cluster's folder
@@ -194,11 +195,11 @@ def run(request: MountRequest) -> MountConfig:
     logs.set_up()
     config = make_config(request)
     for each in config.options.warnings:
-        print(f"cvmount: {each}", file=sys.stderr)
+        print(f"cvmount: {clean_lines(each)}", file=sys.stderr)
     mount(config)
     record = None if config.cache_folder else mount_at(config.mountpoint)
     if record is not None and (warning := unsafe_place(Path(record.cache_dir))):
-        print(f"cvmount: {warning}", file=sys.stderr)
+        print(f"cvmount: {clean_lines(warning)}", file=sys.stderr)
     return config
 
 

@@ -13,6 +13,7 @@ from cloudverge_client.account.answers import Health
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.words.units import show_when
+from cloudverge_protocol.terminaltext import clean_lines
 
 FEW_COPIES: Final = 3  # exit status, for scripts
 UNREADABLE: Final = 4
@@ -44,7 +45,7 @@ def doctor(
                 "VERIFIED": lambda each: show_when(each.verified_at_s or None, never="not yet"),
             }
             show(health.servers, columns, as_json=False, none="")
-        typer.echo("\n".join(in_words(health)))
+        typer.echo(clean_lines("\n".join(in_words(health))))
     if health.files or not health.is_complete:
         raise typer.Exit(UNREADABLE if any(each.lost_bytes for each in health.files) else FEW_COPIES)
 

@@ -19,6 +19,7 @@ from cloudverge_client.words.reach import Reach, Verdict, who_reaches, why_not
 from cloudverge_client.words.reach import why as why_reaches
 from cloudverge_client.words.units import show_when
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.terminaltext import clean_lines
 
 NEWEST = 50
 PAGES_MAX = 100
@@ -74,7 +75,7 @@ def why(
         if as_json:
             show_json(asdict(verdict) | {"may_read": verdict.may, "may_write": verdict.may_write})
         else:
-            typer.echo(_in_words(verdict, found.path))
+            typer.echo(clean_lines(_in_words(verdict, found.path), [found.path]))
         _say_if_partial(complete)
 
     run(wish_for(located, wish_of(server, cluster, user)), ask)

@@ -23,6 +23,7 @@ from cloudverge_mount.kernel import device
 from cloudverge_mount.kernel.device import Cannot
 from cloudverge_mount.kernel.mounttable import mounted_at, resolve
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.terminaltext import clean_lines
 
 MOUNT_FAILED: Final = 32  # an exit code of mount(8)
 DEFAULT_DEVICES: Final = ("cloudverge", "none", "")
@@ -91,7 +92,7 @@ def main() -> NoReturn:
             given.options[:0] = lifted_options(given.device, given.mountpoint)
             run(request_of(given))
     except CloudVergeError as error:
-        print(f"mount.fuse.cloudverge: {error.message}", file=sys.stderr)
+        print(f"mount.fuse.cloudverge: {clean_lines(error.message)}", file=sys.stderr)
         sys.exit(MOUNT_FAILED)
     sys.exit(0)
 

@@ -11,6 +11,7 @@ from typing import Final
 from cloudverge_client.account.credentials import SECRET_BYTES_MAX
 from cloudverge_client.account.credentials import secret_in as secret_in
 from cloudverge_protocol.errors import WRONG_CODE, Code, Denied, Refused
+from cloudverge_protocol.terminaltext import clean_lines
 from cloudverge_protocol.typed import encoding_of, invitation_in
 
 MARK: Final = "\ufeff"
@@ -25,7 +26,7 @@ def confirm(question: str) -> bool:
     """Ask a yes-or-no question. Without a terminal, the answer is no."""
     if not at_terminal():
         return False
-    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
+    print(f"{clean_lines(question, sys.argv)} [y/N] ", end="", file=sys.stderr, flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 

@@ -15,8 +15,9 @@ from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.placenames import names_of
 from cloudverge_client.words.units import show_when
 from cloudverge_protocol.errors import Code, Refused, Unavailable
-from cloudverge_protocol.jsontext import readable
 from cloudverge_protocol.typed import folded, words_of
+
+QUERY_CHARS_MAX = 255
 
 
 def search(
@@ -33,6 +34,10 @@ def search(
     text = " ".join(words)
     if not words_of(text):
         raise Refused(Code.INVALID, "name a word to search for, such as: cv search tax 2025")
+    if len(text) > QUERY_CHARS_MAX:
+        raise Refused(
+            Code.INVALID, f"a search has at most {QUERY_CHARS_MAX} characters: leave some words out"
+        )
 
     async def ask(people: People) -> None:
         places = await places_of(people)
@@ -41,7 +46,7 @@ def search(
         rows = [
             {
                 "place": name,
-                "path": readable(os.fsdecode(b"/".join(each.names))),
+                "path": os.fsdecode(b"/".join(each.names)),
                 "kind": "folder" if stat.S_ISDIR(each.mode) else "file",
                 "size": each.size,
                 "mtime": each.mtime_ns // 10**9,

@@ -23,7 +23,7 @@ def show(
     if as_json:
         show_json(rows)
     elif not rows:
-        typer.echo(jsontext.readable(none))
+        typer.echo(clean(none))
     else:
         cells = [[_cell(column(row)) for column in columns.values()] for row in rows]
         typer.echo(table([list(columns), *cells]))

@@ -9,20 +9,11 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from cloudverge_client.words.pendingwork import pending_in_words
+from cloudverge_protocol.terminaltext import clean as clean
 
 PLAIN_EVERY_S: Final = 5.0
 
 Status = dict[str, Any]
-
-
-def clean(text: str) -> str:
-    """The text with its control characters escaped, and the bytes of file names that are not UTF-8. Pure."""
-    return "".join(each if each.isprintable() else _escape(each) for each in text)
-
-
-def _escape(letter: str) -> str:
-    is_byte = "\udc80" <= letter <= "\udcff"
-    return f"\\x{ord(letter) & 0xFF:02x}" if is_byte else letter.encode("unicode_escape").decode()
 
 
 def show(
@@ -32,17 +23,18 @@ def show(
 ) -> Status:
     """Wait for a transfer, and show what is ``left``. Prints nothing if it ends at once. Returns the last answer."""
     return (_show_live if sys.stderr.isatty() else _show_plainly)(
-        answers, lambda each: f"{label}: {left(each)}"
+        answers, lambda each: clean(f"{label}: {left(each)}")
     )
 
 
 def _show_live(answers: Iterable[Status], in_words: Callable[[Status], str]) -> Status:
     from rich.console import Console  # slow to import, and needed only on a terminal
+    from rich.text import Text
 
     status: Status = {}
     with Console(stderr=True).status("waiting") as line:
         for status in answers:
-            line.update(in_words(status))
+            line.update(Text(in_words(status)))  # brackets in a name are no markup
     return status
 
 

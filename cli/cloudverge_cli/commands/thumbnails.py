@@ -27,6 +27,7 @@ from cloudverge_client.account.choice import Wish
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.terminaltext import clean
 
 SIZES: Final = {"normal": 128, "large": 256}  # folder: the longer side in pixels
 TYPES: Final = ("image/jpeg", "image/png", "image/webp", "image/gif", "image/bmp", "image/tiff")
@@ -83,7 +84,7 @@ def thumbnails(
     made = (
         run(wish_for(located, Wish()), lambda people: _fetch(people, located, root, wanted)) if wanted else []
     )
-    typer.echo(f"{len(made)} new thumbnails for pictures in {path.resolve()}")
+    typer.echo(f"{len(made)} new thumbnails for pictures in {clean(str(path.resolve()))}")
     if failed := len(wanted) - len(made):
         typer.echo(f"{failed} could not be made: damaged pictures have none; for others, try again later")
 

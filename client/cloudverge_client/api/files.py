@@ -7,12 +7,13 @@ get the owner of their folder. After a change, call ``store`` before the user ge
 import os
 import stat
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from typing import Final, TypeVar
 
 import trio
 
 from cloudverge_client.api.contenttags import NO_SHORT_TAGS, ContentTags, Cutoff
+from cloudverge_client.api.largefolders import LARGE, list_in_turns
 from cloudverge_client.api.past import Past
 from cloudverge_client.api.treeversions import TreeVersions
 from cloudverge_client.journal.refused import WasSetAside
@@ -20,6 +21,7 @@ from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.virtualfolders import FILES, SNAPSHOTS
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.filesystem import Caller, SetattrRequest
+from cloudverge_client.operations.pacing import Pace, paced
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_client.space.openspace import OpenSpace
 from cloudverge_client.space.vfs import Vfs
@@ -154,6 +156,8 @@ class Files:
 
     async def children(self, folder: Inode) -> list[tuple[bytes, Inode]]:
         """All that is in a folder."""
+        if folder.entries > LARGE:
+            return await list_in_turns(self.fs, folder.ino)
         return [each async for each in self.fs.listing.children(folder.ino)]
 
     async def check_root(self) -> Inode:
@@ -179,7 +183,7 @@ class Files:
             if above and (await self.find((*above, *shown))).ino != ino:
                 raise Refused(Code.NOT_FOUND, "there is no such file")
             return (*above, *shown)
-        for name, inode in await self.children(await self.find(above)):
+        async for name, inode in paced(await self.children(await self.find(above))):
             if name.decode(errors="backslashreplace").encode() == shown[0] and (
                 inode.is_dir or not shown[1:]
             ):
@@ -303,28 +307,37 @@ class Files:
 
     async def remove(self, parent: Inode, name: bytes, *, trashed: bool = False) -> None:
         """Delete a file, or a folder with all that is in it. ``trashed``: the trash keeps even new ones."""
-        inode = await self.fs.lookup(parent.ino, name)
-        if not inode.is_dir:
-            return await self.fs.names.unlink(parent.ino, name, trashed=trashed)
-        for child, _ in await self.children(inode):
-            with unless_gone():
-                await self.remove(inode, child, trashed=trashed)
-        await self.fs.names.rmdir(parent.ino, name, trashed=trashed)
+        due, pace = [(parent.ino, name, False)], Pace()  # True: a folder that has been emptied
+        while due:
+            await pace.give_way()
+            folder, name, is_empty = due.pop()
+            with unless_gone() if due else nullcontext():
+                if is_empty:
+                    await self.fs.names.rmdir(folder, name, trashed=trashed)
+                elif (inode := await self.fs.lookup(folder, name)).is_dir:
+                    below = reversed(await self.children(inode))
+                    due += [(folder, name, True), *((inode.ino, child, False) for child, _ in below)]
+                else:
+                    await self.fs.names.unlink(folder, name, trashed=trashed)
 
-    async def copy(self, source: Inode, folder: Inode, name: bytes, new: int = 0) -> Inode:
-        """Copy a file, or a folder with all that is in it. No bytes are moved: both files refer to the same ones.
+    async def copy(self, source: Inode, folder: Inode, name: bytes) -> Inode:
+        """Copy a file, or a folder with all that is in it. No bytes are moved: both files refer to the same ones."""
+        top, pace = await self._copy_one(source, folder, name), Pace()
+        due = [(source, top)] if source.is_dir else []
+        while due:
+            source, folder = due.pop()
+            for child, inode in await self.children(source):
+                await pace.give_way()
+                if inode.ino != top.ino:  # a folder may be copied into itself
+                    made = await self._copy_one(inode, folder, child)
+                    due += [(inode, made)] if inode.is_dir else []
+        return top
 
-        ``new``: the first folder that was made. It is left out, because a folder may be copied into itself.
-        """
+    async def _copy_one(self, source: Inode, folder: Inode, name: bytes) -> Inode:
         fs, ctx = self.fs, caller_in(folder)
         checked_name(name)
         if source.is_dir:
-            made = await self.make_folder(folder, name)
-            new = new or made.ino
-            for child, inode in await self.children(source):
-                if inode.ino != new:
-                    await self.copy(inode, made, child, new)
-            return made
+            return await self.make_folder(folder, name)
         if stat.S_ISLNK(source.mode):
             return await fs.symlink(folder.ino, name, await fs.readlink(source.ino), ctx)
         if not source.is_file:

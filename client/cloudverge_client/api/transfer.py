@@ -15,6 +15,7 @@ import trio
 from cloudverge_client.api.files import Files, Path, caller_in, text_of
 from cloudverge_client.api.upload import WRITE_BYTES, NewFile, free_name
 from cloudverge_client.operations.filesystem import SetattrRequest
+from cloudverge_client.operations.pacing import paced
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
@@ -100,7 +101,7 @@ def _into_itself(path: Path) -> Refused:
 async def _entries(files: Files, path: Path, top: Inode) -> dict[Path, Inode]:
     """``top`` and all below it by their paths from there, each folder before its contents."""
     found: list[tuple[Path, Inode]] = [((), top)]
-    for below, inode in found:  # the list grows
+    async for below, inode in paced(found):  # the list grows
         if inode.is_dir:
             found += [((*below, name), child) for name, child in await files.children(inode)]
         elif not (inode.is_file or stat.S_ISLNK(inode.mode)):

@@ -12,7 +12,9 @@ from typing import Final
 
 import trio
 
+from cloudverge_client.api.largefolders import list_in_turns
 from cloudverge_client.journal.subscribers import Subscriber
+from cloudverge_client.operations.pacing import paced
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.operations import Operation
@@ -86,7 +88,7 @@ class TreeVersions(Subscriber):
     async def _climb(self, inodes: Iterable[int]) -> None:
         now, done, is_unclear = time.time_ns(), set[int](), False
         homes: dict[int, set[int]] = {}
-        for ino in inodes:
+        async for ino in paced(inodes):
             while ino and ino not in done:
                 done.add(ino)
                 self._versions[ino] = now
@@ -108,7 +110,7 @@ class TreeVersions(Subscriber):
         """Whether these folders have the names of their files. After ``ln`` and ``rm``, a file names its old folder."""
         try:
             for folder, files in homes.items():
-                if files - {inode.ino async for _, inode in self._vfs.listing.children(folder)}:
+                if files - {inode.ino for _, inode in await list_in_turns(self._vfs, folder)}:
                     return False
         except Refused:
             return False

@@ -23,6 +23,7 @@ from cloudverge_client.operations.files import Files
 from cloudverge_client.operations.filesystem import Caller, Opened, SetattrRequest
 from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.names import Names
+from cloudverge_client.operations.pacing import Pace
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode
@@ -156,10 +157,17 @@ class TrashFolder:
             await self._core.shipper.barrier()
 
     async def _remove(self, parent: int, name: bytes, inode: Inode) -> None:
-        if not inode.is_dir:
-            return await self._names.unlink(parent, name, trashed=True)
-        below = [each async for each in self._listing.children(inode.ino)]
-        for child, row in below:
-            await self._remove(inode.ino, child, row)
-            await self._names.forget([(row.ino, 1)])  # the kernel may never have known it
-        await self._names.rmdir(parent, name, trashed=True)
+        waiting, pace = [(parent, name, inode, not inode.is_dir)], Pace()
+        while waiting:
+            await pace.give_way()
+            parent, name, inode, is_emptied = waiting.pop()
+            if is_emptied:
+                await (self._names.rmdir if inode.is_dir else self._names.unlink)(parent, name, trashed=True)
+                if waiting:  # the kernel may never have known what is below the first name
+                    await self._names.forget([(inode.ino, 1)])
+                continue
+            below = []
+            async for child, row in self._listing.children(inode.ino):
+                below.append((inode.ino, child, row, not row.is_dir))
+                await pace.give_way()
+            waiting += [(parent, name, inode, True), *reversed(below)]

@@ -2,5 +2,5 @@
 
 Reading order: tree (the files of a user as one tree), conditions and announced (what a request demands and states),
 facts (the properties for apps), resources and provider (what WsgiDAV asks for), locking (against other users), errors,
-server (one request).
+xmlbodies, propfind, server (one request).
 """

@@ -6,16 +6,19 @@ from typing import Final
 from urllib.parse import quote, urlsplit
 
 from wsgidav import util
-from wsgidav.dav_error import HTTP_BAD_REQUEST, HTTP_PRECONDITION_FAILED, DAVError
+from wsgidav.dav_error import HTTP_BAD_REQUEST, HTTP_NOT_FOUND, HTTP_PRECONDITION_FAILED, DAVError
 from wsgidav.dav_provider import DAVProvider
 
 from cloudverge_client.api.files import Path, text_of
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.dav.conditions import Conditions, Guard, Test
+from cloudverge_web.dav.propfind import entry_of
 from cloudverge_web.dav.resources import (
     CHECK,
     DESTINATION,
+    FOUND,
     TREE,
+    WANTED,
     Environ,
     Resource,
     call,
@@ -72,9 +75,16 @@ class Provider(DAVProvider):  # type: ignore[misc]
         return call(find)
 
     def custom_request_handler(
-        self, environ: Environ, start_response: object, default_handler: Callable[..., Iterable[bytes]]
+        self,
+        environ: Environ,
+        start_response: Callable[..., object],
+        default_handler: Callable[..., Iterable[bytes]],
     ) -> Iterable[bytes]:
         """Take the conditions of a request away from WsgiDAV (see ``conditions``). It still checks locks."""
+        header = environ.get("HTTP_IF", "")
+        # WsgiDAV reads the rest of the header again from each bracket that is not closed.
+        if any(header.rpartition(end)[2].count(start) > 8 for start, end in ("<>", "()")):
+            raise DAVError(HTTP_BAD_REQUEST, "the If header has brackets that are not closed")
         util.parse_if_header_dict(environ)
         if any(name in environ for name in CONDITIONS):
             exists = self.exists(environ["PATH_INFO"], environ)
@@ -84,7 +94,13 @@ class Provider(DAVProvider):  # type: ignore[misc]
                 environ[CHECK] = guard.check
         for name in (*CONDITIONS, "HTTP_IF_MODIFIED_SINCE"):
             environ.pop(name, None)
-        return default_handler(environ, start_response)
+        if WANTED not in environ:
+            return default_handler(environ, start_response)
+        if (top := self.get_resource_inst(environ["PATH_INFO"], environ)) is None:
+            raise DAVError(HTTP_NOT_FOUND)
+        environ[FOUND] = top, entry_of(top, environ[WANTED]) if environ["HTTP_DEPTH"] == "0" else ""
+        start_response("207 Multi-Status", [])  # ``propfind`` makes the answer
+        return [b""]
 
     def _conditions(self, environ: Environ, *, exists: bool) -> Conditions:
         target, parsed = plain_names(environ["PATH_INFO"]), environ["wsgidav.conditions.if"] or {}

@@ -6,10 +6,11 @@ because each file of a list would need a request to the metaserver.
 
 import os
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from email.utils import formatdate
 from functools import partial
+from itertools import chain, starmap
 from typing import Any, Final, TypeVar
 from urllib.parse import quote, unquote
 from xml.etree.ElementTree import register_namespace
@@ -24,7 +25,6 @@ from wsgidav.dav_error import (
 )
 from wsgidav.dav_provider import _DAVResource
 from wsgidav.util import etree
-from wsgidav.xml_tools import string_to_xml
 
 from cloudverge_client.api.files import (
     Check,
@@ -36,6 +36,7 @@ from cloudverge_client.api.files import (
     unconditional,
 )
 from cloudverge_client.api.upload import NewFile, name_taken
+from cloudverge_client.operations.pacing import paced
 from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
@@ -43,6 +44,7 @@ from cloudverge_protocol.jsontext import readable
 from cloudverge_web.dav.announced import time_ns_of
 from cloudverge_web.dav.facts import Facts, file_id, number_of
 from cloudverge_web.dav.tree import Tree
+from cloudverge_web.dav.xmlbodies import xml_in
 from cloudverge_web.download import modified_s, status_for, type_of
 from cloudverge_web.views import shown, shown_in_xml
 
@@ -55,9 +57,12 @@ NEW_FILE: Final = "cloudverge.file"  # the body of a PUT, already received
 MTIME_NS: Final = "cloudverge.mtime"
 ADDED: Final = "cloudverge.headers"  # of the answer
 CHECK: Final = "cloudverge.check"  # of the conditions
+WANTED: Final = "cloudverge.wanted"  # by a PROPFIND
+FOUND: Final = "cloudverge.found"  # for it
 DESTINATION: Final = "cloudverge.destination"
 ATTRIBUTE: Final = b"user.dav."
 ATTRIBUTE_MAX: Final = 255
+STORED_NODES_MAX: Final = 20_000  # more than an attribute can hold
 SAFE: Final = "/!*'(),$-_|."
 OC: Final = "{http://owncloud.org/ns}"
 NC: Final = "{http://nextcloud.org/ns}"
@@ -106,6 +111,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
         super().__init__(path, inode.is_dir, environ)
         self._tag = tag or f"{inode.ino:x}-{version:x}"
         self._names = plain_names(path)
+        self._free_bytes: int | None = None
         self._check: Check = environ.get(CHECK, unconditional)
         self.files, self.inner, self.inode = files, inner, inode
         self._tree: Tree = environ[TREE]
@@ -163,10 +169,13 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
     def get_available_bytes(self) -> int | None:
         """The free space of the root."""
-        if self.inner:
-            return None
-        free = call(self.files.fs.statfs)
-        return free.blocks_free * free.block_bytes
+        if not self.inner and self._is_alone:
+            call(self._load_free_bytes)
+        return self._free_bytes
+
+    async def _load_free_bytes(self) -> None:
+        free = await self.files.fs.statfs()
+        self._free_bytes = free.blocks_free * free.block_bytes
 
     @property
     def _is_alone(self) -> bool:
@@ -182,7 +191,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
         names = list[str](super().get_property_names(is_allprop=is_allprop))
         if self._is_alone:
             own = call(self.files.fs.listxattr, self.inode.ino)
-            names += [name.removeprefix(ATTRIBUTE).decode() for name in own if name.startswith(ATTRIBUTE)]
+            names += filter(None, map(_property_named, own))
         return names
 
     def get_property_value(self, name: str) -> Any:  # noqa: ANN401  # text or an XML element
@@ -197,10 +206,15 @@ class Resource(_DAVResource):  # type: ignore[misc]
             return value
         if not self._is_alone:
             raise DAVError(HTTP_NOT_FOUND)
-        try:
-            return string_to_xml(call(self.files.fs.getxattr, self.inode.ino, _attribute(name)))
-        except DAVError:
-            raise DAVError(HTTP_NOT_FOUND) from None
+        return self._stored(name)
+
+    def _stored(self, name: str) -> Any:  # noqa: ANN401  # an XML element
+        """A mount can put anything into the attribute, such as the XML of another property."""
+        with suppress(DAVError, Refused):
+            value = xml_in(call(self.files.fs.getxattr, self.inode.ino, _attribute(name)), STORED_NODES_MAX)
+            if value.tag == name:
+                return value
+        raise DAVError(HTTP_NOT_FOUND)
 
     def _of_apps(self, name: str) -> Any:  # noqa: ANN401  # text or an XML element
         """A property of the Nextcloud client protocol; None if there is no such one."""
@@ -219,7 +233,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
         value = facts.value(name.replace(OC, "oc:").replace(NC, "nc:"), files, inode, self.inner)
         if name == FAVOURITE and value == "0" and self._is_alone:
             with suppress(DAVError):  # releases stored it with the file, like any other property
-                return string_to_xml(call(files.fs.getxattr, inode.ino, _attribute(name)))
+                return self._stored(name)
         return value
 
     def _set_favourite(self, value: Any) -> None:  # noqa: ANN401
@@ -265,17 +279,33 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
     def get_member_list(self) -> list["Resource"]:
         """All that is in this folder."""
+        return list(call(self.with_members))[1:]
 
-        async def listed() -> list[Resource]:
-            found = []
-            for name, files, seen in await self._tree.children(self.files, self.inode, self._names):
-                inode, tag = await self._tree.tagged(files, seen)
-                path = util.join_uri(self.path, quote(name))
-                inner = (*self.inner, name) if files is self.files else ()
-                found.append(Resource(path, self.environ, files, inner, inode, tag=tag))
-            return found
+    async def with_members(self) -> Iterator["Resource"]:
+        """This one and the same. Each is made when it is due, because they are large."""
+        found = []
+        below = await self._tree.children(self.files, self.inode, self._names) if self.is_collection else ()
+        async for name, files, seen in paced(below):
+            inode, tag = await self._tree.tagged(files, seen)
+            self._facts.expect(files, inode, tag)
+            found.append((name, files, seen if seen == inode else inode, tag))
 
-        return call(listed)
+        def member(name: bytes, files: Files, inode: Inode, tag: str) -> Resource:
+            inner = (*self.inner, name) if files is self.files else ()
+            return Resource(util.join_uri(self.path, quote(name)), self.environ, files, inner, inode, tag=tag)
+
+        return chain((self,), starmap(member, found))
+
+    async def prepare(self, names: Sequence[str] | None) -> None:
+        """For an entry of a list: load what these properties need, so that they can be read without a thread."""
+        facts = self._facts
+        if not self.inner and (names is None or "{DAV:}quota-available-bytes" in names):
+            with suppress(CloudVergeError):  # the list matters more
+                await self._load_free_bytes()
+        if not facts.is_loaded:
+            await facts.load()
+        if names and OC + "size" in names and facts.size(self.files, self.inode) is None:
+            await facts.load_sizes(self.files)
 
     def get_member_names(self) -> list[str]:
         """Their names."""
@@ -434,6 +464,15 @@ class Resource(_DAVResource):  # type: ignore[misc]
         for name in await fs.listxattr(self.inode.ino):
             if name.startswith(ATTRIBUTE):
                 await fs.setxattr(made.ino, name, await fs.getxattr(self.inode.ino, name), 0)
+
+
+def _property_named(attribute: bytes) -> str:
+    """Empty unless XML can have the name, and it is not one of the server's own."""
+    name = attribute.removeprefix(ATTRIBUTE).decode(errors="replace")
+    if attribute.startswith(ATTRIBUTE) and not name.startswith("{DAV:}"):
+        with suppress(Refused, ValueError):
+            return name if xml_in(etree.tostring(etree.Element(name), encoding="utf-8")).tag == name else ""
+    return ""
 
 
 def _attribute(name: str) -> bytes:

@@ -32,19 +32,23 @@ from cloudverge_web.dav.announced import Checksums, check_length, time_ns_of
 from cloudverge_web.dav.errors import for_apps, message_in
 from cloudverge_web.dav.facts import SIZES_MAX, Facts, Sizes
 from cloudverge_web.dav.locking import check_locks, note_lock
+from cloudverge_web.dav.propfind import answer_for, wanted_in
 from cloudverge_web.dav.provider import Provider, path_at
 from cloudverge_web.dav.resources import (
     ADDED,
     DESTINATION,
     FACTS,
+    FOUND,
     MTIME_NS,
     NEW_FILE,
     TREE,
+    WANTED,
     Environ,
     hidden,
     plain_names,
 )
 from cloudverge_web.dav.tree import Tree
+from cloudverge_web.dav.xmlbodies import xml_in
 from cloudverge_web.download import Download, refusal, status_for
 from cloudverge_web.views import path_in
 from cloudverge_web.visits import body_of, pieces_of, visit_of
@@ -138,6 +142,10 @@ class Dav:
             if request.method == "LOCK" and len(body) > LOCK_BYTES_MAX:
                 raise Refused(Code.TOO_BIG, "this description of a lock is too long")
             environ = _environ_of(request, prefix, path, body) | ({"HTTP_DEPTH": "0"} if is_deep else {})
+            if request.method == "PROPFIND":
+                environ[WANTED] = wanted_in(body)
+            elif request.method in ("PROPPATCH", "LOCK") and body:
+                xml_in(body)  # before WsgiDAV reads it without limits
             if request.method in ("COPY", "MOVE") and "destination" in request.headers:
                 environ |= await self._destination(tree, prefix, request.headers["destination"])
             return await self._run(prefix, environ, tree)
@@ -196,6 +204,9 @@ class Dav:
             response = await trio.to_thread.run_sync(_call, app, environ, limiter=self._threads)
             if is_lock and environ["CONTENT_LENGTH"] != "0" and "lock-token" in response.headers:
                 await note_lock(tree, path, keeper, response.headers["lock-token"].strip("<>"))
+        if FOUND in environ:
+            top, own_entry = environ[FOUND]
+            return await answer_for(top, own_entry, environ[WANTED])
         is_page = response.headers.get("content-type", "").startswith("text/html")
         if self._is_for_apps and response.status_code >= 400 and is_page:
             return for_apps(response.status_code, message_in(bytes(response.body)))

@@ -11,6 +11,7 @@ from hashlib import blake2b
 from typing import Final
 
 from cloudverge_client.api.files import Files, Path, names_in, unless_gone
+from cloudverge_client.operations.pacing import paced
 from cloudverge_client.words.utf8names import for_apps, from_apps, may_be_shortened
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import ROOT_INODE
@@ -20,6 +21,7 @@ from cloudverge_web.devices import Place
 from cloudverge_web.sharenames import RootNames, settled
 from cloudverge_web.views import shown
 from cloudverge_web.visits import Visit
+from cloudverge_web.wholefolders import numbers_by_name
 
 OTHERS_MAX: Final = 30  # that stay open during a request; further ones are opened one at a time
 NAME_CHARS: Final = 180  # of the name of a share, as auth cuts it
@@ -70,7 +72,7 @@ class Tree:
                 return RootNames()
             files = await self._own()
             found = await files.children(await files.find(())) if listed is None else listed
-            own = {os.fsdecode(name): inode.btime_ns / 1e9 for name, inode in found}
+            own = {os.fsdecode(name): inode.btime_ns / 1e9 async for name, inode in paced(found)}
             if known and any(name in own and place not in live for name, place in known.shares.items()):
                 visit.forget_places()  # the share may be newer than the list of this device
                 live = await self._live()
@@ -90,8 +92,8 @@ class Tree:
             if may_be_shortened(sent):
                 with unless_gone():
                     files, inner = await self.locate(found)
-                    below = await files.children(await files.find_folder(inner))
-                    name = next((each for each, _ in below if for_apps(each) == sent), name)
+                    below = await numbers_by_name(files, await files.find_folder(inner))
+                    name, *_ = *[each async for each in paced(below) if for_apps(each) == sent], name
             found = (*found, name)
         return found
 
@@ -142,13 +144,13 @@ class Tree:
     async def children(self, files: Files, folder: Inode, path: Path) -> list[tuple[bytes, Files, Inode]]:
         """All that is in a folder: the name, the space, and the file. Apps know only files and folders."""
         listed = await files.children(folder)
-        found = [(name, files, inode) for name, inode in listed if inode.is_dir or inode.is_file]
+        found = [(name, files, inode) async for name, inode in paced(listed) if inode.is_dir or inode.is_file]
         if path:
             return found
         aliases = {
             name.encode(): alias.encode() for alias, name in (await self._names(listed)).aliases.items()
         }
-        return [(aliases.get(name, name), files, inode) for name, _, inode in found] + [
+        return [(aliases.get(name, name), files, inode) async for name, _, inode in paced(found)] + [
             *await self._open_others()
         ]
 

@@ -88,7 +88,7 @@ class Chunks:
                 await part.close()
             return Response(status_code=204)
         if request.method == "PROPFIND":
-            return _listed(request, upload)
+            return await _listed(request, upload)
         if request.method == "PUT" and len(path) == 2 and PART_NAME.fullmatch(path[1]):
             await self._receive(request, key, upload, path[1])
             return Response(status_code=201)
@@ -213,11 +213,11 @@ def _destination(headers: Mapping[str, str]) -> tuple[str, Path]:
     return unquote("/".join(parts[:5])), path_in(parts[5].encode("latin-1"))
 
 
-def _listed(request: Request, upload: Parts) -> Response:
+async def _listed(request: Request, upload: Parts) -> Response:
     """The parts that have arrived, for an app that continues an upload."""
     here = quote(request.url.path.rstrip("/"))
     parts = [
         (f"{here}/{name.decode()}", {"d:resourcetype": "", "d:getcontentlength": part.size})
         for name, part in sorted(upload.parts.items())
     ]
-    return multistatus([(f"{here}/", {"d:resourcetype": FOLDER}), *parts])
+    return await multistatus([(f"{here}/", {"d:resourcetype": FOLDER}), *parts])

@@ -6,28 +6,29 @@ from collections.abc import Sequence
 from email.utils import formatdate
 from typing import Final
 from urllib.parse import quote, urlencode
-from xml.etree.ElementTree import Element, ParseError
+from xml.etree.ElementTree import Element
 
 from cachetools import LRUCache
 from fastapi import APIRouter, Request
 from starlette.responses import Response
-from wsgidav.util import etree
 
 from cloudverge_client.account.answers import Listed
 from cloudverge_client.account.authserver import Ticket
 from cloudverge_client.account.everywhere import ask_everywhere
 from cloudverge_client.api.files import Path, names_in, unless_gone
+from cloudverge_client.operations.pacing import paced
 from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.moments import at_moment, moment_of, present
 from cloudverge_protocol.typed import words_of
 from cloudverge_web.dav.facts import Facts
 from cloudverge_web.dav.tree import Tree
+from cloudverge_web.dav.xmlbodies import xml_in
 from cloudverge_web.devices import Place
 from cloudverge_web.download import modified_s, type_of
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
 from cloudverge_web.nextcloud.ocs import answered
-from cloudverge_web.nextcloud.searchquery import FOUND_MAX, Query, query_of
+from cloudverge_web.nextcloud.searchquery import FOUND_MAX, NODES_MAX, Query, query_of
 from cloudverge_web.views import url_of
 from cloudverge_web.visits import body_of, own_address, visit_of
 
@@ -70,11 +71,7 @@ def make_finding_routes() -> APIRouter:
 
 
 async def _xml_of(request: Request) -> Element:
-    try:
-        found: Element = etree.fromstring(await body_of(request))  # refuses entities
-    except (ParseError, ValueError, LookupError):
-        raise Refused(Code.INVALID, "the body of this request is not XML") from None
-    return found
+    return xml_in(await body_of(request), NODES_MAX)
 
 
 async def _find(tree: Tree, query: Query) -> list[Found]:
@@ -84,7 +81,7 @@ async def _find(tree: Tree, query: Query) -> list[Found]:
     if query.is_favourite:
         return await _by_numbers(tree, list((await visit.remembered.of(visit.who.key)).favourites))
     if query.number:
-        return await _by_numbers(tree, [int(query.number)] if query.number[:19].isdecimal() else [])
+        return await _by_numbers(tree, [int(query.number[:19])] if query.number[:19].isdecimal() else [])
     if query.types and not query.endings:
         return []
 
@@ -115,7 +112,7 @@ async def _by_numbers(tree: Tree, numbers: Sequence[int]) -> list[Found]:
         if inos := [present(each) for each in numbers if moment_of(each) == place.number]:
             paths = await visit.device.people.places(await visit.ticket(place), inos)
             async with visit.briefly(place) as files:
-                for ino, text in paths.items():
+                async for ino, text in paced(paths.items()):
                     with unless_gone():
                         found.append((place, await files.find_shown(ino, names_in(text)), ino))
     return found
@@ -129,7 +126,7 @@ async def _path_for_apps(tree: Tree, place: Place, inner: Path) -> Path:
 async def _listed(tree: Tree, found: Sequence[Found], scope: Path, limit: int | None) -> Response:
     visit, entries = tree.visit, list[tuple[str, dict[str, object]]]()
     await (facts := Facts(visit, LRUCache(1))).load()
-    for place, inner, _ in found:
+    async for place, inner, _ in paced(found):
         path = await _path_for_apps(tree, place, inner)
         if len(entries) == limit or len(path) <= len(scope) or path[: len(scope)] != scope:
             continue
@@ -149,7 +146,7 @@ async def _listed(tree: Tree, found: Sequence[Found], scope: Path, limit: int | 
             entries.append(
                 (quote(address), told | ({"d:getcontenttype": type_of(path[-1])} if inode.is_file else {}))
             )
-    return multistatus(entries)
+    return await multistatus(entries)
 
 
 def _add_unified_search(router: APIRouter) -> None:

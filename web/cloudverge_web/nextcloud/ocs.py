@@ -15,12 +15,15 @@ from cloudverge_web.download import status_for
 from cloudverge_web.views import shown_in_xml
 from cloudverge_web.visits import body_of
 
+BODY_CHARS_MAX: Final = 32 * 1024
 OK: Final = {"v1.php": 100, "v2.php": 200}
 
 
 async def fields_of(request: Request) -> dict[str, str]:
     """The fields in the query and in the body, which is a form or JSON."""
     body = (await body_of(request)).decode(errors="replace")
+    if len(body) > BODY_CHARS_MAX:
+        raise Refused(Code.TOO_BIG, f"the body of this request may have at most {BODY_CHARS_MAX} characters")
     try:
         is_json = "json" in request.headers.get("content-type", "") and body.startswith("{")
         given = (

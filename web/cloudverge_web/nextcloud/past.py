@@ -7,6 +7,7 @@ import os
 from collections.abc import Sequence
 from email.utils import formatdate
 from hashlib import blake2b
+from itertools import chain
 from typing import Any
 
 from fastapi import APIRouter, Request
@@ -22,6 +23,7 @@ from cloudverge_web.download import Download, type_of
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
 from cloudverge_web.pages.past import empty_trash, item_in, item_key
 from cloudverge_web.visits import visit_of
+from cloudverge_web.wholefolders import holding
 
 TRASH = "/remote.php/dav/trashbin/{user}/trash"
 VERSIONS = "/remote.php/dav/versions/{user}/versions/{number}"
@@ -47,8 +49,8 @@ def _add_trash(router: APIRouter) -> None:
         """All that can be restored."""
         files, here = await _own(request), request.url.path.rstrip("/")
         found = (await files.past.trash())[0]
-        return multistatus(
-            [(f"{here}/", {"d:resourcetype": FOLDER}), *(_item(here, files, each) for each in found)]
+        return await multistatus(
+            chain([(f"{here}/", {"d:resourcetype": FOLDER})], (_item(here, files, each) for each in found))
         )
 
     @router.delete(TRASH)
@@ -87,9 +89,10 @@ async def _listed_item(request: Request, files: Files, found: dict[str, Any]) ->
         return _item(above, files, top | {"path": at, "item": row.ino, "kind": kind, "size": row.size})
 
     inode = await files.fs.getattr(found["item"])
-    below = await files.children(inode) if inode.is_dir and request.headers.get("depth") != "0" else []
-    members = [told(here, f"{path}/{os.fsdecode(name)}", row) for name, row in below]
-    return multistatus([told(here.rpartition("/")[0], path, inode), *members])
+    async with holding(files, inode):
+        below = await files.children(inode) if inode.is_dir and request.headers.get("depth") != "0" else []
+        members = (told(here, f"{path}/{os.fsdecode(name)}", row) for name, row in below)
+        return await multistatus(chain([told(here.rpartition("/")[0], path, inode)], members))
 
 
 def _item(here: str, files: Files, deleted: dict[str, Any]) -> tuple[str, dict[str, object]]:
@@ -142,7 +145,7 @@ def _add_versions(router: APIRouter) -> None:
             })
             for second, each in found.items()
         ]  # fmt: skip
-        return multistatus([(f"{here}/", {"d:resourcetype": FOLDER}), *told])
+        return await multistatus([(f"{here}/", {"d:resourcetype": FOLDER}), *told])
 
     @router.api_route(f"{VERSIONS}/{{item}}", methods=["GET", "MOVE", "COPY"])
     async def use(request: Request, number: str, item: int) -> Response:

@@ -11,6 +11,7 @@ from xml.etree.ElementTree import Element
 
 from cloudverge_protocol.errors import Code, Refused
 
+NODES_MAX: Final = 300  # of a request
 FOUND_MAX: Final = 500
 TIME_MAX_S: Final = 9_000_000_000
 ENDINGS_MAX: Final = 200
@@ -47,7 +48,8 @@ def query_of(request: Element) -> Query:
     count = (request.findtext(".//{DAV:}nresults") or "").strip()[:9]
     query = Query(request.findtext(".//{DAV:}scope/{DAV:}href") or "")
     query = query._replace(limit=min(FOUND_MAX, int(count) or FOUND_MAX) if count.isdecimal() else FOUND_MAX)
-    for each in request.iterfind(".//{DAV:}where//*"):
+    where = request.find(".//{DAV:}where")
+    for each in () if where is None else where.iterfind(".//*"):
         if _name(each) in ("like", "eq", "gt", "gte", "lt", "lte"):
             names = [_name(child) for child in each.iter() if _name(child) not in ("prop", "literal")]
             query = _with(query, names[0], names[-1], each.findtext(".//{DAV:}literal") or "")

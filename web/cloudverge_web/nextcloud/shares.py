@@ -26,6 +26,7 @@ from cloudverge_web.nextcloud.ocs import answered, fields_of
 from cloudverge_web.pages.sharing import end_of, make_link, path_for_auth
 from cloudverge_web.thumbnails import has_thumbnail
 from cloudverge_web.visits import visit_of
+from cloudverge_web.wholefolders import numbers_by_name
 
 API: Final = "/ocs/{version}/apps/files_sharing/api/v1"
 READ: Final = 1
@@ -105,7 +106,7 @@ async def _list(tree: Tree, fields: Mapping[str, str]) -> list[dict[str, Any]]:
         files, inner = await tree.locate(await tree.stored(names_in(fields["path"])))
         inode, place = await files.find(inner), tree.visit.opened[files]
         is_below = fields.get("subfiles") == "true" and inode.is_dir
-        inos = {each.ino for _, each in await files.children(inode)} if is_below else {inode.ino}
+        inos = {*(await numbers_by_name(files, inode)).values()} if is_below else {inode.ino}
         grants = [
             each
             for each in grants

@@ -20,6 +20,8 @@ from cloudverge_web.pages.sharing import sharing_of
 from cloudverge_web.thumbnails import Thumbnails, picture
 from cloudverge_web.views import crumbs, in_order, place_of, row_of, shown, url_of, where
 from cloudverge_web.visits import Visit, visit_of
+from cloudverge_web.wholefolders import numbers_by_name
+from cloudverge_web.workers import Worker
 from cloudverge_web.zipstream import Zip
 
 PNG_MAX: Final = 256
@@ -28,8 +30,8 @@ PNG_MAX: Final = 256
 class Browser:
     """Makes the pages of folders and files."""
 
-    def __init__(self, pages: Pages) -> None:
-        self._pages = pages
+    def __init__(self, pages: Pages, texts: Worker) -> None:
+        self._pages, self._texts = pages, texts
 
     async def show(
         self,
@@ -90,7 +92,7 @@ class Browser:
         name, raw = path[-1] if path else b"", url_of("raw", place, path)
         return await self._pages.page(
             visit, "file.html", status, place=place, **common, row=row_of(name, inode), raw=raw,
-            thumb=url_of("thumb", place, path), preview=await preview_of(files, inode, name, raw),
+            thumb=url_of("thumb", place, path), preview=await preview_of(self._texts, files, inode, name, raw),
             versions=await versions_of(files, path) if inode.is_file else [],
             beside=await _beside(files, place, path) if inode.is_file else (),
         )  # fmt: skip
@@ -101,7 +103,7 @@ async def _beside(files: Files, place: Place, path: Path) -> list[tuple[str, str
     folder = await files.find(path[:-1])
     if folder.entries > SORTED_MAX:
         return []
-    ordered = in_order(await files.children(folder), "name", is_reversed=False)
+    ordered = await in_order(await files.children(folder), "name", is_reversed=False)
     names = [name for name, each in ordered if not each.is_dir]
     at = names.index(path[-1]) if path[-1] in names else 0
     pairs = (("prev", at - 1), ("next", at + 1))
@@ -199,4 +201,4 @@ def _add_contents(router: APIRouter) -> None:
         files = await visit_of(request).files(place)
         name = path[-1] if path else (await visit_of(request).name_of(place)).encode()
         folder = await files.find_folder(path)
-        return Zip(files, [each for each, _ in await files.children(folder)], folder, name)
+        return Zip(files, await numbers_by_name(files, folder), folder, name)

@@ -7,7 +7,8 @@ from typing import Final, NamedTuple
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
-from cloudverge_client.api.files import Files, Path, names_in, text_of, unless_gone
+from cloudverge_client.api.files import Files, Path, checked_name, names_in, text_of, unless_gone
+from cloudverge_client.operations.pacing import paced
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_web.devices import Place
 from cloudverge_web.pages.browse import Browser
@@ -19,6 +20,7 @@ from cloudverge_web.pages.undoing import before_deleting, undo
 from cloudverge_web.uploadlinks import UploadLinks
 from cloudverge_web.views import shown, url_of, where
 from cloudverge_web.visits import Visit, visit_of
+from cloudverge_web.wholefolders import numbers_by_name
 from cloudverge_web.zipstream import Zip
 from cloudverge_wire.httperrors import status_of
 
@@ -64,7 +66,7 @@ async def _selected(asked: Asked) -> Selection:
             raise Refused(
                 Code.TOO_BIG, f"more than {SELECTED_MAX} items cannot be selected: select their folder"
             )
-        items = {name: inode.ino for name, inode in await files.children(folder)}
+        items = await numbers_by_name(files, folder)
     for name in form.names("item"):
         with unless_gone():  # another device may have deleted it since the page was shown
             items[name] = (await files.fs.lookup(folder.ino, name)).ino
@@ -75,11 +77,11 @@ async def _selected(asked: Asked) -> Selection:
 
 async def _delete(asked: Asked) -> str:
     files, selection = asked.files, await _selected(asked)
-    for name in selection.items:
+    async for name in paced(selection.items):
         await asked.visit.check_unlocked(files, (*selection.folder, name))
     selection = await before_deleting(asked.visit, files, selection)
     try:
-        for name in selection.items:
+        async for name in paced(selection.items):
             with unless_gone():
                 await files.delete((*selection.folder, name))
     finally:
@@ -194,8 +196,12 @@ def make_change_routes(browser: Browser, upload_links: UploadLinks, selections: 
         files = await visit_of(request).files(place)
         folder = await files.find_folder(path)
         form = await form_of(request)
-        names = [] if form.text("everything") else form.names("item")
-        names = names or [name for name, _ in await files.children(folder)]
-        return Zip(files, names, folder, path[-1] if path else b"files")
+        names = [] if form.text("everything") else [checked_name(name) for name in form.names("item")]
+        return Zip(
+            files,
+            dict.fromkeys(names) or await numbers_by_name(files, folder),
+            folder,
+            path[-1] if path else b"files",
+        )
 
     return router

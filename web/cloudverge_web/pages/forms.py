@@ -5,10 +5,12 @@ from urllib.parse import parse_qsl, unquote_to_bytes
 
 from starlette.requests import Request
 
+from cloudverge_client.operations.pacing import paced
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.visits import body_of
 
 FIELDS_MAX: Final = 1000
+FIELD_BYTES_MAX: Final = 32 * 1024
 
 
 def outdated() -> Refused:
@@ -45,11 +47,21 @@ class Form:
 
 async def form_of(request: Request) -> Form:
     """The form in the body. Raises Refused if it is too large or not a form."""
-    body = await body_of(request)
-    try:
-        pairs = parse_qsl(
-            body.decode("ascii"), keep_blank_values=True, errors="surrogateescape", max_num_fields=FIELDS_MAX
+    return Form(await fields_in(await body_of(request)))
+
+
+async def fields_in(body: bytes) -> list[tuple[str, str]]:
+    """Raises Refused."""
+    fields = body.split(b"&", FIELDS_MAX)
+    if len(fields) > FIELDS_MAX or max(map(len, fields)) > FIELD_BYTES_MAX:
+        raise Refused(
+            Code.INVALID,
+            f"a form has at most {FIELDS_MAX} fields of {FIELD_BYTES_MAX} bytes: select fewer files",
         )
-    except ValueError:
-        raise Refused(Code.INVALID, "this is not a form") from None
-    return Form(pairs)
+    if not body.isascii():
+        raise Refused(Code.INVALID, "this is not a form")
+    return [
+        pair
+        async for field in paced(fields)
+        for pair in parse_qsl(field.decode(), keep_blank_values=True, errors="surrogateescape")
+    ]

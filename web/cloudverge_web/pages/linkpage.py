@@ -30,6 +30,7 @@ from cloudverge_web.spaces import Spaces
 from cloudverge_web.thumbnails import SIZES, Thumbnails, picture
 from cloudverge_web.views import Crumb, path_in, shown, url_of
 from cloudverge_web.visits import basic_of
+from cloudverge_web.wholefolders import numbers_by_name
 from cloudverge_web.zipstream import Zip
 from cloudverge_wire.httpranges import part_of
 from cloudverge_wire.limits import Turns
@@ -151,7 +152,10 @@ class LinkPages:
         # A later range continues a download, if this address has begun one. Else it would escape the limit.
         key = link.id, inode.ino, visitor.address
         tag = f'"{(await files.tagged(inode.ino))[1]}"' if inode.is_file else ""
-        is_later = inode.is_file and part_of(request.headers, inode.size, tag).start > 0
+        part = part_of(request.headers, inode.size, tag, for_apps=True)
+        if inode.is_file and part.status in (304, 412):
+            return Response(status_code=part.status, headers={"etag": tag})
+        is_later = inode.is_file and part.start > 0
         if request.method == "GET" and not (is_later and key in self._begun):
             await self._links.open(visitor, is_download=True)
             self._begun[key] = True
@@ -160,7 +164,7 @@ class LinkPages:
             return Download(files, inode, path[-1], request.headers, is_attachment=is_attachment)
         if request.method != "GET":
             return Response(media_type="application/zip")
-        names = [name for name, _ in await files.children(inode)]
+        names = await numbers_by_name(files, inode)
         return Zip(
             files, names, inode, path[-1] if path else link.name.encode() or b"files", has_symlinks=False
         )

@@ -8,8 +8,10 @@ from starlette.responses import Response
 
 from cloudverge_client.account.answers import Listed
 from cloudverge_client.api.files import Files
+from cloudverge_client.operations.pacing import paced
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.views import PAGE_ROWS, SORTS, in_order, inode_of, row_of
+from cloudverge_web.wholefolders import holding
 
 SORTED_MAX: Final = 2000  # a larger folder is read completely only if the visitor asks for an order
 VIEWS: Final = ("list", "grid")
@@ -28,8 +30,11 @@ async def listing_of(
     asked = request.query_params
     sort = asked["sort"] if asked.get("sort") in SORTS else "name" if folder.entries <= SORTED_MAX else ""
     is_reversed = "reverse" in asked
-    found = in_order(await files.children(folder), sort, is_reversed=is_reversed) if sort else []
-    found = [each for each in found if not is_public or _is_ordinary(each[1])]
+    found = []
+    if sort:
+        async with holding(files, folder):
+            found = await in_order(await files.children(folder), sort, is_reversed=is_reversed)
+            found = [each async for each in paced(found) if _is_ordinary(each[1])] if is_public else found
     count = len(found) if sort else folder.entries
     pages, wanted = max(1, -(-count // PAGE_ROWS)), asked.get("page", "")[:9]
     number = min(pages, max(1, int(wanted))) if wanted.isdecimal() else 1

@@ -7,6 +7,7 @@ from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.api.files import Path, unless_gone
 from cloudverge_client.api.transfer import Destination, transfer
+from cloudverge_client.operations.pacing import paced
 from cloudverge_protocol.errors import CloudVergeError, make_error
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_web.devices import Place
@@ -90,7 +91,7 @@ async def _transfer(visit: Visit, selection: Selection, place: Place, path: Path
     to, count, numbered = Destination(target, path, root or ROOT_INODE), 0, 0
     folders = await source.find_folder(selection.folder), await target.find_folder(path)
     try:
-        for name in selection.items:
+        async for name in paced(selection.items):
             inode = None
             with unless_gone():  # it was deleted meanwhile, or moved by an earlier attempt
                 inode = await source.find((*selection.folder, name))

@@ -1,37 +1,20 @@
 """Decides how the page shows a file, and reads the beginning of a text."""
 
 import codecs
-import re
+import struct
 from typing import Final, NamedTuple
-from urllib.parse import urljoin, urlsplit
-
-import charset_normalizer
-import trio
-from markdown_it import MarkdownIt
 
 from cloudverge_client.api.files import Files
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.typed import encoding_of
 from cloudverge_web.download import is_shown, type_of
 from cloudverge_web.thumbnails import has_thumbnail
+from cloudverge_web.workers import Worker
 
 TEXT_BYTES: Final = 256 * 1024
-GUESSED_BYTES: Final = 16 * 1024
 MARKDOWN_CHARS: Final = 64 * 1024  # longer files are shown as text
-CELLS_MAX: Final = 20_000
-LEGACY: Final = [
-    "cp1251",
-    "cp1253",
-    "cp1255",
-    "cp1256",
-    "koi8_r",
-    "cp932",
-    "euc_jp",
-    "gb18030",
-    "big5",
-    "cp949",
-]
-_CONTROL: Final = re.compile("[\0-\x06\x0e-\x19\x1c-\x1f]")
+WITHIN_S: Final = 20.0
+_CONTROL: Final = bytes((*range(7), *range(0x0E, 0x1A), *range(0x1C, 0x20)))
 
 
 class Preview(NamedTuple):
@@ -42,8 +25,8 @@ class Preview(NamedTuple):
     is_cut: bool = False
 
 
-async def preview_of(files: Files, inode: Inode, name: bytes, raw: str) -> Preview:
-    """How to show a file. ``raw``: the address of its contents."""
+async def preview_of(texts: Worker, files: Files, inode: Inode, name: bytes, raw: str) -> Preview:
+    """How to show a file. ``texts`` runs ``textviewer``. ``raw``: the address of its contents."""
     kind = type_of(name)
     if not inode.is_file or not inode.size:
         return Preview()
@@ -53,46 +36,27 @@ async def preview_of(files: Files, inode: Inode, name: bytes, raw: str) -> Previ
         return Preview("converted")
     async with files.opened(inode) as fh:
         data = await files.fs.read(fh, 0, TEXT_BYTES)
-    text, is_cut = await trio.to_thread.run_sync(text_in, data), inode.size > len(data)
-    if text is None:
+
+    async def ask(address: str, content: bytes) -> str:
+        request = struct.pack("<LL", len(address), len(content)), address.encode("ascii"), content
+        return (await texts.ask(files.session.space, WITHIN_S, *request) or b"").decode()
+
+    if (text := _unicode_in(data)) is None and b"\0" not in data:
+        text = data.decode(await ask("", data) or "cp1252", errors="replace")
+    if text is None or not _is_text(text):
         return Preview()
-    if name.lower().endswith((b".md", b".markdown")) and len(text) <= MARKDOWN_CHARS:
-        return Preview("markdown", await trio.to_thread.run_sync(_markdown, text, raw), is_cut)
-    return Preview("text", text, is_cut)
+    is_markdown = name.lower().endswith((b".md", b".markdown")) and len(text) <= MARKDOWN_CHARS
+    html = await ask(raw, text.encode()) if is_markdown else ""
+    return Preview("markdown" if html else "text", html or text, inode.size > len(data))
 
 
-def text_in(data: bytes) -> str | None:
-    """The text at the beginning of a file; None if it is no text. Pure."""
+def _unicode_in(data: bytes) -> str | None:
     try:
-        text = codecs.getincrementaldecoder(encoding_of(data))().decode(data, final=len(data) < TEXT_BYTES)
+        return codecs.getincrementaldecoder(encoding_of(data))().decode(data, final=len(data) < TEXT_BYTES)
     except UnicodeError:
-        text = data.decode(_legacy_encoding(data), errors="replace")
-    return None if "\0" in text or len(_CONTROL.findall(text)) > len(text) // 100 else text
+        return None
 
 
-def _legacy_encoding(data: bytes) -> str:
-    readable = data.decode(errors="ignore")
-    runs = re.findall(rb"[\x80-\xff]+", data)
-    high = sum(map(len, runs))
-    if len(data) - len(readable.encode()) < high // 10:  # with a few damaged bytes
-        return "utf-8"
-    # Languages of western Europe have few accents in a row. Statistics often misjudge short texts in them.
-    if 5 * sum(len(run) for run in runs if len(run) > 3) < high:
-        return "cp1252"
-    best = charset_normalizer.from_bytes(
-        data[:GUESSED_BYTES].rpartition(b"\n")[0] or data, cp_isolation=LEGACY
-    ).best()
-    return best.encoding if best else "cp1252"
-
-
-def _markdown(text: str, raw: str) -> str:
-    """The text in HTML. Tables grow with the square of their text, so those that are too large stay text."""
-    parser, lines = MarkdownIt("commonmark", {"html": False}), text.split("\n")
-    if len(lines) * max(line.count("|") for line in lines) <= CELLS_MAX:
-        parser.enable("table")
-    tokens = parser.parse(text)
-    for token in (child for each in tokens for child in each.children or () if child.type == "image"):
-        source = str(token.attrGet("src"))
-        if ":" not in source and not source.startswith("/"):
-            token.attrSet("src", urlsplit(urljoin(raw, source)).path)
-    return str(parser.renderer.render(tokens, parser.options, {}))
+def _is_text(text: str) -> bool:
+    data = text.encode()
+    return "\0" not in text and len(data) - len(data.translate(None, _CONTROL)) <= len(text) // 100

@@ -1,7 +1,9 @@
 """Fills the templates with what all pages show: the user, the spaces, a message."""
 
 import hashlib
+from collections.abc import Iterator
 from importlib import resources
+from itertools import islice
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -12,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
 from cloudverge_client.account.answers import Grant, Space
+from cloudverge_client.operations.pacing import paced
 from cloudverge_protocol.jsontext import readable
 from cloudverge_web.devices import Place
 from cloudverge_web.views import may_write
@@ -126,9 +129,14 @@ class Pages:
 
     def public(self, template: str, status: int = 200, **values: Any) -> HTMLResponse:  # noqa: ANN401
         """A page for everyone. ``message``: an error, which becomes a sentence."""
+        return HTMLResponse(readable("".join(self._pieces(template, values))), status)
+
+    def _pieces(self, template: str, values: dict[str, Any]) -> Iterator[str]:
         if message := values.get("message"):
             values["message"] = message[:1].upper() + message[1:] + ("" if message.endswith(".") else ".")
-        return HTMLResponse(readable(self._templates.get_template(template).render(values)), status)
+        pieces = self._templates.get_template(template).generate(values)
+        while some := list(islice(pieces, 200)):
+            yield "".join(some)
 
     async def page(
         self,
@@ -161,4 +169,5 @@ class Pages:
             if count > 1 and note in NOTES_OF_MANY
             else NOTES.get(note, ""),
         }
-        return self.public(template, status, **values)
+        pieces = [readable(each) async for each in paced(self._pieces(template, values))]
+        return HTMLResponse("".join(pieces), status)

@@ -9,6 +9,7 @@ from contextlib import suppress
 from cloudverge_client.account.answers import Grant
 from cloudverge_client.account.serverapi import Body
 from cloudverge_client.api.files import Files, Path, names_in, text_of, unless_gone
+from cloudverge_client.operations.pacing import paced
 from cloudverge_client.words.reach import UPLOADS
 from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
@@ -55,7 +56,7 @@ async def undo(visit: Visit, upload_links: UploadLinks, selection: Selection) ->
 async def _is_untouched(files: Files, top: Inode, made: dict[int, Inode]) -> bool:
     """Whether all of it has come from the trash. Another device may have saved something there meanwhile."""
     found = [top]
-    for inode in found:  # the list grows
+    async for inode in paced(found):  # the list grows
         source = made.get(inode.ino)
         if source is None:
             return False

@@ -1,0 +1,74 @@
+"""Lists a large folder in turns (``pacing``), while others go on changing it.
+
+A name that exists all the time is in the result, also if its file is replaced: a sync client would delete its copy.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from cloudverge_client.journal.subscribers import Names, Subscriber
+from cloudverge_client.operations.pacing import Pace
+from cloudverge_client.space.vfs import Vfs
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.operations import Operation
+from cloudverge_protocol.touched import Touched, names_met
+
+LARGE: Final = 1000  # names
+PAGE: Final = 256
+
+
+class _ChangedNames(Subscriber):
+    """Those of one folder. ``is_complete``: False if rows have arrived that were announced before it listened."""
+
+    def __init__(self, folder: int) -> None:
+        self._folder, self._has_heard = folder, False
+        self.names, self.is_complete = set[bytes](), True
+
+    def _add(self, names: Iterable[tuple[int, bytes]]) -> None:
+        self.names.update(name for folder, name in names if folder == self._folder)
+
+    def accepted(self, op: Operation) -> None:
+        self._add(names_met(op))
+
+    def note(self, touched: Touched) -> None:
+        self._has_heard = True
+        self._add(touched.names)
+
+    def taken_in(self) -> None:
+        self.is_complete &= self._has_heard
+        self._has_heard = True
+
+    def outdated(self, inodes: list[int], names: Names, done: Callable[[], None]) -> None:
+        self._add(names)
+        done()
+
+
+async def list_in_turns(vfs: Vfs, folder: int) -> list[tuple[bytes, Inode]]:
+    """All that is in the folder."""
+    changed, pace = _ChangedNames(folder), Pace()
+    vfs.core.subscribers.add(changed)
+    try:
+        found = await _pages(vfs, folder, pace)
+        if not changed.is_complete:
+            found = await _pages(vfs, folder, pace)
+    finally:
+        vfs.core.subscribers.remove(changed)
+    for name in changed.names:
+        await pace.give_way()
+        try:
+            found[name] = await vfs.lookup(folder, name)
+        except Refused as error:
+            if error.code != Code.NOT_FOUND:
+                raise
+            found.pop(name, None)
+    return list(found.items())
+
+
+async def _pages(vfs: Vfs, folder: int, pace: Pace) -> dict[bytes, Inode]:
+    found, cookie = dict[bytes, Inode](), 0
+    while page := await vfs.listing.listdir(folder, cookie, PAGE):
+        found.update((name, inode) for name, inode, _ in page if name not in (b".", b".."))
+        cookie = page[-1][2]
+        await pace.give_way()
+    return found

@@ -1,0 +1,71 @@
+"""Lets long loops give way to all other work of the event loop, which may serve other users and relay their mounts.
+
+A thread would not help: it holds the interpreter's lock, and the loop then waits for it after each system call.
+Instead, long loops take turns, and each turn begins when nothing else is ready to run.
+"""
+
+import heapq
+import time
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from operator import itemgetter
+from typing import Any, Final, TypeVar
+
+import trio
+
+FREE_S: Final = 0.005  # a loop that ends within this time never waits
+TURN_S: Final = 0.001
+IDLE_PASS_S: Final = 0.00025  # a pass of the event loop in which nothing else has run takes less
+WAIT_MAX_S: Final = 0.01  # for each turn, so that a busy server still finishes long requests
+SORTED_AT_ONCE: Final = 128
+
+T = TypeVar("T")
+_QUEUE: Final = trio.lowlevel.RunVar[trio.StrictFIFOLock | None]("the queue of long loops")
+
+
+class Pace:
+    """For one loop."""
+
+    def __init__(self) -> None:
+        self._until_s = time.monotonic() + FREE_S
+
+    async def give_way(self) -> None:
+        """Call it in each round. It returns at once during a turn."""
+        if time.monotonic() < self._until_s:
+            return
+        if (queue := _QUEUE.get(None)) is None:
+            _QUEUE.set(queue := trio.StrictFIFOLock())
+        async with queue:
+            last_s = time.monotonic() + WAIT_MAX_S
+            while (began_s := time.monotonic()) < last_s:
+                await trio.lowlevel.checkpoint()
+                if time.monotonic() < began_s + IDLE_PASS_S:
+                    break
+        self._until_s = time.monotonic() + TURN_S
+
+
+class _Paced(AsyncIterator[T]):
+    """No generator, because trio warns of one that a loop leaves early."""
+
+    def __init__(self, items: Iterable[T]) -> None:
+        self._items, self._pace = iter(items), Pace()
+
+    async def __anext__(self) -> T:
+        await self._pace.give_way()
+        for item in self._items:
+            return item
+        raise StopAsyncIteration
+
+
+def paced(items: Iterable[T]) -> AsyncIterator[T]:
+    """The items, for a loop that gives way."""
+    return _Paced(items)
+
+
+async def sorted_in_turns(items: Sequence[T], key: Callable[[T], Any], *, reverse: bool = False) -> list[T]:
+    """The result of ``sorted``."""
+    first = itemgetter(0)
+    runs = [
+        sorted(((key(item), item) for item in items[at : at + SORTED_AT_ONCE]), key=first, reverse=reverse)
+        async for at in paced(range(0, len(items), SORTED_AT_ONCE))
+    ]
+    return [item async for _, item in paced(heapq.merge(*runs, key=first, reverse=reverse))]
