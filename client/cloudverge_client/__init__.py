@@ -4,7 +4,7 @@ Programs import ``connect``, ``open_space`` and the other names of ``__all__`` f
 loaded at their first use, because commands that need no engine import this package, too.
 
 Reading order, from the user to the servers: fsspec, api, space, history, sharing, pins, operations, journal,
-metadata, filedata, account, servers. ``words`` has texts for people, and ``localdisk`` is for all rooms.
+metadata, filedata, account, servers. ``words`` has texts for people, and ``localdisk`` and ``pacing`` are for all.
 The invariants are in client/README.md.
 """
 

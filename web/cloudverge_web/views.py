@@ -11,7 +11,7 @@ from urllib.parse import quote, unquote_to_bytes
 from cloudverge_client.account.answers import Grant, ListedFile, Space
 from cloudverge_client.api.contenttags import etag_of
 from cloudverge_client.api.files import Path
-from cloudverge_client.operations.pacing import sorted_in_turns
+from cloudverge_client.pacing import sorted_in_turns
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import InodeId

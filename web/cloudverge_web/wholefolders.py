@@ -7,7 +7,7 @@ from typing import Final
 import trio
 
 from cloudverge_client.api.files import Files
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_wire.limits import Turns

@@ -20,7 +20,7 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from cloudverge_client.api.files import Files
-from cloudverge_client.operations.pacing import Pace
+from cloudverge_client.pacing import Pace
 from cloudverge_client.words.utf8names import for_zip
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode

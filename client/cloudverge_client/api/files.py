@@ -21,7 +21,7 @@ from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.virtualfolders import FILES, SNAPSHOTS
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.filesystem import Caller, SetattrRequest
-from cloudverge_client.operations.pacing import Pace, paced
+from cloudverge_client.pacing import Pace, paced
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_client.space.openspace import OpenSpace
 from cloudverge_client.space.vfs import Vfs

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from cloudverge_client.journal.subscribers import Names, Subscriber
-from cloudverge_client.operations.pacing import Pace
+from cloudverge_client.pacing import Pace
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode

@@ -15,7 +15,7 @@ import trio
 from cloudverge_client.api.files import Files, Path, caller_in, text_of
 from cloudverge_client.api.upload import WRITE_BYTES, NewFile, free_name
 from cloudverge_client.operations.filesystem import SetattrRequest
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode

@@ -14,7 +14,7 @@ import trio
 
 from cloudverge_client.api.largefolders import list_in_turns
 from cloudverge_client.journal.subscribers import Subscriber
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.operations import Operation

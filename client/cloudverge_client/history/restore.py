@@ -29,6 +29,7 @@ from cloudverge_client.operations.inheritance import changes_to, traits_of
 from cloudverge_client.operations.keeping import keep_state
 from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.names import Names
+from cloudverge_client.pacing import Pace
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
@@ -144,8 +145,9 @@ class Restoring:
         return reply.is_complete
 
     async def _pass(self, waiting: list[Job], left: list[tuple[Job, CloudVergeError]]) -> None:
-        done = 0
+        done, pace = 0, Pace()
         while waiting:
+            await pace.give_way()
             try:
                 waiting[-1:] = reversed(await self._do(waiting[-1]))
             except (Refused, NoRoom) as error:

@@ -23,7 +23,7 @@ from cloudverge_client.operations.files import Files
 from cloudverge_client.operations.filesystem import Caller, Opened, SetattrRequest
 from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.names import Names
-from cloudverge_client.operations.pacing import Pace
+from cloudverge_client.pacing import Pace
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode

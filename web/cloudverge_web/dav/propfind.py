@@ -14,7 +14,7 @@ from starlette.responses import Response, StreamingResponse
 from wsgidav.dav_error import DAVError, get_http_status_string
 from wsgidav.util import etree
 
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.dav.resources import NC, OC, Resource
 from cloudverge_web.dav.xmlbodies import xml_in

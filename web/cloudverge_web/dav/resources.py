@@ -36,7 +36,7 @@ from cloudverge_client.api.files import (
     unconditional,
 )
 from cloudverge_client.api.upload import NewFile, name_taken
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode

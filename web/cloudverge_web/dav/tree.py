@@ -11,7 +11,7 @@ from hashlib import blake2b
 from typing import Final
 
 from cloudverge_client.api.files import Files, Path, names_in, unless_gone
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_client.words.utf8names import for_apps, from_apps, may_be_shortened
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import ROOT_INODE

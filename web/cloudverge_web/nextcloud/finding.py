@@ -16,7 +16,7 @@ from cloudverge_client.account.answers import Listed
 from cloudverge_client.account.authserver import Ticket
 from cloudverge_client.account.everywhere import ask_everywhere
 from cloudverge_client.api.files import Path, names_in, unless_gone
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.moments import at_moment, moment_of, present

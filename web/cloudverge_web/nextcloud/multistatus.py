@@ -5,7 +5,7 @@ from xml.sax.saxutils import escape
 
 from starlette.responses import Response
 
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_web.dav.propfind import Multistatus
 from cloudverge_web.views import shown_in_xml
 

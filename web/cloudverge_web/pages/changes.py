@@ -8,7 +8,7 @@ from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.api.files import Files, Path, checked_name, names_in, text_of, unless_gone
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_web.devices import Place
 from cloudverge_web.pages.browse import Browser

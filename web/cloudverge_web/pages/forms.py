@@ -5,7 +5,7 @@ from urllib.parse import parse_qsl, unquote_to_bytes
 
 from starlette.requests import Request
 
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.visits import body_of
 

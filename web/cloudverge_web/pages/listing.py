@@ -8,7 +8,7 @@ from starlette.responses import Response
 
 from cloudverge_client.account.answers import Listed
 from cloudverge_client.api.files import Files
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.views import PAGE_ROWS, SORTS, in_order, inode_of, row_of
 from cloudverge_web.wholefolders import holding

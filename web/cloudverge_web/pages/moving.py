@@ -7,7 +7,7 @@ from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.api.files import Path, unless_gone
 from cloudverge_client.api.transfer import Destination, transfer
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_protocol.errors import CloudVergeError, make_error
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_web.devices import Place

@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
 from cloudverge_client.account.answers import Grant, Space
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_protocol.jsontext import readable
 from cloudverge_web.devices import Place
 from cloudverge_web.views import may_write

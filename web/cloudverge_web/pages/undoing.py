@@ -9,7 +9,7 @@ from contextlib import suppress
 from cloudverge_client.account.answers import Grant
 from cloudverge_client.account.serverapi import Body
 from cloudverge_client.api.files import Files, Path, names_in, text_of, unless_gone
-from cloudverge_client.operations.pacing import paced
+from cloudverge_client.pacing import paced
 from cloudverge_client.words.reach import UPLOADS
 from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
