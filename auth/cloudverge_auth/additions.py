@@ -3,7 +3,8 @@
 The log of rights names the device of each change, and no line is ever removed. So it is the record, also for changes
 that earlier releases have made. The queries here read the first words of its details.
 
-The caller's own device is never counted as added: it is the one that the user still holds.
+The caller's own sign-in always stays. But its device counts as added if it has had another sign-in: a thief can add a
+device under the name with which the user signs in later.
 """
 
 from collections import defaultdict
@@ -30,7 +31,8 @@ MAX_LISTED: Final = 1000  # of each query
 class Addition(msgspec.Struct, frozen=True):
     """``kind``: device, grant, token, link, member, group or invitation; account for a change that stays.
 
-    ``name``: of the device, user, machine or group. ``before``: the role of a member whom the device has promoted.
+    ``name``: of the device, user, machine or group.
+    ``before``: the role of a member or group before the device raised it.
     """
 
     kind: str
@@ -59,6 +61,7 @@ async def find(pool: asyncpg.Pool, caller: Caller, device: DeviceId) -> Addition
         name = await connected.fetchval("select name from devices where id = $1", device)
         parts = [await connected.fetch(f"{query} limit {MAX_LISTED + 1}", lineage) for query in _ALL]
     found = [Addition(**dict(row)) for rows in parts for row in rows[:MAX_LISTED]]
+    found = [each for each in found if (each.kind, each.id) != ("device", caller.device)]
     return Additions(name, found, all(len(rows) <= MAX_LISTED for rows in parts))
 
 
@@ -70,6 +73,8 @@ async def end_all(pool: asyncpg.Pool, caller: Caller, device: DeviceId) -> Addit
         await connected.execute(_LOCK_SPACES, caller.user)  # waits for the last changes of the thief
         await _end_grants(connected, caller, lineage)
         await devices.revoke_all(connected, caller, set(lineage) - {caller.device})
+        if caller.device in lineage and await connected.fetch(_END_BESIDE, caller.device, caller.family):
+            await epochs.raise_spaces_of_caller(connected, caller.user)
     for each in (await find(pool, caller, device)).additions:
         with suppress(Denied, Refused):  # such as in a space that the caller does not own any more
             await _end(pool, caller, each)
@@ -81,7 +86,7 @@ async def end_all(pool: asyncpg.Pool, caller: Caller, device: DeviceId) -> Addit
 
 
 async def _lineage(connected: "PoolConnectionProxy", caller: Caller, device: DeviceId) -> list[int]:
-    rows = await connected.fetch(_LINEAGE, device, caller.user, caller.device)
+    rows = await connected.fetch(_LINEAGE, device, caller.user, caller.device, caller.family)
     if not rows:
         raise Refused(Code.NOT_FOUND, "you have no device with this number")
     return [row["id"] for row in rows]
@@ -102,6 +107,8 @@ async def _end(pool: asyncpg.Pool, caller: Caller, each: Addition) -> None:
         await members.change(pool, caller, each.space, each.name, msgspec.convert(each.before, Role))
     elif each.kind == "member":
         await members.remove(pool, caller, each.space, each.name)
+    elif each.kind == "group" and each.before:
+        await groups.put(pool, caller, each.space, each.name, "reader")  # the lower of its two roles
     elif each.kind == "group":
         await groups.remove(pool, caller, each.space, each.name)
     elif each.kind == "invitation":
@@ -111,8 +118,14 @@ async def _end(pool: asyncpg.Pool, caller: Caller, each: Addition) -> None:
 _LINEAGE = """
 with recursive found as (
     select id from devices where id = $1 and user_id = $2
-    union select d.id from devices d join found on d.added_by = found.id where d.id <> $3
+    union select d.id from devices d join found on d.added_by = found.id where d.id <> $3 or exists (
+        select from families f where f.device_id = d.id and (f.id < $4 or f.id > $4 and f.ended_at is null)
+    )
 ) select id from found
+"""
+_END_BESIDE = """
+update families set ended_at = now(), end_reason = 'revoked' where device_id = $1 and id <> $2 and ended_at is null
+returning id
 """
 _LOCK_SPACES = """
 select from spaces where id in (
@@ -164,12 +177,24 @@ from first f join users u on u.name = f.name join spaces s on s.id = f.space_id 
 join members m on m.space_id = s.id and m.user_id = u.id and m.by_group = ''
 where strpos(' reader editor owner', m.role) > strpos(' reader editor owner', f.before) order by f.at desc
 """
+# "staff as editor", or "staff" for a removal.
 _GROUPS = """
-select 'group' as kind, g.since as at, g.name, s.id as space, s.name as space_name, g.role
-from member_groups g join spaces s on s.id = g.space_id and s.purged_at is null
-where (s.id, g.name || ' as ' || g.role) in (
-    select space_id, detail from audit where device_id = any($1) and action = 'group.set'
-) order by g.since desc
+with lines as (
+    select g.space_id, g.name, g.role, a.seq, a.at, a.device_id,
+        coalesce(lag(substr(a.detail, length(g.name) + 5)) over (of_group order by a.seq), '') as before,
+        coalesce(max(a.seq) filter (where a.action = 'group.remove') over of_group, 0) as removed
+    from member_groups g join audit a on a.space_id = g.space_id and (a.action, a.detail) in (
+        ('group.set', g.name || ' as editor'), ('group.set', g.name || ' as reader'), ('group.remove', g.name)
+    )
+    where g.space_id in (select space_id from audit where device_id = any($1) and action = 'group.set')
+    window of_group as (partition by g.space_id, g.name)
+), first as (
+    select distinct on (space_id, name) * from lines where device_id = any($1) and seq > removed
+    order by space_id, name, seq
+)
+select 'group' as kind, f.at, f.name, s.id as space, s.name as space_name, f.role, f.before
+from first f join spaces s on s.id = f.space_id and s.purged_at is null
+where strpos(' reader editor', f.role) > strpos(' reader editor', f.before) order by f.at desc
 """
 _INVITATIONS = """
 select case when u.id is null then 'invitation' else 'account' end as kind, i.created_at as at, i.id,
@@ -181,12 +206,17 @@ where (u.id is not null or i.id in (select id from open_invites)) and i.id::text
 """
 # No rule can tell whether these were the user's own work, and undoing them could lock people out.
 _ACCOUNTS = """
-select 'account' as kind, at, said || ' ' || detail as name from audit join (values
+select 'account' as kind, at, said || ' ' || detail as name,
+    coalesce((select name from spaces where id = space_id and action <> 'space.delete'), '') as space_name
+from audit join (values
     ('user.create', 'created the user'), ('user.restore', 'restored the user'), ('user.change', 'changed'),
     ('password.reset', 'set the password of'), ('factor.reset', 'removed the second factors of'),
     ('factor.add', 'added'), ('factor.codes', 'made'), ('sso.set', 'set the sign-in provider'),
-    ('policy.sign_up', 'set sign-up to'), ('policy.factor', 'made second factors')
+    ('policy.sign_up', 'set sign-up to'), ('policy.factor', 'made second factors'),
+    ('space.delete', 'deleted the space'), ('member.remove', 'removed the member'),
+    ('group.remove', 'removed the group'), ('member.role', 'demoted')
 ) words(action, said) using (action)
-where device_id = any($1) and (action <> 'user.change' or detail ~ 'admin true|disabled false') order by seq desc
+where device_id = any($1) and (action <> 'user.change' or detail ~ 'admin true|disabled false')
+    and (action <> 'member.role' or detail ~ ' from owner to | to reader$') order by at desc
 """
 _ALL: Final = (_DEVICES, _MEMBERS, _GROUPS, _GRANTS, _INVITATIONS, _ACCOUNTS)

@@ -174,5 +174,5 @@ where id = $1 and deleted_at is null returning id
 """
 _NAMED = """
 select s.id, u.name from spaces s join users u on u.id = s.owner_id
-where s.name = $1 and s.deleted_at is null order by s.id limit 100
+where lower(s.name) = lower($1) and s.deleted_at is null order by s.id limit 100
 """

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import asyncpg
 import msgspec
 
-from cloudverge_auth import audit, epochs, factors, loginrate, signins
+from cloudverge_auth import audit, epochs, factors, signins
 from cloudverge_auth.audit import ACCOUNTS
 from cloudverge_auth.passwords import hash_of
 from cloudverge_auth.signins import Caller, SignIn
@@ -93,20 +93,15 @@ async def sign_out_others(pool: asyncpg.Pool, caller: Caller) -> None:
 
 
 async def revoke_device(pool: asyncpg.Pool, caller: Caller, device: DeviceId) -> None:
-    """Revoke one of the caller's devices permanently; raises Refused(NOT_FOUND, BUSY)."""
-    await loginrate.charge(pool, loginrate.revocation_charges(caller.user))
+    """Revoke one of the caller's devices permanently; raises Refused(NOT_FOUND)."""
     async with transaction(pool) as connected:
         await signins.lock_user(connected, caller.user)
-        name = await connected.fetchval(_REVOKE, device, caller.user)
-        if name is None:
+        if not await revoke_all(connected, caller, (device,)):
             raise Refused(Code.NOT_FOUND, "you have no device with this number")
-        await connected.execute(_END_FAMILIES, device, "logout" if device == caller.device else "revoked")
-        await epochs.raise_spaces_of(connected, caller.user)
-        await audit.record(connected, caller, ACCOUNTS, "device.revoke", name)
 
 
-async def revoke_all(connected: "PoolConnectionProxy", caller: Caller, devices: Collection[int]) -> None:
-    """The same for a locked user. It is never refused for its rate, which a thief can use up."""
+async def revoke_all(connected: "PoolConnectionProxy", caller: Caller, devices: Collection[int]) -> bool:
+    """For a locked user; returns whether there was any. It is never refused for its rate, which a thief can use up."""
     names = []
     for device in devices:
         if (name := await connected.fetchval(_REVOKE, device, caller.user)) is not None:
@@ -116,6 +111,7 @@ async def revoke_all(connected: "PoolConnectionProxy", caller: Caller, devices: 
         await epochs.raise_spaces_of_caller(connected, caller.user)
     for name in names:
         await audit.record(connected, caller, ACCOUNTS, "device.revoke", name, may_skip=True)
+    return bool(names)
 
 
 _PRESENT = """

@@ -213,6 +213,8 @@ class Provider:
                 metadata.is_google and not settings.domains and not settings.allowed,
             "Google sends no groups, so nobody can sign in: use --allow-domain DOMAIN instead of --allow-group":
                 metadata.is_google and settings.allowed and settings.groups_claim == "groups",
+            "Google does not say when a user last gave a password, so each sign-in there counts as recent: let "
+            "administrators use accounts with a password": metadata.is_google,
             "--allow-domain needs the claim hd, which only Google sends by default":
                 settings.domains and not metadata.is_google,
         }  # fmt: skip

@@ -16,7 +16,7 @@ import structlog
 from cloudverge_auth import audit, epochs, members, signins, ssosettings
 from cloudverge_auth.audit import ACCOUNTS, OPERATOR
 from cloudverge_auth.sso import REFRESH_EVERY
-from cloudverge_auth.ssosettings import TOO_MANY_GROUPS, Person, Settings, provider_of
+from cloudverge_auth.ssosettings import Person, Settings, provider_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction
@@ -126,8 +126,8 @@ async def _ask(pool: asyncpg.Pool, settings: Settings, provider: "Provider", acc
     if tokens.refresh_token:  # first, because the old one may be used up
         await _keep(pool, account, tokens.refresh_token)
     person = await provider.person(tokens, subject=account.subject)
-    # Without any rule or right that depends on groups, too many of them do not matter.
-    is_harmless = person.doubt == TOO_MANY_GROUPS and not settings.allowed and not account.groups
+    # Without any rule or right that depends on groups, they may stay unknown. AD FS never gives details in userinfo.
+    is_harmless = not settings.allowed and not account.groups and settings.has_domain_of(person)
     if person.doubt and not is_harmless:
         raise Unavailable(Code.UNAVAILABLE, person.doubt)
     if not settings.has_domain_of(person):

@@ -4,7 +4,7 @@ import html
 import re
 from typing import Final, NamedTuple
 
-_FULL: Final = re.compile(r"Quota|StorageFull|InsufficientStorage|storage cap exceeded", re.IGNORECASE)
+_FULL: Final = re.compile(r"Quota|StorageFull|InsufficientStorage", re.IGNORECASE)
 _CHECKSUM: Final = re.compile(r"content-?md5|x-amz-checksum|object ?lock", re.IGNORECASE)
 _WRONG_REGION: Final = (
     "AuthorizationHeaderMalformed",
@@ -31,7 +31,8 @@ class S3Answer(NamedTuple):
     @property
     def is_full(self) -> bool:
         """B2 says so only in its message."""
-        return self.status == 507 or bool(self.code and _FULL.search(self.reason))
+        is_said = _FULL.search(self.code) or (self.code and "storage cap exceeded" in self.reason.lower())
+        return self.status == 507 or (self.status != 429 and bool(is_said))
 
     @property
     def is_throttling(self) -> bool:

@@ -60,7 +60,9 @@ async def test_google_keeps_the_users_of_a_domain_and_admits_no_others(company, 
         (asked.get("access_type"), asked.get("prompt")) == ("offline", "consent")
     )
     assert "every Google account" in await use(company, allowed=[])
-    assert not await use(company, allowed=[], domains=["example.org"])
+    warnings = await use(company, allowed=[], domains=["example.org"])
+    assert "counts as recent" in warnings
+    assert "every Google account" not in warnings
     google.in_token = {"hd": "example.org", "iss": "127.0.0.1"}
     ann = await signed_in(company)
     await a_week_passes(company)
@@ -94,9 +96,10 @@ async def test_unknown_groups_end_nothing_for_a_week_and_grant_nothing(company, 
     assert (await company.attempt("1")).status_code == 403
 
 
-async def test_where_everyone_is_allowed_unknown_groups_cost_only_their_rights(company):
+@pytest.mark.parametrize("cause", UNKNOWN)
+async def test_where_everyone_is_allowed_unknown_groups_cost_only_their_rights(company, cause):
     ann, space = await in_a_team(company, allowed=[])
-    company.provider.in_token, company.provider.in_userinfo = UNKNOWN["too many groups"]
+    company.provider.in_token, company.provider.in_userinfo = UNKNOWN[cause]
     await a_week_passes(company)
     await signed_in(company)
     await a_week_passes(company)

@@ -245,10 +245,13 @@ async def test_simultaneous_changes_of_rights_do_not_deadlock(auth, scene):
 async def test_a_user_cannot_end_the_tickets_of_a_team_again_and_again(auth, scene, monkeypatch):
     monkeypatch.setattr(loginrate, "REVOCATIONS_PER_USER", loginrate.Rate(burst=2, interval_s=60.0))
     people, _, _ = scene
-    for status in (200, 200, 429):
-        await people["dan"].do("POST", "/v1/devices", name="a phone")
-        phone = (await people["dan"].do("GET", "/v1/devices"))[-1]["id"]
-        assert (await people["dan"].ask("DELETE", f"/v1/devices/{phone}")).status_code == status
+    dan, epochs = people["dan"], []
+    for _ in range(3):
+        assert (await dan.ask("DELETE", "/v1/devices/99999")).status_code == 404
+        await dan.do("POST", "/v1/devices", name="a phone")
+        await dan.do("DELETE", f"/v1/devices/{(await dan.get('/v1/devices'))[-1]['id']}")
+        epochs.append(await auth.epoch(await dan.space()))
+    assert epochs[0] < epochs[1] == epochs[2]
 
 
 async def reuse_a_token(auth, user):

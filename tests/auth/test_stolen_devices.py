@@ -148,3 +148,34 @@ async def test_an_old_token_manages_ordinary_users_but_opens_no_way_to_an_admini
         ):
             assert NEEDS_PROOF in (await user.ask(method, f"/v1/admin/{path}", **body)).text
     assert await auth.sql("select array_agg(name) from users where admin and disabled_at is null") == ["ann"]
+
+
+async def test_a_thief_cannot_hide_under_the_name_with_which_the_user_signs_in_later(auth):
+    laptop = await auth.sign_up()
+    hidden = await added_by(laptop, "desktop")
+    await hidden.do("POST", "/v1/links", space=await hidden.space(), ino=7, path="/g")
+    desktop, path = await auth.log_in(device="desktop"), f"/v1/devices/{laptop.device}/additions"
+    assert kinds(await desktop.get(path)) == ["link"]
+    assert kinds(await desktop.do("DELETE", path)) == []
+    assert (await hidden.is_in(), await desktop.get("/v1/grants")) == (False, [])
+
+
+@pytest.mark.parametrize("role", ["reader", "editor"])
+async def test_a_group_that_the_device_has_only_changed_gets_its_earlier_role(auth, role):
+    desktop, laptop = await auth.sign_up(device="desktop"), await auth.log_in()
+    await auth.sql("insert into sso_provider (settings) values ('{}')")
+    groups = f"/v1/spaces/{await desktop.team()}/groups"
+    await desktop.do("PUT", groups, group="staff", role=role)
+    await laptop.do("PUT", groups, group="staff", role="editor")
+    assert kinds(await desktop.do("DELETE", f"/v1/devices/{laptop.device}/additions")) == []
+    assert [each["role"] for each in await desktop.get(groups)] == [role]
+
+
+async def test_removed_members_and_deleted_spaces_are_listed_for_the_user_to_undo(auth):
+    desktop, laptop, _ = await auth.sign_up(device="desktop"), await auth.log_in(), await auth.sign_up("bob")
+    team = await desktop.team(bob="editor")
+    await laptop.do("PATCH", f"/v1/spaces/{team}/members/bob", role="reader")
+    await laptop.do("DELETE", f"/v1/spaces/{team}/members/bob")
+    await laptop.do("DELETE", f"/v1/spaces/{team}")
+    found = await desktop.get(f"/v1/devices/{laptop.device}/additions")
+    assert [each["name"].split()[0] for each in found["additions"]] == ["deleted", "removed", "demoted"]

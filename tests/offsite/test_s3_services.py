@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from cloudverge_chunkserver.gateway import s3
 from cloudverge_offsite import targets
 from cloudverge_protocol.errors import CloudVergeError, NoRoom
+from cloudverge_protocol.s3answers import answer_in
 from tests.buckets.stores import ACCESS
 from tests.fixtures.mockprovider import serving
 
@@ -132,3 +133,11 @@ def test_a_gateway_reads_on_while_bytes_arrive(service, monkeypatch):
     monkeypatch.setattr(s3, "REQUEST_WITHIN_S", 3.0)
     service.pause_s = 0.1
     assert asyncio.run(service.store.get("a", 0, len(data))).data == data
+
+
+@pytest.mark.parametrize(("status", "code"), [(429, "QuotaExceeded"), (403, "AccessDenied")])
+def test_a_quota_of_requests_or_that_word_in_a_message_does_not_mean_a_full_bucket(status, code):
+    answer = answer_in(
+        f"status code: {status} <Code>{code}</Code><Message>for the bucket quotations</Message>"
+    )
+    assert (answer.is_full, answer.is_throttling) == (False, status == 429)

@@ -22,6 +22,8 @@ from tests.offsite.backups import Site
             "postgres://a:b@h/d?channel_binding=require&options=a%3Db",
             "postgres://a:b@h/d?options=a%3Db&sslmode=require",
         ),
+        ("hostaddr=192.0.2.1 dbname=d", "postgresql://192.0.2.1/d"),
+        ("host=a,::1 port=5 dbname=d", "postgresql://a:5,[::1]:5/d"),
         ("postgresql:///d?host=/run&connect_timeout=3", "postgresql:///d?host=/run"),
         (
             r"host=h port=5 dbname=d user=a@b password='x \'?' keepalives=1",

@@ -65,6 +65,15 @@ async def test_frames_can_be_sent_over_tls(frames, files):
     assert await client.call(FrameType.PING, Empty()) == (Empty(), b"")
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-8-sig"])
+async def test_a_certificate_and_its_key_may_have_been_saved_on_windows(frames, files, encoding):
+    for path in {files.certificate, files.key}:
+        path.write_text(path.read_text(), encoding, newline="\r\n")
+    server = await frames.serve(lambda *_: None, ssl=server_tls(files))
+    client = await frames.client(server, ssl=client_tls(files.ca))
+    assert await client.call(FrameType.PING, Empty()) == (Empty(), b"")
+
+
 async def test_a_server_with_a_certificate_of_another_ca_is_not_trusted(frames, files, tmp_path):
     server = await frames.serve(lambda *_: None, ssl=server_tls(files))
     other = tmp_path / "other.pem"

@@ -4,10 +4,11 @@ They are written for a recent libpq. asyncpg would send the parameters that it d
 refuses them.
 """
 
+import itertools
 import re
 import ssl
 from typing import Final
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 # The servers have time limits and checks of their own. asyncpg cannot bind a password to its TLS connection.
 _ONLY_OF_LIBPQ: Final = (
@@ -27,10 +28,23 @@ def as_url(dsn: str) -> str:
         return text
     user, password, name = (found.pop(key, "") for key in ("user", "password", "dbname"))
     login = f"{user}:{password}@" if password else user and f"{user}@"
-    host = ""
-    if re.fullmatch(r"[\w.-]+", found.get("host", "")):  # sockets, IPv6 and lists work as parameters
-        host = ":".join(found.pop(key) for key in ("host", "port") if key in found)
-    return _joined(f"postgresql://{login}{host}/{name}", found)
+    if address := found.pop("hostaddr", ""):  # asyncpg lacks it
+        found.setdefault("host", address)
+    if hosts := _hosts(unquote(found.get("host", "")), unquote(found.get("port", ""))):
+        found = {key: value for key, value in found.items() if key not in ("host", "port")}
+    return _joined(f"postgresql://{login}{hosts}/{name}", found)
+
+
+def _hosts(hosts: str, ports: str) -> str:
+    """Both lists in the form for a URL; "" for sockets and for anything odd, which stay parameters."""
+    names, numbers = hosts.split(","), ports.split(",")
+    if not re.fullmatch(r"[\w.:,-]+ [0-9,]{0,200}", f"{hosts} {ports}") or len(numbers) not in (
+        1,
+        len(names),
+    ):
+        return ""
+    pairs = zip(names, itertools.cycle(numbers))
+    return ",".join((f"[{name}]" if ":" in name else name) + (port and f":{port}") for name, port in pairs)
 
 
 def for_libpq(dsn: str) -> str:

@@ -77,13 +77,12 @@ def revoke_device(
         found = await _additions(people, device)
         _list(found, f"device {device} ({found.device}) has added or shared:")
         if everything or (found.endable and not yes and confirm("End all of that, too?")):
-            return await _end_all(people, device)
-        if found.endable:
-            say(f"all of that goes on; if the device was stolen, run: cv devices revoke {device} --all")
-        if is_own or (device not in present and not found.additions):  # auth refuses the latter
-            await people.revoke_device(device)
-            typer.echo(f"device {device} is revoked")
-        return None
+            await _end_all(people, device)
+        else:
+            is_unknown = device not in present and not found.additions  # auth refuses that
+            await _leave_additions(people, device, found, revokes=is_own or is_unknown)
+        if not is_own:
+            await _name_others(people)
 
     said = wish_of(server, cluster, user)
     run(said if said != wish_of("", None, "") else context.obj, ask)
@@ -114,3 +113,17 @@ async def _end_all(people: People, device: int) -> None:
             "they are deleted, and run this command again",
         )
     typer.echo(f"device {device} is revoked, with all that it has added or shared")
+
+
+async def _leave_additions(people: People, device: int, found: Additions, *, revokes: bool) -> None:
+    if found.endable:
+        say(f"all of that goes on; if the device was stolen, run: cv devices revoke {device} --all")
+    if revokes:
+        await people.revoke_device(device)
+        typer.echo(f"device {device} is revoked")
+
+
+async def _name_others(people: People) -> None:
+    if others := [f"{each.id} ({each.name})" for each in await people.devices() if not each.current]:
+        say(clean(f"your other devices are {', '.join(others)}"))
+        say("each browser and app on a lost machine is a device of its own: revoke those, too")

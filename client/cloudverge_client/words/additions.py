@@ -21,7 +21,8 @@ def addition_in_words(each: Addition) -> str:
             return f"{each.kind}: {each.name} is {each.role} of {each.space_name}{before}"
         case "invitation":
             return f"invitation {each.id}: for a new {each.role or 'user'}"
-    return f"account: {each.name}" + (f" as {each.role}" if each.role else "")
+    role, space = each.role and f" as {each.role}", each.space_name and f" in {each.space_name}"
+    return f"other change: {each.name}{role}{space}"
 
 
 def advice_about(found: Additions) -> list[str]:
@@ -29,5 +30,5 @@ def advice_about(found: Additions) -> list[str]:
     owned = sorted({each.space_name for each in found.additions if each.role == "owner"})
     advice = [f"A new owner may have added others to {name}: check its members." for name in owned]
     if len(found.endable) < len(found.additions):
-        advice.append("Changes of accounts are not undone. If one was not yours, undo it yourself.")
+        advice.append("The other changes are not undone. If one was not yours, undo it yourself.")
     return advice + ([] if found.is_complete else ["Only the newest 1,000 of each kind are listed."])

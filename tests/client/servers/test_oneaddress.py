@@ -71,7 +71,8 @@ class Line:
         self._to_client, self._arriving = trio.open_memory_channel(100)
 
     async def send(self, buffers):
-        self._relay.receive_data(b"".join(buffers))
+        self.last_sent = b"".join(buffers)
+        self._relay.receive_data(self.last_sent)
         if any(isinstance(event, events.Request) for event in self._relay.events()):
             self.say(events.AcceptConnection())
 
@@ -82,6 +83,12 @@ class Line:
         data = await self._arriving.receive()
         view[: len(data)] = data
         return len(data)
+
+
+@pytest.mark.trio
+async def test_a_tunnel_names_its_program_because_cloudflare_challenges_others():
+    await Tunnel(line := Line(), PROMPT).upgrade("files.example.org", "/relay/auth")
+    assert b"user-agent: CloudVerge/" in line.last_sent
 
 
 async def seconds_until_given_up(meanwhile):

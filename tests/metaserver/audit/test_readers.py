@@ -50,7 +50,7 @@ async def test_changes_below_a_deleted_folder_are_still_shown(told, mount, tree)
 
 
 async def test_a_confined_session_sees_only_changes_in_its_folder(told, mount, tree, make_identity):
-    guest = make_identity(user=2, role="editor", grant=9, root=tree["b"])
+    guest = make_identity(user=2, role="editor", grant=9, root=tree["b"], since=1.0)
     await told.tell()
     await mount.do(
         moved(mount, tree["a"], b"y", tree["b"], b"in", tree["y"]),
