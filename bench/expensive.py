@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """expensive.py [--files N] [--at-once N] [--only WORD]: one user's most expensive requests beside another user's work.
 
-The first user sends one kind of request in a loop. Meanwhile the second opens a page with 50 files, and saves a file of
-64 KiB with fsync in a mount whose only way is the relay. Each mean time is compared with that without the first user.
+The first user sends one kind of request in a loop. Meanwhile the second opens pages with 50 files and with Markdown, and
+saves a file of 64 KiB with fsync in a mount whose only way is the relay.
+Each mean time is compared with that without the first user.
 The web server's memory is capped (RLIMIT_DATA). Needs root and nftables. Ends with 1 if a limit is missed.
 """
 
@@ -68,6 +69,8 @@ def requests_in(space: str) -> dict[str, tuple[str, str, str, dict[str, str]]]:
         "thumbnail": ("GET", f"/thumb/{space}/noise.png?size=2048&png=256", "", {}),
         "download": ("GET", f"/raw/{space}/noise.png", "", {}),
         "COPY": ("COPY", "/dav/some", "", {"destination": "/dav/copy-PID"}),
+        "large COPY": ("COPY", "/dav/half", "", {"destination": "/dav/large-PID"}),
+        "DELETE": ("DELETE", "/dav/half", "", {}),
     }
 
 
@@ -82,6 +85,8 @@ def send_until(site: OneAddress, cookies: dict[str, str], request: tuple, end_s:
                 for _ in answer.iter_raw():
                     pass
             answered.value += 1
+            if method == "DELETE":
+                return
 
 
 def mean_times(browser, page: str, folder: Path, goes_on) -> list[float]:
@@ -90,6 +95,7 @@ def mean_times(browser, page: str, folder: Path, goes_on) -> list[float]:
     while goes_on():
         began_s = time.monotonic()
         browser.get(page).raise_for_status()
+        browser.get(f"{page}/notes.md").raise_for_status()
         pages.append((between_s := time.monotonic()) - began_s)
         with (folder / "saved").open("wb") as file:
             file.write(SAVED)
@@ -116,11 +122,12 @@ def measure(site: OneAddress, options: argparse.Namespace, checks: Checks) -> No
     mount, pid = second.mount(), site.cluster.server("web")["pid"]
     for name in ("shown", "work", *(f"shown/{number}" for number in range(50))):
         (mount / name).touch() if "/" in name else (mount / name).mkdir()
+    (mount / "shown/notes.md").write_text("# Notes")
     mount.sync()
     resource.prlimit(pid, resource.RLIMIT_DATA, (CAP_MIB << 20,) * 2)
     with site.browser() as greedy, site.browser() as browser, Memory(pid) as memory:
         work = browser, f"/files/{sign_in(browser, site, second.name)}/shown", mount / "work"
-        browser.get(work[1])
+        browser.get(f"{work[1]}/notes.md")
         for kind, request in requests_in(sign_in(greedy, site, first.name)).items():
             if not re.search(options.only, kind):
                 continue

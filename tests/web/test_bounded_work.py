@@ -1,16 +1,20 @@
 """No request makes the web server do large work, past a limit the answer names it, and users' text stays text."""
 
 import io
+import math
 import os
+import struct
 import subprocess
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from xml.etree import ElementTree
 
 import pytest
+import trio.testing
 from PIL import Image
 
 from cloudverge_web.thumbnailer import small
+from cloudverge_web.workers import Worker
 from tests.fixtures.cluster import try_program
 from tests.web.browsing import mount_of
 
@@ -123,3 +127,28 @@ def test_a_zip_stays_in_its_folder_and_no_header_turns_the_check_of_the_origin_o
     foreign = {"origin": "https://other.example", "authorization": "Bearer x"}
     assert ann.delete("/dav/d/f", headers=foreign).status_code == 403
     assert "no-transform" in ann.get(ann.home).headers["cache-control"]
+
+
+def test_a_list_shows_the_lock_of_an_entry_and_any_namespace_of_a_property(ann):
+    ann.put("/dav/f", content=b"text")
+    patch = '<propertyupdate xmlns="DAV:"><set><prop><xml:a>1</xml:a></prop></set></propertyupdate>'
+    ann.request("PROPPATCH", "/dav/f", content=patch)
+    assert tree_of(propfind(ann, "f", depth="0")).findtext(".//{*}a") == "1"
+    lock = (
+        '<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>'
+    )
+    assert ann.request("LOCK", "/dav/f", content=lock).is_success
+    assert tree_of(propfind(ann, "")).findtext(".//{DAV:}lockroot/{DAV:}href") == "/dav/f"
+    assert ann.do("move", name="other").status_code == 400
+
+
+@pytest.mark.trio
+async def test_the_previews_of_one_user_leave_a_process_for_others():
+    worker = Worker("cloudverge_web.textviewer")
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(worker.ask, "ann", math.inf)  # without a request, there is never an answer
+        await trio.testing.wait_all_tasks_blocked()
+        assert b"<h1" in await worker.ask("bob", 60, struct.pack("<LL", 1, 4), b"/# hi")
+        nursery.cancel_scope.cancel()
+    await worker.aclose()

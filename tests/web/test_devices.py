@@ -89,3 +89,19 @@ async def test_a_sign_in_that_fails_leaves_nothing_behind(tmp_path):
         with pytest.raises(CloudVergeError):
             await devices.adopt("ann", Tokens("", 0.0, "x" * 5000, ""))
     assert list(tmp_path.iterdir()) == []
+
+
+def test_the_page_shows_what_a_stolen_browser_has_added_and_ends_it_all(ann, bob, web_url):
+    ann.request("MKCOL", "/dav/photos")
+    with Visitor(web_url, ann.name) as stolen:
+        stolen.post("/sign-in", data={"user": ann.name, "password": PASSWORD, "next": "/"})
+        number = ann.get("/devices").text.split('name="device" value="')[1].split('"')[0]
+        stolen.home = ann.home
+        stolen.share("photos", bob.name)
+        stolen.link("photos")
+        stolen.post("/devices", data={"name": "<hidden> app"})
+    page = ann.post("/devices", data={"device": number}).text
+    for text in ("&lt;hidden&gt; app", f"{bob.name} may read", "photos is public", "End it all"):
+        assert text in page
+    assert "hidden&gt;" not in ann.post("/devices", data={"device": number, "all": "1"}).text
+    assert "Nothing that this device has added" in ann.get(f"/devices?of={number}").text

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import ssl
 import subprocess
 import sys
@@ -87,6 +88,11 @@ def test_an_administrator_creates_a_user_who_searches_and_links_a_folder(site, t
     assert "1.5 GiB, 100000 files" in cv(
         "admin", "quota", "user", "BOB", "--bytes", "1,5G", "--files", "100,000"
     )
+    assert "1.0 GiB" in cv("admin", "quota", "space", "Bob", "--bytes", "1G")
+    code = re.search(r"[\w-]{30,}", cv("admin", "invite", "create", "--admin"))[0]
+    invitation.write_text(f"{site.report['web_url']}/sign-up?invite={code}\n")
+    cv("signup", "--user", "deputy", "--invite-file", invitation, *where, typed=PASSWORD.encode())
+    assert "boss" in cv("admin", "user", "list")
     cv("login", "--user", "Bob", *where, typed=PASSWORD.encode())
     trust, page = ssl.create_default_context(cafile=site.home / "ca.pem"), site.report["web_url"]
     with httpx.Client(base_url=page, verify=trust, headers={"origin": page}, timeout=60) as browser:
@@ -98,3 +104,20 @@ def test_an_administrator_creates_a_user_who_searches_and_links_a_folder(site, t
     link = cv("link", "Bob:trip", "--until", "in 2 days").split()[-1]
     assert httpx.get(f"{link}/raw/Ärzte 2025.txt", verify=trust, timeout=60).text == "text"
     assert "everybody with the link" in cv("who", "bob:trip/Ärzte 2025.txt")
+
+
+def test_one_command_ends_what_a_stolen_laptop_has_shared(site, tmp_path):
+    laptop, desktop, thief = (commands_of(tmp_path / name) for name in ("laptop", "desktop", "thief"))
+    where, typed = ("--cluster", site.home, "--password-stdin"), PASSWORD.encode()
+    thief("signup", "--user", "thief", *where, typed=typed)
+    laptop("signup", "--user", "eve", "--device", "laptop", *where, typed=typed)
+    desktop("login", "--user", "eve", "--device", "desktop", *where, typed=typed)
+    laptop("member", "add", "eve", "thief", "editor")
+    (number,) = (each["id"] for each in json.loads(desktop("devices", "--json")) if each["name"] == "laptop")
+    said = desktop("devices", "revoke", number)
+    assert "thief is editor of eve" in said
+    assert "--all" in said
+    assert "thief" in desktop("member", "list", "eve")
+    assert "laptop" in desktop("devices", "--revoked")
+    desktop("devices", "revoke", number, "--all")
+    assert "thief" not in desktop("member", "list", "eve")

@@ -310,6 +310,7 @@ class Spaces:
                 cutoff_of=self._cutoffs.of if self._cutoffs else None,
                 on_lost=slot.end.set,
             ) as slot.files:
+                slot.files.payer = slot.payer
                 self._divide_memory()
                 slot.ready.set()
                 await slot.end.wait()

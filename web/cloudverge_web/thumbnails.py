@@ -53,7 +53,7 @@ class Thumbnails:
         self._folder, self._made = folder, 0
         self._worker = Worker("cloudverge_web.thumbnailer")
         self._readers = trio.Semaphore(READERS)  # whose pictures are in memory
-        self._of_space = Turns(READERS - 1, trio.Semaphore)
+        self._of_user = Turns(READERS - 1, trio.Semaphore)
 
     async def get(
         self, files: Files, path: Sequence[bytes], inode: Inode, png_size: int = 0, size: int = 0
@@ -65,11 +65,7 @@ class Thumbnails:
         found = await self._webp(
             files, path, inode, next((each for each in SIZES if each >= size), SIZES[-1])
         )
-        return (
-            (await self.make(found, png_size, space=files.session.space) or b"")
-            if found and png_size
-            else found
-        )
+        return (await self.make(found, png_size, payer=files.payer) or b"") if found and png_size else found
 
     async def _webp(self, files: Files, path: Sequence[bytes], inode: Inode, size: int) -> bytes:
         if not path or not has_thumbnail(path[-1], inode):
@@ -80,8 +76,8 @@ class Thumbnails:
             return await trio.to_thread.run_sync(kept.read_bytes)
         except FileNotFoundError:
             pass
-        async with self._of_space.of(files.session.space), self._readers:
-            made = await self.make(await _read(files, inode), size=size, space=files.session.space)
+        async with self._of_user.of(files.payer), self._readers:
+            made = await self.make(await _read(files, inode), size=size, payer=files.payer)
         if made is None:
             return b""
         await trio.to_thread.run_sync(_write, kept, made)
@@ -91,11 +87,11 @@ class Thumbnails:
         return made
 
     async def make(
-        self, picture: bytes, png_size: int = 0, size: int = SIZES[0], space: int = 0
+        self, picture: bytes, png_size: int = 0, size: int = SIZES[0], payer: str = ""
     ) -> bytes | None:
         """The thumbnail of a picture; empty if there is none, and None if that is not known now."""
         return await self._worker.ask(
-            space, LIMIT_S, struct.pack("<LHH", len(picture), png_size, size), picture
+            payer, LIMIT_S, struct.pack("<LHH", len(picture), png_size, size), picture
         )
 
     async def aclose(self) -> None:

@@ -15,7 +15,7 @@ from cloudverge_wire.limits import Turns
 ENTRIES_MAX: Final = 500_000
 WITHOUT_TURN_MAX: Final = 5000
 # The memory is that of the process, and so are these. They keep no state while nobody waits.
-_OF_SPACE: Final = Turns(1, trio.Semaphore)
+_OF_USER: Final = Turns(1, trio.Semaphore)
 _OF_ALL: Final = Turns(2, trio.Semaphore)
 
 
@@ -30,7 +30,7 @@ async def holding(files: Files, folder: Inode) -> AsyncIterator[None]:
     if folder.entries <= WITHOUT_TURN_MAX:
         yield
     else:
-        async with _OF_SPACE.of(files.session.space), _OF_ALL.of(None):
+        async with _OF_USER.of(files.payer), _OF_ALL.of(None):
             yield
 
 

@@ -6,11 +6,12 @@ the memory does not depend on the number of files. The standard library keeps al
 The format is zip64, with the checksum of each file after its contents (APPNOTE.TXT, sections 4.3 and 4.5).
 """
 
+import os
 import stat
 import struct
 import tempfile
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import IO, Final
 from urllib.parse import quote
 from zlib import crc32
@@ -23,6 +24,7 @@ from cloudverge_client.api.files import Files
 from cloudverge_client.pacing import Pace
 from cloudverge_client.words.utf8names import for_zip
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.ids import NAME_MAX
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.download import READ_BYTES, until_gone
 from cloudverge_web.wholefolders import numbers_by_name
@@ -48,7 +50,9 @@ class Zip(Response):
         self._has_symlinks = has_symlinks
         del self.headers["content-length"]
         self.headers["content-disposition"] = f"attachment; filename*=UTF-8''{quote(for_zip(title))}.zip"
-        self._files, self._names, self._folder = files, list(names), folder
+        self._files, self._folder = files, folder
+        self._due: IO[bytes] = tempfile.SpooledTemporaryFile(PIECE_BYTES)  # noqa: SIM115  closed in __call__
+        self._names = _spooled(self._due, names)
         self._list: IO[bytes] = tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES)  # noqa: SIM115  closed in __call__
         self._count, self._sent_bytes = 0, 0
         self._waiting = bytearray()
@@ -56,7 +60,7 @@ class Zip(Response):
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send the answer, until the client is gone."""
         await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
-        with self._list:
+        with self._list, self._due:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(until_gone, receive, nursery.cancel_scope)
                 await self._add_all(send)
@@ -76,7 +80,7 @@ class Zip(Response):
 
     async def _add_all(self, send: Send) -> None:
         path, pace = b"", Pace()
-        levels = [(self._folder.ino, 0, iter(self._names))]  # each with the length of its path
+        levels = [(self._folder.ino, 0, self._names)]  # each with the length of its path
         while levels:
             await pace.give_way()
             folder, length, names = levels[-1]
@@ -84,7 +88,8 @@ class Zip(Response):
                 levels.pop()
             elif entered := await self._add(send, folder, name, path := path[:length] + for_zip(name)):
                 path += b"/"
-                levels.append((entered.ino, len(path), iter([*await numbers_by_name(self._files, entered)])))
+                below = _spooled(self._due, await numbers_by_name(self._files, entered))
+                levels.append((entered.ino, len(path), below))
 
     async def _add(self, send: Send, folder: int, name: bytes, path: bytes) -> Inode | None:
         """Add one entry, and return it if it is a folder. Fifos, sockets and devices are left out.
@@ -151,6 +156,20 @@ class Zip(Response):
             send, b"PK\5\6" + struct.pack("<HHHHLLH", 0, 0, 0xFFFF, 0xFFFF, IN_EXTRA, IN_EXTRA, 0)
         )
         await self._flush(send)
+
+
+def _spooled(file: IO[bytes], names: Iterable[bytes]) -> Iterator[bytes]:
+    """The names, from the end of this file: a slow client must not keep those of a large folder in memory."""
+
+    def read(at: int, end: int) -> Iterator[bytes]:
+        while at < end:
+            file.seek(at)
+            name = file.read(min(NAME_MAX + 1, end - at)).partition(b"/")[0]
+            at += len(name) + 1
+            yield name
+
+    start = file.seek(0, os.SEEK_END)
+    return read(start, start + file.write(b"/".join(names)))
 
 
 def _moment(at_ns: int) -> tuple[int, int]:

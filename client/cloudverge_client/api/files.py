@@ -7,7 +7,7 @@ get the owner of their folder. After a change, call ``store`` before the user ge
 import os
 import stat
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, nullcontext
+from contextlib import asynccontextmanager, contextmanager
 from typing import Final, TypeVar
 
 import trio
@@ -15,13 +15,15 @@ import trio
 from cloudverge_client.api.contenttags import NO_SHORT_TAGS, ContentTags, Cutoff
 from cloudverge_client.api.largefolders import LARGE, list_in_turns
 from cloudverge_client.api.past import Past
+from cloudverge_client.api.treecopy import TreeCopy
 from cloudverge_client.api.treeversions import TreeVersions
 from cloudverge_client.journal.refused import WasSetAside
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.virtualfolders import FILES, SNAPSHOTS
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.filesystem import Caller, SetattrRequest
-from cloudverge_client.pacing import Pace, paced
+from cloudverge_client.operations.removal import Removal
+from cloudverge_client.pacing import paced
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_client.space.openspace import OpenSpace
 from cloudverge_client.space.vfs import Vfs
@@ -96,6 +98,7 @@ class Files:
         self.fs: Vfs = space.vfs
         self.versions = TreeVersions(space.vfs)
         self.tags = ContentTags(space.vfs.core, cutoff)
+        self.payer = ""  # in a server: the user whose turns its expensive work takes
         self.is_closed = False  # nothing can be stored any more: open the space again
 
     # --- the space ---------------------------------------------------------------------------------------
@@ -307,30 +310,13 @@ class Files:
 
     async def remove(self, parent: Inode, name: bytes, *, trashed: bool = False) -> None:
         """Delete a file, or a folder with all that is in it. ``trashed``: the trash keeps even new ones."""
-        due, pace = [(parent.ino, name, False)], Pace()  # True: a folder that has been emptied
-        while due:
-            await pace.give_way()
-            folder, name, is_empty = due.pop()
-            with unless_gone() if due else nullcontext():
-                if is_empty:
-                    await self.fs.names.rmdir(folder, name, trashed=trashed)
-                elif (inode := await self.fs.lookup(folder, name)).is_dir:
-                    below = reversed(await self.children(inode))
-                    due += [(folder, name, True), *((inode.ino, child, False) for child, _ in below)]
-                else:
-                    await self.fs.names.unlink(folder, name, trashed=trashed)
+        await Removal(self.fs.names, self.fs.listing, trashed=trashed).run(parent.ino, name)
 
     async def copy(self, source: Inode, folder: Inode, name: bytes) -> Inode:
         """Copy a file, or a folder with all that is in it. No bytes are moved: both files refer to the same ones."""
-        top, pace = await self._copy_one(source, folder, name), Pace()
-        due = [(source, top)] if source.is_dir else []
-        while due:
-            source, folder = due.pop()
-            for child, inode in await self.children(source):
-                await pace.give_way()
-                if inode.ino != top.ino:  # a folder may be copied into itself
-                    made = await self._copy_one(inode, folder, child)
-                    due += [(inode, made)] if inode.is_dir else []
+        top = await self._copy_one(source, folder, name)
+        if source.is_dir:
+            await TreeCopy(self.fs, self._copy_one, source, top).run()
         return top
 
     async def _copy_one(self, source: Inode, folder: Inode, name: bytes) -> Inode:

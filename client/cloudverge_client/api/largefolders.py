@@ -3,7 +3,7 @@
 A name that exists all the time is in the result, also if its file is replaced: a sync client would delete its copy.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import Final
 
 from cloudverge_client.journal.subscribers import Names, Subscriber
@@ -18,15 +18,15 @@ LARGE: Final = 1000  # names
 PAGE: Final = 256
 
 
-class _ChangedNames(Subscriber):
-    """Those of one folder. ``is_complete``: False if rows have arrived that were announced before it listened."""
+class ChangedNames(Subscriber):
+    """Those of some folders. ``is_complete``: False if rows have arrived that were announced before it listened."""
 
-    def __init__(self, folder: int) -> None:
-        self._folder, self._has_heard = folder, False
-        self.names, self.is_complete = set[bytes](), True
+    def __init__(self, folders: Container[int]) -> None:
+        self._folders, self._has_heard = folders, False
+        self.names, self.is_complete = set[tuple[int, bytes]](), True
 
     def _add(self, names: Iterable[tuple[int, bytes]]) -> None:
-        self.names.update(name for folder, name in names if folder == self._folder)
+        self.names.update(each for each in names if each[0] in self._folders)
 
     def accepted(self, op: Operation) -> None:
         self._add(names_met(op))
@@ -46,7 +46,7 @@ class _ChangedNames(Subscriber):
 
 async def list_in_turns(vfs: Vfs, folder: int) -> list[tuple[bytes, Inode]]:
     """All that is in the folder."""
-    changed, pace = _ChangedNames(folder), Pace()
+    changed, pace = ChangedNames({folder}), Pace()
     vfs.core.subscribers.add(changed)
     try:
         found = await _pages(vfs, folder, pace)
@@ -54,7 +54,7 @@ async def list_in_turns(vfs: Vfs, folder: int) -> list[tuple[bytes, Inode]]:
             found = await _pages(vfs, folder, pace)
     finally:
         vfs.core.subscribers.remove(changed)
-    for name in changed.names:
+    for _, name in changed.names:
         await pace.give_way()
         try:
             found[name] = await vfs.lookup(folder, name)

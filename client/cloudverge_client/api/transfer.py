@@ -53,7 +53,7 @@ async def transfer(source: Files, path: Path, to: Destination, *, is_move: bool)
             raise _into_itself(path)
     await _copy(source, entries, target, folder, name)
     if is_move:
-        if _states(await _entries(source, path, await source.find(path))) != _states(entries):
+        if await _states(await _entries(source, path, await source.find(path))) != await _states(entries):
             raise _changed(path)
         await _remove_copied(source, path, entries)
     return name
@@ -80,7 +80,7 @@ async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -
         unlinked.add(now.ino)
 
     with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
-        for below, inode in reversed(entries.items()):
+        async for below, inode in paced(reversed(entries.items())):
             await trio.lowlevel.checkpoint()  # the web server's other users share this loop
             at, folder = (*path, *below), entries[below[:-1]] if below else above
             try:
@@ -103,7 +103,7 @@ async def _entries(files: Files, path: Path, top: Inode) -> dict[Path, Inode]:
     found: list[tuple[Path, Inode]] = [((), top)]
     async for below, inode in paced(found):  # the list grows
         if inode.is_dir:
-            found += [((*below, name), child) for name, child in await files.children(inode)]
+            found += [((*below, name), child) async for name, child in paced(await files.children(inode))]
         elif not (inode.is_file or stat.S_ISLNK(inode.mode)):
             raise Refused(
                 Code.NOT_SUPPORTED, f"{text_of((*path, *below))} is a special file: move it with a mount"
@@ -113,17 +113,22 @@ async def _entries(files: Files, path: Path, top: Inode) -> dict[Path, Inode]:
     return dict(found)
 
 
-def _states(entries: dict[Path, Inode]) -> Collection[object]:
-    return {(path, each.ino, each.size, each.mtime_ns, each.ctime_ns) for path, each in entries.items()}
+async def _states(entries: dict[Path, Inode]) -> Collection[object]:
+    return {
+        (path, each.ino, each.size, each.mtime_ns, each.ctime_ns)
+        async for path, each in paced(entries.items())
+    }
 
 
 async def _copy(source: Files, entries: dict[Path, Inode], target: Files, folder: Inode, name: bytes) -> None:
     made: dict[Path, Inode] = {}
     try:
-        for below, inode in entries.items():
+        async for below, inode in paced(entries.items()):
             parent, own = (made[below[:-1]], below[-1]) if below else (folder, name)
             made[below] = await _copy_one(source, inode, target, parent, own)
-        for below, inode in entries.items():  # last, because new names change the time of their folder
+        async for below, inode in paced(
+            entries.items()
+        ):  # last, because new names change the time of their folder
             await _copy_attributes(source, inode, target, made[below])
         await target.store(made[()])
     except BaseException:

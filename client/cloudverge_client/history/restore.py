@@ -29,7 +29,7 @@ from cloudverge_client.operations.inheritance import changes_to, traits_of
 from cloudverge_client.operations.keeping import keep_state
 from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.names import Names
-from cloudverge_client.pacing import Pace
+from cloudverge_client.pacing import Pace, paced
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
@@ -127,7 +127,7 @@ class Restoring:
                 if self.count > count and any(isinstance(error, NoRoom) for _, error in left):
                     await self.make_room()
                     waiting, left = [job for job, _ in left], []
-            for folder, job in list(self._folders.items()):
+            async for folder, job in paced(list(self._folders.items())):
                 await self.set_attributes(job.source, folder)
                 del self._folders[folder]
             left += [(job, Refused(Code.TOO_MANY_LINKS, MANY_LINKS)) for job in incomplete]
@@ -175,7 +175,10 @@ class Restoring:
                 await self._remove_other_logs(job)
             await self.put_file(row, parent, name)
             return []
-        below = {each: inode.ino async for each, inode in self._listing.children(source)}
+        below, pace = dict[bytes, InodeId](), Pace()
+        async for each, inode in self._listing.children(source):
+            below[each] = inode.ino
+            await pace.give_way()
         below |= self._links.get(source, {})
         if there is None or not there.is_dir:
             if there is not None:
@@ -188,7 +191,8 @@ class Restoring:
         if self._manner.replaces or folder in self._new_folders:
             self._folders[folder] = job
         jobs = [
-            Job(ino, folder, each, f"{path.rstrip('/')}/{os.fsdecode(each)}") for each, ino in below.items()
+            Job(ino, folder, each, f"{path.rstrip('/')}/{os.fsdecode(each)}")
+            async for each, ino in paced(below.items())
         ]
         self._note_logs(jobs)
         return jobs

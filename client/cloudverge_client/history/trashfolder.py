@@ -23,7 +23,7 @@ from cloudverge_client.operations.files import Files
 from cloudverge_client.operations.filesystem import Caller, Opened, SetattrRequest
 from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.names import Names
-from cloudverge_client.pacing import Pace
+from cloudverge_client.operations.removal import Removal
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode
@@ -152,22 +152,6 @@ class TrashFolder:
         elif not self._core.rights.contact.is_away:
             await self._core.sync()
         with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
-            await self._remove(parent, name, inode)
+            await Removal(self._names, self._listing, trashed=True).run(parent, name)
         with trio.move_on_after(LISTED_S), contextlib.suppress(CloudVergeError):
             await self._core.shipper.barrier()
-
-    async def _remove(self, parent: int, name: bytes, inode: Inode) -> None:
-        waiting, pace = [(parent, name, inode, not inode.is_dir)], Pace()
-        while waiting:
-            await pace.give_way()
-            parent, name, inode, is_emptied = waiting.pop()
-            if is_emptied:
-                await (self._names.rmdir if inode.is_dir else self._names.unlink)(parent, name, trashed=True)
-                if waiting:  # the kernel may never have known what is below the first name
-                    await self._names.forget([(inode.ino, 1)])
-                continue
-            below = []
-            async for child, row in self._listing.children(inode.ino):
-                below.append((inode.ino, child, row, not row.is_dir))
-                await pace.give_way()
-            waiting += [(parent, name, inode, True), *reversed(below)]

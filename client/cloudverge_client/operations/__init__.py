@@ -6,6 +6,7 @@ Reading order:
 - the families of calls: names, nameless, attributes, files (open, read, write, fsync; close is flush and release),
   listing, holes, copyrange, xattrs;
 - appends: keeps an append whole while another device waits for the file;
+- removal: deletes a whole folder;
 - defragment: rewrites files that consist of very many extents;
 - access control lists: acl, aclupdates;
 - file locks: locktable, locking;

@@ -203,6 +203,22 @@ class Names:
         core.ledger.accept(Rmdir(InodeId(parent), name, ino, keep, core.clock_ns(), trashed))
         pin_nameless(core, ino)
 
+    async def remove(self, parent: int, name: bytes, check: Callable[[], None], *, trashed: bool) -> None:
+        """Delete a file or an empty folder, unless ``check`` raises in the same step."""
+
+        def attempt() -> None:
+            self.core.check_writable(parent)
+            check()
+            is_dir = self.core.row(self._entry(parent, name).ino).is_dir
+            (self._rmdir if is_dir else self._unlink)(parent, name, trashed)
+
+        await self.core.change(attempt)
+
+    def leads_to(self, parent: int, name: bytes, ino: int) -> bool:
+        """Whether this name is that of this inode. A part of an attempt."""
+        entry = self._entry_or_none(parent, name)
+        return entry is not None and entry.ino == ino
+
     async def forget(self, pairs: Sequence[tuple[int, int]]) -> None:
         """The kernel has dropped these inodes. Only those without a name matter here."""
         gone = [ino for ino, _ in pairs if self.core.handles.unpin(ino, KNOWN)]

@@ -8,6 +8,7 @@ import zlib
 from collections.abc import AsyncIterator, Iterable
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
+from xml.dom import XML_NAMESPACE
 from xml.sax.saxutils import escape, quoteattr
 
 from starlette.responses import Response, StreamingResponse
@@ -16,7 +17,7 @@ from wsgidav.util import etree
 
 from cloudverge_client.pacing import paced
 from cloudverge_protocol.errors import Code, Refused
-from cloudverge_web.dav.resources import NC, OC, Resource
+from cloudverge_web.dav.resources import LISTED, NC, OC, Resource
 from cloudverge_web.dav.xmlbodies import xml_in
 from cloudverge_web.views import shown_in_xml
 from cloudverge_web.wholefolders import holding
@@ -75,7 +76,7 @@ def entry_of(resource: Resource, wanted: Wanted) -> str:
 @lru_cache(1024)
 def _tags_of(name: str) -> tuple[str, str]:
     namespace, _, local = name.removeprefix("{").rpartition("}")
-    if prefix := _PREFIXES.get(namespace):
+    if prefix := "xml" if namespace == XML_NAMESPACE else _PREFIXES.get(namespace):
         return f"{prefix}:{local}", f"{prefix}:{local}"
     return (f"x:{local} xmlns:x={quoteattr(namespace)}", f"x:{local}") if namespace else (local, local)
 
@@ -139,5 +140,6 @@ async def answer_for(top: Resource, own_entry: str, wanted: Wanted) -> Response:
         async with holding(top.files, top.inode):
             async for each in paced(await top.with_members()):
                 await each.prepare(wanted.names)
+                each.environ[LISTED] = each
                 packed.add(entry_of(each, wanted))
     return packed.response()

@@ -17,6 +17,7 @@ from cloudverge_web.dav.resources import (
     CHECK,
     DESTINATION,
     FOUND,
+    LISTED,
     TREE,
     WANTED,
     Environ,
@@ -54,6 +55,9 @@ class Provider(DAVProvider):  # type: ignore[misc]
 
     def get_resource_inst(self, path: str, environ: Environ) -> Resource | None:
         """The file or folder at a path, or None."""
+        listed: Resource | None = environ.get(LISTED)
+        if listed is not None:  # WsgiDAV looks it up again for its locks, here on the event loop
+            return listed
 
         async def find() -> Resource | None:
             tree: Tree = environ[TREE]

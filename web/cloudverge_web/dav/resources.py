@@ -47,6 +47,7 @@ from cloudverge_web.dav.tree import Tree
 from cloudverge_web.dav.xmlbodies import xml_in
 from cloudverge_web.download import modified_s, status_for, type_of
 from cloudverge_web.views import shown, shown_in_xml
+from cloudverge_web.wholefolders import holding
 
 T = TypeVar("T")
 Environ = dict[str, Any]
@@ -59,6 +60,7 @@ ADDED: Final = "cloudverge.headers"  # of the answer
 CHECK: Final = "cloudverge.check"  # of the conditions
 WANTED: Final = "cloudverge.wanted"  # by a PROPFIND
 FOUND: Final = "cloudverge.found"  # for it
+LISTED: Final = "cloudverge.listed"  # the entry of its list whose properties are being read
 DESTINATION: Final = "cloudverge.destination"
 ATTRIBUTE: Final = b"user.dav."
 ATTRIBUTE_MAX: Final = 255
@@ -279,7 +281,12 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
     def get_member_list(self) -> list["Resource"]:
         """All that is in this folder."""
-        return list(call(self.with_members))[1:]
+
+        async def members() -> list[Resource]:
+            async with holding(self.files, self.inode):
+                return [each async for each in paced(await self.with_members())]
+
+        return call(members)[1:]
 
     async def with_members(self) -> Iterator["Resource"]:
         """This one and the same. Each is made when it is due, because they are large."""

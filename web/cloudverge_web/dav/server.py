@@ -20,6 +20,7 @@ from starlette.responses import Response
 from starlette.types import Message, Receive, Scope, Send
 from wsgidav.dav_error import HTTP_FORBIDDEN, DAVError
 from wsgidav.error_printer import ErrorPrinter
+from wsgidav.lock_man.lock_manager import normalize_lock_root
 from wsgidav.lock_man.lock_storage import LockStorageDict
 from wsgidav.request_resolver import RequestResolver
 from wsgidav.wsgidav_app import WsgiDAVApp
@@ -81,6 +82,8 @@ class Locks(LockStorageDict):  # type: ignore[misc]
 
     def get_lock_list(self, path: str, **wanted: bool) -> list[Any]:
         """The locks of a file or folder. WsgiDAV fails if it meets an expired one among them."""
+        if not wanted["include_children"] and f"URL2TOKEN:{normalize_lock_root(path)}" not in self._dict:
+            return []  # a list asks for each of its entries
         self._remove_expired()
         return super().get_lock_list(path, **wanted)  # type: ignore[no-any-return]
 

@@ -83,6 +83,7 @@ async def _delete(asked: Asked) -> str:
     try:
         async for name in paced(selection.items):
             with unless_gone():
+                await asked.visit.check_unlocked(files, (*selection.folder, name))  # time has passed
                 await files.delete((*selection.folder, name))
     finally:
         await files.store(await files.find(selection.folder))
@@ -104,6 +105,8 @@ async def _choose(asked: Asked) -> str:
 
 
 async def _move(asked: Asked) -> str:
+    if not asked.path:
+        raise Refused(Code.INVALID, "a space cannot be moved: choose a file or folder in it")
     files, (folder, name) = asked.files, move_target(asked.path, asked.form)
     parent = await files.find_folder(folder)
     await asked.visit.check_unlocked(files, asked.path)

@@ -39,7 +39,7 @@ async def preview_of(texts: Worker, files: Files, inode: Inode, name: bytes, raw
 
     async def ask(address: str, content: bytes) -> str:
         request = struct.pack("<LL", len(address), len(content)), address.encode("ascii"), content
-        return (await texts.ask(files.session.space, WITHIN_S, *request) or b"").decode()
+        return (await texts.ask(files.payer, WITHIN_S, *request) or b"").decode()
 
     if (text := _unicode_in(data)) is None and b"\0" not in data:
         text = data.decode(await ask("", data) or "cp1252", errors="replace")

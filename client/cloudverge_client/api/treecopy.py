@@ -1,0 +1,81 @@
+"""Copies the contents of a folder in turns (``pacing``), while others go on changing it.
+
+A file can move from a part that is not copied yet to one that is. So names that change meanwhile are looked at again.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from cloudverge_client.api.largefolders import PAGE, ChangedNames
+from cloudverge_client.metadata.virtualfolders import SNAPSHOTS
+from cloudverge_client.pacing import Pace
+from cloudverge_client.space.vfs import Vfs
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.inodes import Inode
+
+ROUNDS_MAX: Final = 5  # a program that keeps making files must not keep the copy from ending
+T = TypeVar("T")
+CopyOne = Callable[[Inode, Inode, bytes], Awaitable[Inode]]  # of the source, into a folder, with a name
+
+
+class TreeCopy:
+    """One copy, into the empty folder ``target``."""
+
+    def __init__(self, vfs: Vfs, copy_one: CopyOne, source: Inode, target: Inode) -> None:
+        self._vfs, self._copy_one, self._top = vfs, copy_one, target.ino
+        self._copies: dict[int, Inode] = {source.ino: target}  # of folders
+        self._due: list[int] = [source.ino]
+        self._pace = Pace()
+
+    async def run(self) -> None:
+        """Raises CloudVergeError, and leaves what it has made."""
+        changed = ChangedNames(self._copies)
+        self._vfs.core.subscribers.add(changed)
+        try:
+            for _ in range(ROUNDS_MAX):
+                names, changed.names = changed.names, set()
+                for each in names:
+                    await self._copy_name(*each)
+                while self._due:
+                    await self._copy_folder(self._due.pop())
+        finally:
+            self._vfs.core.subscribers.remove(changed)
+
+    async def _copy_folder(self, folder: int) -> None:
+        cookie = 0
+        while page := await _unless_gone(self._vfs.listing.listdir(folder, cookie, PAGE)):
+            for name, _, _ in page:
+                if name not in (b".", b".."):
+                    await self._copy_name(folder, name)
+            cookie = page[-1][2]
+            await self._pace.give_way()
+
+    async def _copy_name(self, folder: int, name: bytes) -> None:
+        await self._pace.give_way()
+        target, lookup = self._copies[folder], self._vfs.lookup
+        source = await _unless_gone(lookup(folder, name))
+        if source is None or source.ino == self._top or source.ino in self._copies:  # it may go into itself
+            return
+        if (
+            name != SNAPSHOTS and await _unless_gone(lookup(target.ino, name)) is not None
+        ):  # all have that one
+            return
+        try:
+            made = await self._copy_one(source, target, name)
+        except Refused as error:
+            now = await _unless_gone(lookup(folder, name))
+            if error.code != Code.NOT_FOUND or (now is not None and now.ino == source.ino):
+                raise
+            return
+        if source.is_dir:
+            self._copies[source.ino] = made
+            self._due.append(source.ino)
+
+
+async def _unless_gone(call: Awaitable[T]) -> T | None:
+    try:
+        return await call
+    except Refused as error:
+        if error.code != Code.NOT_FOUND:
+            raise
+    return None

@@ -1,0 +1,87 @@
+"""Deletes a folder with all that is in it, in turns (``pacing``), while others go on changing it.
+
+Each name is deleted in the same step that finds its folder still in place. So a folder that is moved away keeps what it
+has at that moment.
+"""
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from cloudverge_client.operations.listing import Listing
+from cloudverge_client.operations.names import Names
+from cloudverge_client.pacing import Pace
+from cloudverge_protocol.errors import Code, Refused
+
+PAGE: Final = 256
+PASSES_MAX: Final = 4  # through a folder in which others keep making files
+
+
+@dataclass(slots=True)
+class _Level:
+    """A folder that is being emptied."""
+
+    parent: int
+    name: bytes
+    ino: int
+    due: list[bytes] = field(default_factory=list)
+    cookie: int = 0
+    passes: int = 1
+
+
+class Removal:
+    """One deletion. ``trashed``: the trash keeps even new files."""
+
+    def __init__(self, names: Names, listing: Listing, *, trashed: bool) -> None:
+        self._names, self._listing, self._trashed = names, listing, trashed
+        self._levels: list[_Level] = []
+
+    async def run(self, parent: int, name: bytes) -> None:
+        """Delete a file or folder. Raises Refused(NOT_FOUND, NOT_EMPTY)."""
+        pace = Pace()
+        await self._take(parent, name)
+        while self._levels:
+            await pace.give_way()
+            level = self._levels[-1]
+            try:
+                if level.due:
+                    await self._take(level.ino, level.due.pop())
+                else:
+                    await self._go_on(level)
+            except Refused as error:
+                if error.code != Code.NOT_FOUND:  # another has deleted or moved it
+                    raise
+
+    async def _take(self, parent: int, name: bytes) -> None:
+        if (inode := await self._names.lookup(parent, name)).is_dir:
+            self._levels.append(_Level(parent, name, inode.ino))
+            return
+        await self._names.remove(parent, name, self._check_way, trashed=self._trashed)
+        await self._forget(inode.ino)
+
+    async def _go_on(self, level: _Level) -> None:
+        """List more names, or delete the emptied folder."""
+        depth = len(self._levels) - 1
+        try:
+            if page := await self._listing.listdir(level.ino, level.cookie, PAGE):
+                level.due = [name for name, _, _ in reversed(page) if name not in (b".", b"..")]
+                level.cookie = page[-1][2]
+                return
+            await self._names.remove(level.parent, level.name, self._check_way, trashed=self._trashed)
+        except Refused as error:
+            if error.code == Code.NOT_EMPTY and level.passes < PASSES_MAX:
+                level.cookie, level.passes = 0, level.passes + 1
+                return
+            del self._levels[depth:]
+            raise
+        del self._levels[depth:]
+        await self._forget(level.ino)
+
+    def _check_way(self) -> None:
+        for depth, level in enumerate(self._levels):
+            if not self._names.leads_to(level.parent, level.name, level.ino):
+                del self._levels[depth:]
+                raise Refused(Code.NOT_FOUND, "the folder has been moved")
+
+    async def _forget(self, ino: int) -> None:
+        if self._levels:  # the kernel may never have known what is below the first name
+            await self._names.forget([(ino, 1)])
