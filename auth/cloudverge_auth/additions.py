@@ -210,13 +210,23 @@ select 'account' as kind, at, said || ' ' || detail as name,
     coalesce((select name from spaces where id = space_id and action <> 'space.delete'), '') as space_name
 from audit join (values
     ('user.create', 'created the user'), ('user.restore', 'restored the user'), ('user.change', 'changed'),
+    ('user.delete', 'deleted the user'),
     ('password.reset', 'set the password of'), ('factor.reset', 'removed the second factors of'),
     ('factor.add', 'added'), ('factor.codes', 'made'), ('sso.set', 'set the sign-in provider'),
     ('policy.sign_up', 'set sign-up to'), ('policy.factor', 'made second factors'),
     ('space.delete', 'deleted the space'), ('member.remove', 'removed the member'),
     ('group.remove', 'removed the group'), ('member.role', 'demoted')
 ) words(action, said) using (action)
-where device_id = any($1) and (action <> 'user.change' or detail ~ 'admin true|disabled false')
+where device_id = any($1) and (action <> 'user.change' or detail ~ '(admin|disabled) (true|false)')
     and (action <> 'member.role' or detail ~ ' from owner to | to reader$') order by at desc
 """
-_ALL: Final = (_DEVICES, _MEMBERS, _GROUPS, _GRANTS, _INVITATIONS, _ACCOUNTS)
+# The new owner may be the thief, or a colleague from long before the theft.
+_BY_NEW_OWNERS = """
+select distinct 'account' as kind, a.at, 'the new owner ' || a.user_name || ' added ' || a.detail as name,
+    s.name as space_name
+from audit made join spaces s on s.id = made.space_id and s.purged_at is null
+join audit a on a.space_id = s.id and a.seq > made.seq and a.user_name = split_part(made.detail, ' ', 1)
+where made.device_id = any($1) and made.action in ('member.add', 'member.role') and made.detail like '% owner'
+    and a.action in ('member.add', 'group.set') order by a.at desc
+"""
+_ALL: Final = (_DEVICES, _MEMBERS, _GROUPS, _GRANTS, _INVITATIONS, _ACCOUNTS, _BY_NEW_OWNERS)

@@ -51,7 +51,11 @@ def credentials_in(text: str, name: str) -> tuple[str, str]:
         )
     key_ids, found_secrets = _in_table(text) or _in_settings(text)
     if len(key_ids) != 1 or len(found_secrets) != 1:
-        fault = "several access keys" if len(key_ids) > 1 else "no complete access key"
+        fault = (
+            "several access keys, and no single one in a profile [default]"
+            if len(key_ids) > 1
+            else "no complete access key"
+        )
         raise Refused(Code.INVALID, f"{name} has {fault}: {_TWO_LINES}")
     key_id, secret = key_ids.pop(), found_secrets.pop()
     if not (key_id.isascii() and (key_id + secret).isprintable()) or "\ufffd" in secret:

@@ -117,8 +117,7 @@ def set_(
     typer.echo(
         f"every day, a complete backup goes to {address.location} (kept: {keeping.in_words(new.keep)})"
     )
-    if read_back:
-        typer.echo(f"each run reads {new.read_back:g}% of it back; cv offsite check --all reads everything")
+    typer.echo(f"each run reads {new.read_back:.3g}% of it back; cv offsite check --all reads everything")
     typer.echo("cv offsite run makes one now")
     if samebucket.backups_share_a_bucket(cluster):
         say(samebucket.WARNING)

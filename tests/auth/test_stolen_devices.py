@@ -179,3 +179,18 @@ async def test_removed_members_and_deleted_spaces_are_listed_for_the_user_to_und
     await laptop.do("DELETE", f"/v1/spaces/{team}")
     found = await desktop.get(f"/v1/devices/{laptop.device}/additions")
     assert [each["name"].split()[0] for each in found["additions"]] == ["deleted", "removed", "demoted"]
+
+
+async def test_whom_a_new_owner_has_added_is_still_listed_after_that_owner_is_gone(auth):
+    desktop, laptop, eve = (
+        await auth.sign_up(device="desktop"),
+        await auth.log_in(),
+        await auth.sign_up("eve"),
+    )
+    await auth.sign_up("mallory")
+    team = f"/v1/spaces/{await desktop.team()}"
+    await laptop.do("POST", f"{team}/members", user="eve", role="owner")
+    await eve.do("POST", f"{team}/accept")
+    await eve.do("POST", f"{team}/members", user="mallory", role="editor")
+    (left,) = (await desktop.do("DELETE", f"/v1/devices/{laptop.device}/additions"))["additions"]
+    assert left["name"] == "the new owner eve added mallory as editor"

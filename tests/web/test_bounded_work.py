@@ -46,6 +46,7 @@ def test_xml_that_would_cost_much_is_refused_with_its_limit(ann, method):
 def test_a_list_has_few_properties_or_only_their_names(ann):
     assert "at most 200" in propfind(ann, "", f"<prop>{''.join(f'<p{n}/>' for n in range(201))}</prop>").text
     assert tree_of(propfind(ann, "", "<propname/>")).find(".//{DAV:}getetag").text is None
+    assert "at most 255" in ann.get("/search", params={"name": "x" * 256}).text
     assert ann.delete("/dav/a", headers={"if": "<" * 9000}).status_code == 400
 
 
@@ -115,6 +116,7 @@ def test_attributes_that_a_mount_has_set_cannot_forge_or_spoil_properties(cluste
 def test_a_name_cannot_send_escapes_or_lines_to_a_terminal(cluster):
     folder = cluster.mount() / "a\x1b]0;title\a\nforged"
     folder.mkdir()
+    assert try_program("cv", "grant", folder, "--token", "backup").returncode == 0
     for words in (("restore", folder), ("who", folder / "gone"), ("unpin", folder), ("trash", folder)):
         done = try_program("cv", *words)
         assert "\x1b" not in done.stdout + done.stderr

@@ -12,6 +12,7 @@ from cloudverge_cli.commands import adminsignin, prompts
 from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, Yes, wish_of
 from cloudverge_cli.commands.proving import proved
 from cloudverge_cli.commands.tables import say, show, show_json
+from cloudverge_cli.commands.terminal import clean
 from cloudverge_client.account.answers import Deletion, Invite, UserAccount
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import Body, People
@@ -397,7 +398,7 @@ def quota_of_space(
     async def ask(people: People) -> None:
         number = await _number_of(people, space)
         await people.change_space(number, changes)
-        typer.echo(f"the quota of space {number} is set: {_understood(changes)}")
+        typer.echo(f"the quota of space {clean(space)} is set: {_understood(changes)}")
 
     run(wish_of(server, cluster, user), ask)
 

@@ -11,7 +11,7 @@ from cloudverge_cli.commands.terminal import clean
 from cloudverge_client.account.answers import Additions
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
-from cloudverge_client.words.additions import addition_in_words, advice_about
+from cloudverge_client.words.additions import NOT_ENDED, addition_in_words, advice_about
 from cloudverge_client.words.units import show_when
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 
@@ -109,10 +109,10 @@ async def _end_all(people: People, device: int) -> None:
         _list(left, "these could not be ended:")
         raise Refused(
             Code.NOT_PERMITTED,
-            f"device {device} is revoked, but not all has ended: ask an owner of these spaces, or restore them if "
-            "they are deleted, and run this command again",
+            f"device {device} is revoked, but not all has ended: {NOT_ENDED}",
         )
-    typer.echo(f"device {device} is revoked, with all that it has added or shared")
+    rest = ", except for the other changes above: check each of them" if left.additions else ""
+    typer.echo(f"device {device} is revoked, with all that it has added or shared{rest}")
 
 
 async def _leave_additions(people: People, device: int, found: Additions, *, revokes: bool) -> None:

@@ -123,6 +123,9 @@ async def proved(people: People, action: Callable[[], Awaitable[T]], *, from_std
         )
 
     made_up = kept.password if kept else ""
+    if not made_up:
+        where = " as the next line of input" if from_stdin else ""
+        say(f"{NEEDS_PROOF}, so it takes your own password{where}")
     await prompts.with_either(
         made_up or prompts.password(f"password of {who.user}", from_stdin=from_stdin), again
     )

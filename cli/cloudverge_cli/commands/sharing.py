@@ -16,10 +16,10 @@ from cloudverge_cli.commands.terminal import clean
 from cloudverge_client.account.answers import Grant
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import Body, People
+from cloudverge_client.words.loglines import shared_path
 from cloudverge_client.words.reach import UPLOADS
 from cloudverge_client.words.units import parse_when, show_when
 from cloudverge_protocol.errors import Code, Refused
-from cloudverge_protocol.jsontext import readable
 from cloudverge_protocol.typed import user_of
 
 PathText = Annotated[str, typer.Argument(metavar="PATH", help="A path in a mount, or SPACE:PATH.")]
@@ -74,7 +74,7 @@ def grant(
         body: Body = {
             "space": found.space,
             "root": found.thing.ino,
-            "path": readable(found.path),
+            "path": shared_path(found.path),
             "rw": rw,
             **end,
         }
@@ -144,7 +144,7 @@ def link(
 
 
 def _link_body(found: Found, end: dict[str, int], secret: str, max_downloads: int | None) -> Body:
-    body: Body = {"space": found.space, "ino": found.thing.ino, "path": readable(found.path), **end}
+    body: Body = {"space": found.space, "ino": found.thing.ino, "path": shared_path(found.path), **end}
     if found.thing.kind == "folder":
         body["is_folder"] = True
     if secret:

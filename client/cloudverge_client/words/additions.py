@@ -1,6 +1,13 @@
 """What a device has added or shared, for the command and the page that revoke it. Pure."""
 
+from typing import Final
+
 from cloudverge_client.account.answers import Addition, Additions
+
+NOT_ENDED: Final = (
+    "ask an owner of these spaces, or restore them if they are deleted, and try again. If the thief is the only "
+    "owner, an administrator can take over that account with cv admin user passwd"
+)
 
 
 def addition_in_words(each: Addition) -> str:
@@ -27,8 +34,10 @@ def addition_in_words(each: Addition) -> str:
 
 def advice_about(found: Additions) -> list[str]:
     """What the user must still look at."""
-    owned = sorted({each.space_name for each in found.additions if each.role == "owner"})
-    advice = [f"A new owner may have added others to {name}: check its members." for name in owned]
+    advice = []
     if len(found.endable) < len(found.additions):
-        advice.append("The other changes are not undone. If one was not yours, undo it yourself.")
+        advice.append(
+            "The other changes are not undone. If one was not yours, undo it yourself, such as with "
+            "cv member remove, cv space restore or cv admin user disable."
+        )
     return advice + ([] if found.is_complete else ["Only the newest 1,000 of each kind are listed."])

@@ -13,6 +13,7 @@ import msgspec
 
 from cloudverge_client.account.answers import Grant, Log, LogEntry
 from cloudverge_client.words.units import seconds_of
+from cloudverge_protocol.jsontext import readable
 
 ABOUT_PARTS: Final = ("grant.", "token.", "link.")
 _NAMED: Final = re.compile(r"(\d+): (.*)", re.DOTALL)
@@ -31,6 +32,11 @@ class Line(msgspec.Struct, frozen=True):
     detail: str
     seq: int
     hash: str
+
+
+def shared_path(path: str) -> str:
+    """A path as auth and its log name it. auth takes only UTF-8, and no control characters."""
+    return re.sub("[\0-\x1f\x7f-\x9f]", "\ufffd", readable(path))
 
 
 def merged(files: Log, rights: Log, path: str, reaching: Iterable[Grant], limit: int) -> list[Line]:

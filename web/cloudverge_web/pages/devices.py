@@ -68,7 +68,8 @@ async def _revoke(visit: Visit, device: int, *, everything: bool) -> Response:
     people = visit.device.people
     if everything:
         left = await people.revoke_with_additions(device)
-        query = f"of={device}&note=not-all-ended" if left.endable else "note=all-ended"
+        note = "not-all-ended" if left.endable else "others-stay"
+        query = f"of={device}&note={note}" if left.additions else "note=all-ended"
     else:
         found = await people.additions_of(device)
         await people.revoke_device(device)

@@ -15,6 +15,7 @@ from starlette.responses import HTMLResponse
 
 from cloudverge_client.account.answers import Grant, Space
 from cloudverge_client.pacing import paced
+from cloudverge_client.words.additions import NOT_ENDED
 from cloudverge_protocol.jsontext import readable
 from cloudverge_web.devices import Place
 from cloudverge_web.views import may_write
@@ -42,7 +43,8 @@ NOTES: Final = {
     "copied": "Copied.",
     "revoked": "The device was signed out.",
     "all-ended": "The device was signed out, and all that it had added or shared has ended.",
-    "not-all-ended": "These could not be ended. Ask an owner of their space, or restore it if it is deleted.",
+    "not-all-ended": f"These could not be ended: {NOT_ENDED}.",
+    "others-stay": "The device was signed out, and its shares have ended. These changes stay.",
     "renamed": "Renamed.",
     "purged": "Deleted for good.",
     "password": "Your password is changed. Your other devices and apps are signed out.",

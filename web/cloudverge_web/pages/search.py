@@ -6,6 +6,7 @@ from fastapi import APIRouter, Request
 from starlette.responses import Response
 
 from cloudverge_client.account.everywhere import ask_everywhere
+from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.typed import words_of
 from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.views import PAGE_ROWS, inode_of, natural, place_of, row_of, shown, url_of
@@ -22,7 +23,9 @@ def make_search_routes(pages: Pages) -> APIRouter:
     @router.get("/search/{place}")
     async def search(request: Request, place: str = "", name: str = "") -> Response:
         """Files and folders whose name contains each word. Those of ``place`` come first."""
-        visit, text, first = visit_of(request), name.strip()[:TEXT_CHARS], place_of(place) if place else None
+        visit, text, first = visit_of(request), name.strip(), place_of(place) if place else None
+        if len(text) > TEXT_CHARS:
+            raise Refused(Code.INVALID, f"a search has at most {TEXT_CHARS} characters: use fewer words")
         places = (
             dict(sorted(await visit.places(), key=lambda each: each[0] != first)) if words_of(text) else {}
         )

@@ -1,6 +1,5 @@
 """Sharing a file or folder: who can use it and why, shares with users, public links, and the log of changes."""
 
-import re
 import time
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
@@ -13,7 +12,7 @@ from starlette.responses import Response
 from cloudverge_client.account.answers import Grant
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.api.files import Files, Path
-from cloudverge_client.words.loglines import merged
+from cloudverge_client.words.loglines import merged, shared_path
 from cloudverge_client.words.reach import UPLOADS, who_reaches, why_not
 from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
@@ -155,8 +154,8 @@ async def make_link(request: Request, inode: Inode, body: Body, password: str) -
 
 
 def path_for_auth(path: Path) -> str:
-    """A path as auth and the log name it. auth takes no control characters."""
-    return re.sub("[\0-\x1f\x7f-\x9f]", "\ufffd", "/".join(map(shown, path))) or "/"
+    """A path as auth and the log name it."""
+    return shared_path("/".join(map(shown, path))) or "/"
 
 
 def end_of(day: str, offset: str = "") -> dict[str, int]:
