@@ -19,6 +19,7 @@ from tests.fixtures.laptop import Laptop
 from tests.life.backups import Backups
 from tests.life.bucket import Bucket, store_in_the_past
 from tests.life.machine import Machine, copy_folder
+from tests.life.tree import files, scan
 from tests.life.webdav import App
 from tests.web.browsing import Visitor, web_server
 
@@ -94,6 +95,13 @@ class Device:
 
     def path(self, below):
         return os.path.join(self.root, below)
+
+    def fill_the_cache(self):
+        """After the end of a pin, only the kernel may have a file's bytes, and it can drop them at any time."""
+        for path in files(scan(self.root)):
+            with open(self.path(path), "rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                file.read()
 
     def settle(self):
         def is_settled():
@@ -229,6 +237,7 @@ class World:
             device.settle()
 
     def unplug(self):
+        self.laptop.fill_the_cache()
         self._cable.unplug()
 
         def is_away():
