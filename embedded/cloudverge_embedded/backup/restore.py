@@ -112,7 +112,10 @@ def restore_metadata(
 
     async def hold(dsn: str) -> None:
         async with connected(dsn) as connection:
-            await connection.execute(_FINISH_OWN_ROW, info.name or backup.name, info.keep_days)
+            if await connection.fetchval(
+                "select to_regclass('meta.backups') is not null"
+            ):  # early schemas lack it
+                await connection.execute(_FINISH_OWN_ROW, info.name or backup.name, info.keep_days)
 
     def adjust_all(dsn: str) -> None:
         if not info.automatic:  # the hold of the restore itself is that of a daily backup
