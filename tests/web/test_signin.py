@@ -376,7 +376,7 @@ def test_an_address_of_cv_web_names_its_account_and_signing_out_ends_the_device(
     tour.page.goto(laptop.cv("web", "--print").strip())
     tour.says("signed out of hal")
     tour.check("enter")
-    tour.follow("Cancel")
+    tour.press("Cancel")
     tour.says("hal")
     tour.page.goto(laptop.cv("web", "--print").strip())
     tour.press("Sign in as gus")

@@ -1,6 +1,7 @@
 """Signing in by password, signing up and signing out in a browser."""
 
 import secrets
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -11,7 +12,7 @@ from starlette.responses import JSONResponse, RedirectResponse, Response
 
 from cloudverge_client.account.answers import Offer
 from cloudverge_client.account.authserver import Tokens
-from cloudverge_protocol.errors import NEEDS_CODE, NEEDS_ENROLMENT, CloudVergeError, Code, Refused
+from cloudverge_protocol.errors import NEEDS_CODE, NEEDS_ENROLMENT, CloudVergeError, Code, Denied, Refused
 from cloudverge_protocol.typed import user_of
 from cloudverge_web.devices import BROWSER, Devices
 from cloudverge_web.pages.entering import Entering
@@ -197,7 +198,12 @@ def _add_codes(router: APIRouter, entering: Entering) -> None:
     @router.post("/enter")
     async def confirm(request: Request) -> Response:
         """The user has seen the name of the account."""
-        secret = confirming.pop((await form_of(request)).text("step"), "")
+        form = await form_of(request)
+        secret = confirming.pop(form.text("step"), "")
+        if form.text("cancel"):
+            with suppress(Denied):  # it has expired, or has been revoked
+                await devices.end((await devices.find(secret))[0])
+            return RedirectResponse("/", 303)
         if not secret:
             raise expired()
         return await entering.enter(request, secret, RedirectResponse("/", 303))
