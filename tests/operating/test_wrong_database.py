@@ -157,7 +157,9 @@ def test_a_restore_counts_files_whose_bytes_were_cleaned_after_the_backup(make_c
 
     async def clean():
         links = Links(
-            lambda: Hello(PROTOCOL_VERSION, desk.own("metaserver", time.time()), cluster.report["cluster"])
+            lambda: Hello(PROTOCOL_VERSION, desk.own("metaserver", time.time()), cluster.report["cluster"]),
+            None,
+            lambda _: True,
         )
         request = ReplicaClean(desk.control(1, time.time()), chunk, ((4096, 8192),))
         await links.call(Place(1, *cluster.address("chunkserver-1")), FrameType.REPLICA_CLEAN, request, Empty)
