@@ -210,7 +210,14 @@ def test_a_pinned_folder_follows_other_devices_and_own_changes(cluster):
     laptop.sync()
     expected = contents(desktop / "journey")
     wait_until(lambda: laptop.status()["pinned"]["is_complete"], 20, "the pins are complete")
-    pins = {row["path"] for row in json.loads(program("cv", "pin", "--json"))}  # of all clusters
+    listed = []  # of all clusters, so the command fails while another test's mount ends
+
+    def is_listed():
+        listed.extend(json.loads(try_program("cv", "pin", "--json").stdout or "[]"))
+        return listed
+
+    wait_until(is_listed, 60, "all mounts answer")
+    pins = {row["path"] for row in listed}
     assert {path for path in pins if path.startswith(str(cluster.folder))} == {
         str(laptop / "journey"),
         str(laptop / "other" / "note"),
@@ -272,7 +279,7 @@ def test_a_pin_that_does_not_fit_is_refused_and_one_that_outgrows_the_disk_pause
     laptop = cluster.mount("-o", "cache=1M", user=desktop.user, cache=disk / "state")
     refused = try_program("cv", "pin", laptop / "large")
     assert "/large is not pinned: it needs 100." in refused.stderr
-    assert json.loads(program("cv", "pin", "--json")) == []
+    assert laptop.status()["pinned"]["pins"] == 0
     pin(laptop / "small")
     (desktop / "large").rename(desktop / "small" / "large")
     desktop.sync()

@@ -61,10 +61,14 @@ _NOTE: Final = """
     insert into meta.past_gaps select $1, * from unnest($2::bigint[], $3::bigint[]) on conflict do nothing
 """
 # Rows that the last moment needs must be kept when they are replaced, also if only snapshots are left.
+# If the newest one is gone, nothing has the old files of the present, so the next change records a moment.
 _LAST: Final = """
     update meta.spaces set moment_seq = coalesce(
         (select max(seq) from meta.moments where space = $1), case when moment_due < 'infinity' then 0 else -1 end
-    ) where space = $1 returning seq
+    ), moment_due = case
+        when moment_due = 'infinity' or exists (select from meta.moments m where m.space = $1 and m.seq = moment_seq)
+        then moment_due else least(moment_due, clock_timestamp())
+    end where space = $1 returning seq
 """
 _SWITCHED: Final = """
     select space from meta.spaces where (moment_due < 'infinity') <> (coalesce(retention, $1) <> 'none')

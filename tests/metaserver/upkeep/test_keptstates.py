@@ -19,7 +19,7 @@ from cloudverge_protocol.errors import NoRoom
 from cloudverge_protocol.messages import Purge, Retention, Snapshot, Trash, Versions
 from cloudverge_protocol.moments import MOMENT_MAX
 from cloudverge_protocol.operations import CloneRange, Rename, Rmdir, Truncate, Unlink
-from cloudverge_protocol.retention import POLICY
+from cloudverge_protocol.retention import POLICY, retention_of
 from tests.fixtures.wiring import ignore
 from tests.metaserver.commit.test_equivalence import stored
 from tests.metaserver.commit.test_preserving import commit, sizes
@@ -249,3 +249,14 @@ async def test_almost_full_disks_take_the_last_day_only_if_that_helps(world, sav
         await world.servers.beat(server, Heartbeat(free, 100 << 30, 0, 0, False))
     await thin(world, "all=1y")
     assert await sizes(world, b"a") == expected
+
+
+async def test_after_full_disks_have_taken_the_last_state_the_next_change_records_one_at_once(
+    world, mount, save
+):
+    ino = await save(900, 901)
+    await world.sql("update meta.spaces set moment_due = now() + interval '1 hour'")
+    thinning = Thinning(world.database, world.servers, POLICY)
+    await thinning.forget(1, retention_of(POLICY), time.time(), before_s=time.time() + 60)
+    await mount.do(Truncate(ino, 5, NOW_NS))
+    assert 901 in await sizes(world, b"a")
