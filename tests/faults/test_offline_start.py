@@ -184,6 +184,17 @@ def test_pinned_files_are_saved_when_a_restored_backup_lacks_their_space(make_cl
     killed(running)
 
 
+def pins_of_all_clusters():
+    listed = []
+
+    def is_listed():  # the command fails while another test's mount ends
+        listed.extend(json.loads(try_program("cv", "pin", "--json").stdout or "[]"))
+        return listed
+
+    wait_until(is_listed, 60, "all mounts answer")
+    return {row["path"] for row in listed}
+
+
 def test_a_pinned_folder_follows_other_devices_and_own_changes(cluster):
     desktop = cluster.mount()
     large = os.urandom(5_000_000)
@@ -210,14 +221,7 @@ def test_a_pinned_folder_follows_other_devices_and_own_changes(cluster):
     laptop.sync()
     expected = contents(desktop / "journey")
     wait_until(lambda: laptop.status()["pinned"]["is_complete"], 20, "the pins are complete")
-    listed = []  # of all clusters, so the command fails while another test's mount ends
-
-    def is_listed():
-        listed.extend(json.loads(try_program("cv", "pin", "--json").stdout or "[]"))
-        return listed
-
-    wait_until(is_listed, 60, "all mounts answer")
-    pins = {row["path"] for row in listed}
+    pins = pins_of_all_clusters()
     assert {path for path in pins if path.startswith(str(cluster.folder))} == {
         str(laptop / "journey"),
         str(laptop / "other" / "note"),
