@@ -59,6 +59,10 @@ class RecoveryKey:
 
     def decrypt(self, encrypted: bytes) -> bytes | None:
         """None: the file is damaged, or for another key."""
+        if not formats.name_of(
+            encrypted
+        ):  # the time that age takes grows with the square of a header's length
+            return None
         try:
             return bytes(pyrage.decrypt(encrypted, [self._identity]))
         except (pyrage.DecryptError, OSError):

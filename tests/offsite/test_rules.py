@@ -140,6 +140,12 @@ def test_whoever_knows_only_the_public_key_cannot_make_a_backup(tmp_path):
         Vault(targets.Directory(tmp_path), key).head(head_name(0))
 
 
+def test_a_header_that_is_longer_than_any_of_ours_is_damage_and_is_not_parsed(monkeypatch):
+    key = RecoveryKey()
+    monkeypatch.setattr("pyrage.decrypt", lambda *_: pytest.fail("age parses the header"))
+    assert key.decrypt(key.encrypt(b"").replace(b"X25519 ", b"X25519 " * 9000)) is None
+
+
 def test_a_rate_limit_delays_each_object_by_its_size(tmp_path, monkeypatch):
     waits = []
     monkeypatch.setattr(targets.time, "monotonic", lambda: sum(waits))
