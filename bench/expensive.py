@@ -16,6 +16,7 @@ import resource
 import statistics
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from million import Checks, Memory
@@ -27,6 +28,7 @@ from tests.fixtures.oneaddress import PASSWORD, OneAddress
 CAP_MIB = 768
 RESIDENT_MIB = 512
 SLOWER_MAX = 3
+ONCE = ("large COPY", "Undo", "move to a team", "DELETE")  # these use up their input, or the quota
 SAVED = os.urandom(64 * 1024)
 
 
@@ -70,7 +72,25 @@ def requests_in(space: str) -> dict[str, tuple[str, str, str, dict[str, str]]]:
         "download": ("GET", f"/raw/{space}/noise.png", "", {}),
         "COPY": ("COPY", "/dav/some", "", {"destination": "/dav/copy-PID"}),
         "large COPY": ("COPY", "/dav/half", "", {"destination": "/dav/large-PID"}),
-        "DELETE": ("DELETE", "/dav/half", "", {}),
+    }
+
+
+def prepared_requests(browser, space: str, team: str) -> dict[str, Callable[[], tuple]]:
+    """The kinds that need an earlier request."""
+
+    def link(folder: str) -> str:
+        page = browser.post(f"/files/{space}/{folder}", data={"do": "link"}).text
+        return re.search(r'<a href="[^"]*(/s/[^"]*)"', page)[1]
+
+    def key(do: str) -> str:
+        return browser.post(f"/files/{space}/half", data={"do": do}).headers["location"].rpartition("=")[2]
+
+    return {
+        "visitor's sorted folder": lambda: ("GET", f"{link('large')}?sort=name", "", {}),
+        "visitor's zip": lambda: ("GET", f"{link('half')}/zip", "", {}),
+        "Undo": lambda: ("POST", f"/files/{space}", f"do=undo&what={key('delete')}", {}),
+        "move to a team": lambda: ("POST", f"/choose/{team}?what={key('choose')}", "do=move", {}),
+        "DELETE": lambda: ("DELETE", "/dav/large", "", {}),
     }
 
 
@@ -79,13 +99,14 @@ def send_until(site: OneAddress, cookies: dict[str, str], request: tuple, end_s:
     method, address, body, headers = request
     headers = {name: value.replace("PID", str(os.getpid())) for name, value in headers.items()}
     with site.browser(cookies=cookies, headers={"origin": site.url} | headers, timeout=1800) as browser:
-        while time.monotonic() < end_s:
+        while True:
             with browser.stream(method, address, content=body) as answer:
-                answer.raise_for_status()
+                if answer.status_code != 303 or method != "POST":
+                    answer.raise_for_status()
                 for _ in answer.iter_raw():
                     pass
             answered.value += 1
-            if method == "DELETE":
+            if time.monotonic() >= end_s:
                 return
 
 
@@ -125,18 +146,24 @@ def measure(site: OneAddress, options: argparse.Namespace, checks: Checks) -> No
     (mount / "shown/notes.md").write_text("# Notes")
     mount.sync()
     resource.prlimit(pid, resource.RLIMIT_DATA, (CAP_MIB << 20,) * 2)
-    with site.browser() as greedy, site.browser() as browser, Memory(pid) as memory:
+    with (
+        site.browser(headers={"origin": site.url}, timeout=1800) as greedy,
+        site.browser() as browser,
+        Memory(pid) as memory,
+    ):
         work = browser, f"/files/{sign_in(browser, site, second.name)}/shown", mount / "work"
         browser.get(f"{work[1]}/notes.md")
-        for kind, request in requests_in(sign_in(greedy, site, first.name)).items():
+        first.cv("space", "create", "team")
+        space = sign_in(greedy, site, first.name)
+        (team,) = set(re.findall(r'href="/files/(\d+)"', greedy.get("/teams").text)) - {space}
+        for kind, given in (requests_in(space) | prepared_requests(greedy, space, team)).items():
             if not re.search(options.only, kind):
                 continue
+            request, loops = given() if callable(given) else given, 1 if kind in ONCE else options.at_once
             began_s, answered = time.monotonic() + 3, multiprocessing.Value("i")
             alone = mean_times(*work, lambda: time.monotonic() < began_s)
-            arguments = site, dict(greedy.cookies), request, began_s + 6, answered
-            senders = [
-                multiprocessing.Process(target=send_until, args=arguments) for _ in range(options.at_once)
-            ]
+            arguments = site, dict(greedy.cookies), request, 0 if kind in ONCE else began_s + 6, answered
+            senders = [multiprocessing.Process(target=send_until, args=arguments) for _ in range(loops)]
             for each in senders:
                 each.start()
             beside = mean_times(*work, lambda: any(each.is_alive() for each in senders))
