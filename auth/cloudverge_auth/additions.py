@@ -29,7 +29,7 @@ MAX_LISTED: Final = 1000  # of each query
 
 
 class Addition(msgspec.Struct, frozen=True):
-    """``kind``: device, grant, token, link, member, group or invitation; account for a change that stays.
+    """``kind``: device, sign-in, grant, token, link, member, group or invitation; account for a change that stays.
 
     ``name``: of the device, user, machine or group.
     ``before``: the role of a member or group before the device raised it.
@@ -60,6 +60,8 @@ async def find(pool: asyncpg.Pool, caller: Caller, device: DeviceId) -> Addition
         lineage = await _lineage(connected, caller, device)
         name = await connected.fetchval("select name from devices where id = $1", device)
         parts = [await connected.fetch(f"{query} limit {MAX_LISTED + 1}", lineage) for query in _ALL]
+        if caller.device != device and caller.device in lineage:
+            parts.append(await connected.fetch(_BESIDE, caller.device, caller.family))
     found = [Addition(**dict(row)) for rows in parts for row in rows[:MAX_LISTED]]
     found = [each for each in found if (each.kind, each.id) != ("device", caller.device)]
     return Additions(name, found, all(len(rows) <= MAX_LISTED for rows in parts))
@@ -122,6 +124,10 @@ with recursive found as (
         select from families f where f.device_id = d.id and (f.id < $4 or f.id > $4 and f.ended_at is null)
     )
 ) select id from found
+"""
+_BESIDE = """
+select 'sign-in' as kind, max(f.created_at) as at, d.id, d.name from devices d join families f on f.device_id = d.id
+where d.id = $1 and f.id <> $2 and f.ended_at is null group by d.id
 """
 _END_BESIDE = """
 update families set ended_at = now(), end_reason = 'revoked' where device_id = $1 and id <> $2 and ended_at is null
@@ -205,6 +211,7 @@ where (u.id is not null or i.id in (select id from open_invites)) and i.id::text
 ) order by u.id is not null, i.id desc
 """
 # No rule can tell whether these were the user's own work, and undoing them could lock people out.
+# What the user's own device has done since ``_END_BESIDE`` is the user's work.
 _ACCOUNTS = """
 select 'account' as kind, at, said || ' ' || detail as name,
     coalesce((select name from spaces where id = space_id and action <> 'space.delete'), '') as space_name
@@ -218,15 +225,27 @@ from audit join (values
     ('group.remove', 'removed the group'), ('member.role', 'demoted')
 ) words(action, said) using (action)
 where device_id = any($1) and (action <> 'user.change' or detail ~ '(admin|disabled) (true|false)')
-    and (action <> 'member.role' or detail ~ ' from owner to | to reader$') order by at desc
+    and (action <> 'member.role' or detail ~ ' from owner to | to reader$')
+    and at < coalesce((
+        select max(f.ended_at) from devices d join families f on f.device_id = d.id and f.end_reason = 'revoked'
+        where d.id = audit.device_id and d.added_by = any($1) and d.revoked_at is null
+    ), 'infinity')
+order by at desc
 """
 # The new owner may be the thief, or a colleague from long before the theft.
 _BY_NEW_OWNERS = """
-select distinct 'account' as kind, a.at, 'the new owner ' || a.user_name || ' added ' || a.detail as name,
-    s.name as space_name
-from audit made join spaces s on s.id = made.space_id and s.purged_at is null
-join audit a on a.space_id = s.id and a.seq > made.seq and a.user_name = split_part(made.detail, ' ', 1)
-where made.device_id = any($1) and made.action in ('member.add', 'member.role') and made.detail like '% owner'
-    and a.action in ('member.add', 'group.set') order by a.at desc
+with recursive lines as (
+    select space_id, seq, at, user_name, action, detail, true as is_own from audit
+    where device_id = any($1) and action in ('member.add', 'member.role')
+    union select a.space_id, a.seq, a.at, a.user_name, a.action, a.detail, false from lines made
+    join audit a on a.space_id = made.space_id and a.seq > made.seq and a.user_name = split_part(made.detail, ' ', 1)
+    where made.action in ('member.add', 'member.role') and made.detail like '% owner'
+)
+select 'account' as kind, at, concat_ws(' ', 'the new owner', user_name, said, detail) as name, s.name as space_name
+from lines join (values
+    ('member.add', 'added'), ('member.role', 'changed'), ('member.remove', 'removed'),
+    ('group.set', 'added'), ('group.remove', 'removed the group')
+) words(action, said) using (action)
+join spaces s on s.id = space_id and s.purged_at is null where not is_own order by at desc
 """
 _ALL: Final = (_DEVICES, _MEMBERS, _GROUPS, _GRANTS, _INVITATIONS, _ACCOUNTS, _BY_NEW_OWNERS)

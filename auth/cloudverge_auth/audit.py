@@ -37,6 +37,11 @@ class Actor(msgspec.Struct, frozen=True):
     device: DeviceId
     device_name: str
 
+    @property
+    def sign_in(self) -> int:
+        """The family of the token that asks for the change; 0: there is none."""
+        return 0
+
 
 OPERATOR: Final = Actor(UserId(0), "", DeviceId(0), "")
 
@@ -72,11 +77,11 @@ async def record(
     """Append to the log of ``space`` (ACCOUNTS: the log of accounts), as part of the open transaction.
 
     Raises Refused(BUSY) if the user has added too many such lines, unless ``may_skip``. Raises Denied if the device
-    has been revoked.
+    has been revoked, or its sign-in has ended.
     """
     # A request can wait long after its token was checked, for its body or its turn.
     is_own_end = action.startswith(("device.", "signin."))
-    if actor.device and not is_own_end and await connected.fetchval(_IS_REVOKED, actor.device):
+    if actor.device and not is_own_end and await connected.fetchval(_IS_REVOKED, actor.device, actor.sign_in):
         raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
     if actor.user and not await loginrate.affords(connected, loginrate.line_charges(actor.user, action)):
         if may_skip:
@@ -114,7 +119,11 @@ async def count_broken(pool: asyncpg.Pool) -> int:
         return int(await connected.fetchval(_BROKEN))
 
 
-_IS_REVOKED = "select revoked_at is not null from devices where id = $1"
+# A change can end its own sign-in, at the time of its transaction.
+_IS_REVOKED = """
+select revoked_at is not null or exists (select from families where id = $2 and ended_at <> now())
+from devices where id = $1
+"""
 _APPEND = """
 with head as (
     insert into audit_heads as h (space_id, seq, at, hash)

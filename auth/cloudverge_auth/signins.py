@@ -53,6 +53,10 @@ class Caller(Actor, frozen=True):
     account: str
     is_proved: bool = False  # by a sign-in in the last five minutes
 
+    @property
+    def sign_in(self) -> int:
+        return self.family
+
 
 class SignIn(msgspec.Struct, frozen=True):
     """A new or renewed sign-in: the data for its access token, and its next refresh token.

@@ -155,7 +155,7 @@ async def test_a_thief_cannot_hide_under_the_name_with_which_the_user_signs_in_l
     hidden = await added_by(laptop, "desktop")
     await hidden.do("POST", "/v1/links", space=await hidden.space(), ino=7, path="/g")
     desktop, path = await auth.log_in(device="desktop"), f"/v1/devices/{laptop.device}/additions"
-    assert kinds(await desktop.get(path)) == ["link"]
+    assert kinds(await desktop.get(path)) == ["link", "sign-in"]
     assert kinds(await desktop.do("DELETE", path)) == []
     assert (await hidden.is_in(), await desktop.get("/v1/grants")) == (False, [])
 
@@ -194,3 +194,37 @@ async def test_whom_a_new_owner_has_added_is_still_listed_after_that_owner_is_go
     await eve.do("POST", f"{team}/members", user="mallory", role="editor")
     (left,) = (await desktop.do("DELETE", f"/v1/devices/{laptop.device}/additions"))["additions"]
     assert left["name"] == "the new owner eve added mallory as editor"
+
+
+async def test_a_sign_in_inside_the_own_device_is_listed_and_its_open_request_changes_nothing(auth):
+    laptop = await auth.sign_up()
+    hidden, desktop = await added_by(laptop, "desktop"), await auth.log_in(device="desktop")
+    additions, space = f"/v1/devices/{laptop.device}/additions", await laptop.space()
+    assert kinds(await desktop.get(additions)) == ["sign-in"]
+    await auth.sign_up("eve")
+    await laptop.team(eve="editor")
+    left = []
+
+    async def late_body():
+        left.append(kinds(await desktop.do("DELETE", additions)))
+        yield b'{"space": %d, "ino": 5, "path": "/f"}' % space
+
+    headers = {"authorization": f"Bearer {hidden.access}", "content-type": "application/json"}
+    answer = await auth.http.post("/v1/links", content=late_body(), headers=headers)
+    assert (answer.status_code, left) == (401, [[]])
+
+
+async def test_all_changes_of_members_by_a_chain_of_new_owners_are_listed(auth):
+    desktop, laptop = await auth.sign_up(device="desktop"), await auth.log_in()
+    eve, bob, _, _ = [await auth.sign_up(name) for name in ("eve", "bob", "carl", "zed")]
+    members = f"/v1/spaces/{await desktop.team(bob='reader', carl='editor')}/members"
+    await laptop.do("POST", members, user="eve", role="owner")
+    await eve.do("PATCH", f"{members}/bob", role="owner")
+    await bob.do("DELETE", f"{members}/carl")
+    await bob.do("POST", members, user="zed", role="owner")
+    left = await desktop.do("DELETE", f"/v1/devices/{laptop.device}/additions")
+    assert [each["name"] for each in left["additions"]] == [
+        "the new owner bob added zed as owner",
+        "the new owner bob removed carl",
+        "the new owner eve changed bob from reader to owner",
+    ]

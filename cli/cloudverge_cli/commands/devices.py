@@ -59,7 +59,7 @@ def revoke_device(
         bool, typer.Option("--all", help="Also end all that it has added or shared, without asking.")
     ] = False,
 ) -> None:
-    """Sign a device out for ever. Its mounts lose access at once.
+    """Sign a device out for ever. Its mounts lose access within seconds, or a minute at most.
 
     The command lists the devices, members, grants, tokens, links and invitations that the device has added, and offers
     to end them, too. Do that if it was stolen. This also works for a device that is revoked already.

@@ -19,6 +19,8 @@ def addition_in_words(each: Addition) -> str:
     match each.kind:
         case "device":
             return f"device {each.id}: {each.name}"
+        case "sign-in":
+            return f"another sign-in under the name of this device, {each.name}"
         case "grant" | "token":
             return f"{each.kind} {each.id}: {each.name or 'a machine'} may {right} {place}"
         case "link":
