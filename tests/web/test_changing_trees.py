@@ -6,6 +6,7 @@ import pytest
 
 from cloudverge_client.api.files import names_in, unless_gone
 from cloudverge_client.pacing import Pace
+from cloudverge_protocol.errors import Code, Refused
 from tests.web import test_overwriting
 
 pytestmark = [pytest.mark.trio, pytest.mark.parametrize("turn", range(9))]
@@ -78,3 +79,40 @@ async def test_a_copy_has_each_file_that_was_in_the_folder_all_the_time(files, m
     meanwhile(change)
     await files.copy(await files.find((b"top",)), await files.find(()), b"copy")
     assert await files_below(files, b"copy") >= {"a0", "a2", "b0", "b1", "b2"}
+
+
+async def copy_or_refusal(files):
+    """The names in the copy, or None if the copy says that its source has changed."""
+    try:
+        await files.copy(await files.find((b"top",)), await files.find(()), b"copy")
+    except Refused as error:
+        if error.code != Code.STALE:
+            raise
+        return None
+    return await files_below(files, b"copy")
+
+
+async def test_a_copy_fails_if_its_source_is_deleted(files, meanwhile):
+    root = await files.find(())
+    meanwhile(lambda: files.remove(root, b"top", trashed=True))
+    assert await copy_or_refusal(files) is None
+
+
+async def test_a_copy_is_whole_or_fails_if_a_folder_takes_the_name_of_another(files, meanwhile):
+    async def rotate():
+        await move(files, "top/a", "top/old")
+        await move(files, "top/b", "top/a")
+
+    meanwhile(rotate)
+    assert await copy_or_refusal(files) in (None, {"a0", "a1", "a2", "b0", "b1", "b2"})
+
+
+async def test_a_copy_has_the_file_that_has_taken_the_name_of_another(mounts, files, meanwhile):
+    async def rotate():
+        await move(files, "top/b/b0", "top/b/old")
+        await move(files, "top/a/new", "top/b/b0")
+
+    await mounts.file((await files.find(names_in("top/a"))).ino, b"new", b"the newest")
+    meanwhile(rotate)
+    assert "old" in await copy_or_refusal(files)
+    assert (await files.find(names_in("copy/b/b0"))).size == len(b"the newest")

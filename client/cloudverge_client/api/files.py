@@ -328,6 +328,8 @@ class Files:
             return await fs.symlink(folder.ino, name, await fs.readlink(source.ino), ctx)
         if not source.is_file:
             raise Refused(Code.NOT_SUPPORTED, f"{os.fsdecode(name)} is not an ordinary file")
+        if source.ino in fs.core.pendings:  # its row does not count the unsent bytes
+            await self.store(source)
         fh, made = await fs.tmpfile(folder.ino, stat.S_IMODE(source.mode), os.O_RDWR, ctx)
         try:
             async with self.opened(source) as taken:

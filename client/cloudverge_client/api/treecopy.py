@@ -3,11 +3,11 @@
 A file can move from a part that is not copied yet to one that is. So names that change meanwhile are looked at again.
 """
 
+import os
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from cloudverge_client.api.largefolders import PAGE, ChangedNames
-from cloudverge_client.metadata.virtualfolders import SNAPSHOTS
 from cloudverge_client.pacing import Pace
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import Code, Refused
@@ -23,7 +23,9 @@ class TreeCopy:
 
     def __init__(self, vfs: Vfs, copy_one: CopyOne, source: Inode, target: Inode) -> None:
         self._vfs, self._copy_one, self._top = vfs, copy_one, target.ino
+        self._source = source.ino
         self._copies: dict[int, Inode] = {source.ino: target}  # of folders
+        self._copied: dict[tuple[int, bytes], int] = {}  # the inode that each name had then
         self._due: list[int] = [source.ino]
         self._pace = Pace()
 
@@ -40,6 +42,11 @@ class TreeCopy:
                     await self._copy_folder(self._due.pop())
         finally:
             self._vfs.core.subscribers.remove(changed)
+        source = await _unless_gone(self._vfs.getattr(self._source))
+        if source is None or not source.nlink:
+            raise Refused(
+                Code.STALE, "the folder was deleted before its copy was complete: restore it from the trash"
+            )
 
     async def _copy_folder(self, folder: int) -> None:
         cookie = 0
@@ -56,10 +63,10 @@ class TreeCopy:
         source = await _unless_gone(lookup(folder, name))
         if source is None or source.ino == self._top or source.ino in self._copies:  # it may go into itself
             return
-        if (
-            name != SNAPSHOTS and await _unless_gone(lookup(target.ino, name)) is not None
-        ):  # all have that one
+        if self._copied.get((folder, name)) == source.ino:
             return
+        if (folder, name) in self._copied:
+            await self._free_name(folder, name)
         try:
             made = await self._copy_one(source, target, name)
         except Refused as error:
@@ -67,9 +74,18 @@ class TreeCopy:
             if error.code != Code.NOT_FOUND or (now is not None and now.ino == source.ino):
                 raise
             return
+        self._copied[folder, name] = source.ino
         if source.is_dir:
             self._copies[source.ino] = made
             self._due.append(source.ino)
+
+    async def _free_name(self, folder: int, name: bytes) -> None:
+        """Another inode has taken a name that is copied already. The former one is found under its new name."""
+        if self._copied.pop((folder, name)) in self._copies:
+            raise Refused(
+                Code.STALE, f"the folder {os.fsdecode(name)} was replaced during the copy: copy again"
+            )
+        await _unless_gone(self._vfs.names.unlink(self._copies[folder].ino, name, trashed=True))
 
 
 async def _unless_gone(call: Awaitable[T]) -> T | None:
