@@ -34,6 +34,7 @@ from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.frames import FrameReader, encode_frame
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.operations import Entry, Write
+from cloudverge_protocol.refusals import read_refusal
 from cloudverge_protocol.s3answers import answer_in
 from cloudverge_web.dav.announced import time_ns_of
 from cloudverge_web.dav.propfind import wanted_in
@@ -184,6 +185,7 @@ PARSERS = {
         b'Access key ID,Secret access key\n"A",B', b'{"AccessKey": {"AccessKeyId": "A", "SecretAccessKey": "B"}}',
     ),
     "connection string": (as_text(for_asyncpg), b"host=h password='a b'", b"postgres://a:b@h/d?sslrootcert=system"),
+    "refusal": (read_refusal, b'{"code": "BUSY", "message": "later"}'),
     "answer of S3": (as_text(answer_in), b"status code: 403 <Code>A</Code><Message>&#39;b</Message>"),
 }  # fmt: skip
 
@@ -224,3 +226,8 @@ def test_any_input_gives_a_value_or_a_clear_error(name, rounds, bounded):
         except BaseException as error:
             error.add_note(f"seed {seed}, {len(data)} bytes: {data[:200]!r}")
             raise
+
+
+@pytest.mark.parametrize("name", ["head", "index", "bucket file", "credentials", "refusal"])
+def test_deeply_nested_json_gives_a_clear_error(name, bounded):
+    bounded(PARSERS[name][0], b'{"x":' * 10_000)

@@ -208,7 +208,7 @@ class Vault:
                     Code.VERSION, f"{self.location}/{path} was made by a newer CloudVerge: upgrade this one"
                 )
             return msgspec.convert(fields, kind)
-        except msgspec.DecodeError:
+        except (msgspec.DecodeError, UnicodeError, RecursionError):
             raise Damaged(self.location, path, is_missing=encrypted is None) from None
 
     def _put_record(self, path: str, record: T) -> None:

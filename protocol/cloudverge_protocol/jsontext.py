@@ -25,7 +25,7 @@ def decode(data: bytes, kind: type[T]) -> T:
     """Like ``msgspec.json.decode``. Raises ``msgspec.DecodeError``."""
     try:
         return msgspec.json.decode(data, type=kind)
-    except (msgspec.DecodeError, UnicodeError) as error:
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         try:
             return msgspec.convert(json.loads(data), kind, str_keys=True)
         except (ValueError, RecursionError):

@@ -36,7 +36,7 @@ def read_refusal(body: bytes) -> Refusal:
     """The refusal in ``body``, or an empty one."""
     try:
         said = msgspec.json.decode(body, type=_Body)
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
         return Refusal()
     return Refusal(Code.__members__.get(said.code), said.message)
 

@@ -36,5 +36,5 @@ async def introduction_of(
         raise Unavailable(Code.UNAVAILABLE, f"{url} answered {answer.status_code}: its cluster may be down")
     try:
         return msgspec.json.decode(answer.content, type=Introduction)
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
         return None
