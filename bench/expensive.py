@@ -28,6 +28,7 @@ from tests.fixtures.oneaddress import PASSWORD, OneAddress
 CAP_MIB = 768
 RESIDENT_MIB = 512
 SLOWER_MAX = 3
+ALONE_S = 8
 ONCE = ("large COPY", "Undo", "move to a team", "DELETE")  # these use up their input, or the quota
 SAVED = os.urandom(64 * 1024)
 
@@ -37,6 +38,7 @@ def fill(top: Path, files: int) -> None:
     for folder, count, data in (
         ("large", files, b""),
         ("half", files // 2, b"x" * 100),
+        ("tenth", files // 10, b"x"),
         ("some", 1000, b"x"),
     ):
         (top / folder).mkdir()
@@ -82,14 +84,16 @@ def prepared_requests(browser, space: str, team: str) -> dict[str, Callable[[], 
         page = browser.post(f"/files/{space}/{folder}", data={"do": "link"}).text
         return re.search(r'<a href="[^"]*(/s/[^"]*)"', page)[1]
 
-    def key(do: str) -> str:
-        return browser.post(f"/files/{space}/half", data={"do": do}).headers["location"].rpartition("=")[2]
+    def key(do: str, folder: str) -> str:
+        return (
+            browser.post(f"/files/{space}/{folder}", data={"do": do}).headers["location"].rpartition("=")[2]
+        )
 
     return {
         "visitor's sorted folder": lambda: ("GET", f"{link('large')}?sort=name", "", {}),
         "visitor's zip": lambda: ("GET", f"{link('half')}/zip", "", {}),
-        "Undo": lambda: ("POST", f"/files/{space}", f"do=undo&what={key('delete')}", {}),
-        "move to a team": lambda: ("POST", f"/choose/{team}?what={key('choose')}", "do=move", {}),
+        "Undo": lambda: ("POST", f"/files/{space}", f"do=undo&what={key('delete', 'half')}", {}),
+        "move to a team": lambda: ("POST", f"/choose/{team}?what={key('choose', 'tenth')}", "do=move", {}),
         "DELETE": lambda: ("DELETE", "/dav/large", "", {}),
     }
 
@@ -160,7 +164,7 @@ def measure(site: OneAddress, options: argparse.Namespace, checks: Checks) -> No
             if not re.search(options.only, kind):
                 continue
             request, loops = given() if callable(given) else given, 1 if kind in ONCE else options.at_once
-            began_s, answered = time.monotonic() + 3, multiprocessing.Value("i")
+            began_s, answered = time.monotonic() + ALONE_S, multiprocessing.Value("i")
             alone = mean_times(*work, lambda: time.monotonic() < began_s)
             arguments = site, dict(greedy.cookies), request, 0 if kind in ONCE else began_s + 6, answered
             senders = [multiprocessing.Process(target=send_until, args=arguments) for _ in range(loops)]

@@ -23,15 +23,18 @@ _QUEUE: Final = trio.lowlevel.RunVar[trio.StrictFIFOLock | None]("the queue of l
 
 
 class Pace:
-    """For one loop."""
+    """For one loop. ``rest_s``: the pause after each turn, for a loop that causes more work than it does itself."""
 
-    def __init__(self) -> None:
+    def __init__(self, rest_s: float = 0.0) -> None:
+        self._rest_s = rest_s
         self._until_s = time.monotonic() + FREE_S
 
     async def give_way(self) -> None:
         """Call it in each round. It returns at once during a turn."""
         if time.monotonic() < self._until_s:
             return
+        if self._rest_s:
+            await trio.sleep(self._rest_s)
         if (queue := _QUEUE.get(None)) is None:
             _QUEUE.set(queue := trio.StrictFIFOLock())
         async with queue:

@@ -13,6 +13,7 @@ from cloudverge_client.pacing import Pace
 from cloudverge_protocol.errors import Code, Refused
 
 PAGE: Final = 256
+REST_S: Final = 0.002  # the deletions of each turn must also be sent, committed and cached
 PASSES_MAX: Final = 4  # through a folder in which others keep making files
 
 
@@ -37,7 +38,7 @@ class Removal:
 
     async def run(self, parent: int, name: bytes) -> None:
         """Delete a file or folder. Raises Refused(NOT_FOUND, NOT_EMPTY)."""
-        pace = Pace()
+        pace = Pace(REST_S)
         await self._take(parent, name)
         while self._levels:
             await pace.give_way()
