@@ -27,7 +27,9 @@ from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.settings import LOOPBACK, Settings, server_names
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
 
-CA_DAYS: Final = 20 * 365
+# Devices pin the CA, so it must outlast a wrong date on the day when it is made.
+CA_FROM: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
+CA_DAYS: Final = 200 * 365
 CERTIFICATE_DAYS: Final = 365
 RENEW_WITHIN_DAYS: Final = 30
 CLOCK_SLACK: Final = datetime.timedelta(days=1)  # other machines' clocks may be behind
@@ -93,7 +95,7 @@ def make_authority(key: Key, cluster: str, now: datetime.datetime) -> Certificat
         digital_signature=False, content_commitment=False, key_encipherment=False, data_encipherment=False,
         key_agreement=False, key_cert_sign=True, crl_sign=True, encipher_only=False, decipher_only=False,
     )  # fmt: skip
-    builder = _builder(name, name, key.public_key(), now, CA_DAYS)
+    builder = _builder(name, name, key.public_key(), CA_FROM, now + datetime.timedelta(days=CA_DAYS))
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     builder = builder.add_extension(usage, critical=True)
     return builder.sign(key, hashes.SHA256())
@@ -111,7 +113,8 @@ def issue(
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, wanted[0][:64])])
     purposes = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
     by = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key())
-    builder = _builder(subject, authority.subject, public_key, now, CERTIFICATE_DAYS)
+    end = now + datetime.timedelta(days=CERTIFICATE_DAYS)
+    builder = _builder(subject, authority.subject, public_key, now - CLOCK_SLACK, end)
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
     builder = builder.add_extension(x509.SubjectAlternativeName(map(general_name, wanted)), critical=False)
     builder = builder.add_extension(purposes, critical=False)
@@ -147,13 +150,13 @@ def _builder(
     subject: x509.Name,
     issuer: x509.Name,
     public_key: ec.EllipticCurvePublicKey,
-    now: datetime.datetime,
-    days: int,
+    start: datetime.datetime,
+    end: datetime.datetime,
 ) -> x509.CertificateBuilder:
     builder = x509.CertificateBuilder().subject_name(subject).issuer_name(issuer).public_key(public_key)
     builder = builder.serial_number(x509.random_serial_number())
-    builder = builder.not_valid_before(now - CLOCK_SLACK)
-    builder = builder.not_valid_after(now + datetime.timedelta(days=days))
+    builder = builder.not_valid_before(start)
+    builder = builder.not_valid_after(end)
     return builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
 
 

@@ -114,3 +114,12 @@ def test_the_authority_vouches_for_servers_only(made):
     of_server = certificate(made).extensions.get_extension_for_class(x509.BasicConstraints).value
     assert not of_server.ca
     assert len(fingerprint(made.ca_certificate.read_bytes())) == 64
+
+
+@pytest.mark.parametrize("wrong_by_days", [-50 * 365, 400])
+def test_a_ca_that_was_made_under_a_wrong_date_works_under_the_right_one(folder, wrong_by_days):
+    ensure_certificates(folder, CLUSTER, later(wrong_by_days))
+    ca = x509.load_pem_x509_certificate(folder.ca_certificate.read_bytes())
+    ensure_certificates(folder, CLUSTER, NOW)
+    for each in (ca, certificate(folder)):
+        assert each.not_valid_before_utc < NOW < each.not_valid_after_utc
