@@ -93,18 +93,32 @@ def _progress(record: MountRecord) -> Iterator[dict[str, Any]]:
 
 
 def _list(as_json: bool) -> None:
-    rows, lacking = [], []
+    rows, lacking, failure = [], [], None
     mounts = mounts_of(None)
     if not mounts:
         raise Refused(Code.NOT_FOUND, "nothing is mounted: pins belong to a mount, so run cvmount first")
     for record in mounts:
-        answer = _ask(record, "pins")
+        try:
+            answer = _ask(record, "pins")
+        except Unavailable as error:  # one mount that is ending must not hide the pins of the others
+            failure = Unavailable(
+                error.code, f"the pins of {record.mountpoint} are not listed: {error.message}"
+            )
+            continue
         rows += [each | {"path": record.mountpoint + each["path"].rstrip("/")} for each in answer["pins"]]
         lacking += [record.mountpoint + path for path in answer["lacking"]]
     columns = {"STATE": lambda row: row["state"], "PATH": lambda row: row["path"]}
-    show(rows, columns, as_json=as_json, none="nothing is pinned; cv pin PATH keeps a folder on this device")
+    if rows or failure is None:
+        show(
+            rows,
+            columns,
+            as_json=as_json,
+            none="nothing is pinned; cv pin PATH keeps a folder on this device",
+        )
     for path in lacking:
         say(f"not downloaded yet: {path}")
+    if failure is not None:
+        raise failure
 
 
 def _previous(paths: list[Path]) -> None:
