@@ -211,7 +211,6 @@ where (u.id is not null or i.id in (select id from open_invites)) and i.id::text
 ) order by u.id is not null, i.id desc
 """
 # No rule can tell whether these were the user's own work, and undoing them could lock people out.
-# What the user's own device has done since ``_END_BESIDE`` is the user's work.
 _ACCOUNTS = """
 select 'account' as kind, at, said || ' ' || detail as name,
     coalesce((select name from spaces where id = space_id and action <> 'space.delete'), '') as space_name
@@ -225,12 +224,7 @@ from audit join (values
     ('group.remove', 'removed the group'), ('member.role', 'demoted')
 ) words(action, said) using (action)
 where device_id = any($1) and (action <> 'user.change' or detail ~ '(admin|disabled) (true|false)')
-    and (action <> 'member.role' or detail ~ ' from owner to | to reader$')
-    and at < coalesce((
-        select max(f.ended_at) from devices d join families f on f.device_id = d.id and f.end_reason = 'revoked'
-        where d.id = audit.device_id and d.added_by = any($1) and d.revoked_at is null
-    ), 'infinity')
-order by at desc
+    and (action <> 'member.role' or detail ~ ' from owner to | to reader$') order by at desc
 """
 # The new owner may be the thief, or a colleague from long before the theft.
 _BY_NEW_OWNERS = """

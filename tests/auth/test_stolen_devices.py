@@ -201,8 +201,6 @@ async def test_a_sign_in_inside_the_own_device_is_listed_and_its_open_request_ch
     hidden, desktop = await added_by(laptop, "desktop"), await auth.log_in(device="desktop")
     additions, space = f"/v1/devices/{laptop.device}/additions", await laptop.space()
     assert kinds(await desktop.get(additions)) == ["sign-in"]
-    await auth.sign_up("eve")
-    await laptop.team(eve="editor")
     left = []
 
     async def late_body():
@@ -228,3 +226,14 @@ async def test_all_changes_of_members_by_a_chain_of_new_owners_are_listed(auth):
         "the new owner bob removed carl",
         "the new owner eve changed bob from reader to owner",
     ]
+
+
+async def test_a_thief_who_revokes_first_hides_no_later_change(auth):
+    laptop = await auth.sign_up()
+    team, additions = await laptop.team(), f"/v1/devices/{laptop.device}/additions"
+    await added_by(laptop, "desktop")
+    thief = await auth.log_in(device="desktop")
+    await thief.do("DELETE", additions)
+    await thief.do("DELETE", f"/v1/spaces/{team}")
+    desktop = await auth.log_in(device="desktop")
+    assert kinds(await desktop.get(additions)) == ["account", "sign-in"]
