@@ -116,3 +116,29 @@ async def test_a_copy_has_the_file_that_has_taken_the_name_of_another(mounts, fi
     meanwhile(rotate)
     assert "old" in await copy_or_refusal(files)
     assert (await files.find(names_in("copy/b/b0"))).size == len(b"the newest")
+
+
+async def test_a_copy_fails_while_its_source_is_being_deleted(files, meanwhile):
+    copies = []
+
+    async def copy():
+        copies.append(await copy_or_refusal(files))
+
+    meanwhile(copy)
+    await files.remove(await files.find(()), b"top", trashed=True)
+    assert copies == [None]
+
+
+async def test_a_copy_has_a_file_that_is_saved_again_and_again_or_fails(mounts, files, meanwhile, turn):
+    copy_one, saves = files._copy_one, iter(range(turn))
+
+    async def save_and_copy(source, folder, name):
+        if name == b"a0" and next(saves, None) is not None:
+            home = (await files.find(names_in("top/a"))).ino
+            await mounts.file(home, b"new")
+            await files.fs.rename(home, b"new", home, name, 0)
+        return await copy_one(source, folder, name)
+
+    files._copy_one = save_and_copy
+    copied = await copy_or_refusal(files)
+    assert copied is None or "a0" in copied

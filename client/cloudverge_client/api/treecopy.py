@@ -43,7 +43,8 @@ class TreeCopy:
         finally:
             self._vfs.core.subscribers.remove(changed)
         source = await _unless_gone(self._vfs.getattr(self._source))
-        if source is None or not source.nlink:
+        is_going = any(self._source in each for each in self._vfs.names.emptying.values())
+        if source is None or not source.nlink or is_going:
             raise Refused(
                 Code.STALE, "the folder was deleted before its copy was complete: restore it from the trash"
             )
@@ -57,7 +58,7 @@ class TreeCopy:
             cookie = page[-1][2]
             await self._pace.give_way()
 
-    async def _copy_name(self, folder: int, name: bytes) -> None:
+    async def _copy_name(self, folder: int, name: bytes, tries: int = ROUNDS_MAX) -> None:
         await self._pace.give_way()
         target, lookup = self._copies[folder], self._vfs.lookup
         source = await _unless_gone(lookup(folder, name))
@@ -73,6 +74,12 @@ class TreeCopy:
             now = await _unless_gone(lookup(folder, name))
             if error.code != Code.NOT_FOUND or (now is not None and now.ino == source.ino):
                 raise
+            if now is not None and not tries:
+                raise Refused(
+                    Code.STALE, f"{os.fsdecode(name)} keeps being replaced: copy again later"
+                ) from None
+            if now is not None:
+                await self._copy_name(folder, name, tries - 1)
             return
         self._copied[folder, name] = source.ino
         if source.is_dir:

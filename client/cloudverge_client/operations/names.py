@@ -36,6 +36,7 @@ class Names:
 
     def __init__(self, core: Core) -> None:
         self.core = core
+        self.emptying: dict[object, set[int]] = {}  # the folders that each running ``Removal`` has entered
         self._last_saves = LastSaves(core)
 
     async def lookup(self, parent: int, name: bytes) -> Inode:

@@ -38,8 +38,15 @@ class Removal:
 
     async def run(self, parent: int, name: bytes) -> None:
         """Delete a file or folder. Raises Refused(NOT_FOUND, NOT_EMPTY)."""
+        self._names.emptying[self] = set()
+        try:
+            await self._take(parent, name)
+            await self._empty()
+        finally:
+            del self._names.emptying[self]
+
+    async def _empty(self) -> None:
         pace = Pace(REST_S)
-        await self._take(parent, name)
         while self._levels:
             await pace.give_way()
             level = self._levels[-1]
@@ -55,6 +62,7 @@ class Removal:
     async def _take(self, parent: int, name: bytes) -> None:
         if (inode := await self._names.lookup(parent, name)).is_dir:
             self._levels.append(_Level(parent, name, inode.ino))
+            self._names.emptying[self].add(inode.ino)
             return
         await self._names.remove(parent, name, self._check_way, trashed=self._trashed)
         await self._forget(inode.ino)
