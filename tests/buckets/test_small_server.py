@@ -137,7 +137,6 @@ def test_an_offsite_backup_has_the_chunks_of_the_bucket_and_restores_to_disks_th
     small_disks(cluster)
     site.store.delete(f"chunks/{min(site.objects()):016x}")
     before = site.versions()
-    # Not with ``prefork``: its gateway would be a fork of this command, without the threads of the S3 library.
     site.operator.cv("restore-backup", *source, "--yes")
     assert_unprivileged(cluster.report)
     site.assert_reads(site.mount, site.files)
