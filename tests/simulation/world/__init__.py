@@ -1,0 +1,14 @@
+"""Three real clients and a real cluster in one process, on a virtual clock. A seed decides everything.
+
+    ./dev run python -m tests.simulation.world --minutes 60
+    ./dev run python -m tests.simulation.world --scenario failover --seed 7 --trace
+
+Reading order:
+
+- the machine: clock, processes, network, database;
+- the product on it: cluster, device;
+- the test: oracle, programs, world, scenarios, runs;
+- mutations: takes a fix out of the product, to show that seeds find the fault.
+
+See docs/decisions/0038-simulation.md.
+"""

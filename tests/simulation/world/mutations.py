@@ -1,0 +1,28 @@
+"""Takes a fix out of the product's source while it is imported."""
+
+from importlib.machinery import SourceFileLoader
+from pathlib import Path
+
+CLIENT = Path(__file__).parents[3] / "client" / "cloudverge_client"
+
+# The file, a text in it, and what replaces this text.
+FIXES = {
+    "terms": (
+        "servers/leases.py",
+        "if reply.term != self.term:\n            return False",
+        "if False:\n            pass",
+    ),
+}
+
+
+def take_out(fix):
+    name, text, replacement = FIXES[fix]
+    source, get_code = (CLIENT / name).read_text(), SourceFileLoader.get_code
+    assert source.count(text) == 1, f"{name} has changed: update the entry {fix} in {__file__}"
+
+    def get_mutated_code(loader, module):
+        if Path(loader.path).resolve() == (CLIENT / name).resolve():
+            return compile(source.replace(text, replacement), loader.path, "exec")
+        return get_code(loader, module)
+
+    SourceFileLoader.get_code = get_mutated_code

@@ -1,0 +1,89 @@
+"""Mixtures of programs and faults. The seed chooses their times, sizes and victims."""
+
+import trio
+
+from tests.simulation.world.oracle import Violation
+from tests.simulation.world.programs import THESIS
+
+
+def _on_all(devices, **pauses_s):
+    return {getattr(each, program): pause_s for each in devices for program, pause_s in pauses_s.items()}
+
+
+async def slow_upload(world):
+    """Nothing fails, but the laptop has more to upload than its link carries."""
+    await world.start()
+    laptop, *others = everyone = world.programs()
+    laptop.device.link.bytes_per_s = world.chance.choice((100e3, 300e3))
+    small = _on_all(everyone, edit=8, commit=12, note_beside_videos=10, read_document=5)
+    videos = _on_all([laptop], copy_video=80, download_video=60) | _on_all(others, watch_video=10)
+    await world.play(40, small | videos)
+    await world.finish()
+
+
+async def slow_download(world):
+    await world.start()
+    laptop, desktop, _ = world.programs()
+    laptop.device.link.bytes_per_s = world.chance.choice((60e3, 100e3))
+    for _ in range(3):
+        await desktop.copy_video()
+    await desktop.device.sync()
+    readers = [world.programs()[0] for _ in range(4)]
+    await world.play(
+        20, _on_all(readers, watch_video=5) | _on_all([laptop, desktop], edit=5, read_document=5)
+    )
+    await world.finish()
+
+
+async def restarts(world):
+    """Leases change hands all the time, and the metaserver keeps forgetting them."""
+    await world.start()
+    faults = [*[world.restart_metaserver] * 4, world.drop_connections, world.restart_chunkserver]
+    await world.play(
+        25, _on_all(world.programs(), claim=0.3, count=4, edit=4, read_document=4), faults, (1, 3)
+    )
+    await world.finish()
+
+
+async def failover(world):
+    await world.start(metaservers=world.chance.choice((1, 2)))
+    faults = [world.freeze_metaserver, world.lose_metaserver]
+    await world.play(40, _on_all(world.programs(), count=2, edit=8, read_document=8), faults)
+    await world.finish()
+
+
+async def travel(world):
+    """All programs, and all faults."""
+    await world.start()
+    laptop, *_ = everyone = world.programs()
+    laptop.device.link.bytes_per_s = world.chance.choice((200e3, 1e6))
+    small = _on_all(everyone, edit=6, commit=15, note_beside_videos=12, read_document=5, claim=8, count=12)
+    videos = _on_all([laptop], copy_video=60, download_video=40) | _on_all(everyone, watch_video=20)
+    faults = [world.cut_link, world.kill_device] * 3
+    faults += [
+        world.drop_connections,
+        world.restart_chunkserver,
+        world.restart_metaserver,
+        world.lose_metaserver,
+    ]
+    await world.play(60, small | videos, faults)
+    await world.finish()
+
+
+async def pins(world):
+    laptop, desktop, _ = await world.start()
+    await laptop.pin(THESIS)
+    await world.play(
+        15, {world.chance.choice(world.programs()).edit_with_backup: 8}, [world.drop_connections]
+    )
+    await trio.sleep(10)
+    wanted, laptop.link.is_cut = await desktop.read(THESIS), True
+    await laptop.kill()
+    await world.mount(laptop)
+    try:
+        assert await laptop.read(THESIS) == wanted
+    except OSError as error:
+        raise Violation("pin lost", error) from None
+
+
+SCENARIOS = {each.__name__: each for each in (slow_upload, restarts, failover, travel, slow_download, pins)}
