@@ -38,7 +38,7 @@ class Mounts:
             owners or OwnerPolicy(True, 0, 0),
             **options,
         )
-        self.vfs.core.writer.in_thread = False
+        self.vfs.writer.in_thread = False
         return self.vfs
 
     def kill(self) -> None:
@@ -52,11 +52,11 @@ class Mounts:
         return await self.start(owners)
 
     async def ship(self) -> None:
-        while len(self.vfs.core.ledger.outbox):
-            await self.vfs.core.shipper.ship_once()
+        while len(self.vfs.ledger.outbox):
+            await self.vfs.shipper.ship_once()
 
     async def settle(self) -> None:
-        await self.vfs.core.content.upload_all()
+        await self.vfs.content.upload_all()
         await self.ship()
 
     async def file(self, parent: int, name: bytes, content: bytes = b"", caller: Caller = ROOT) -> Inode:

@@ -57,18 +57,18 @@ class World(crashworld.World):
         elif kind == "ship":
             self.meta.faults = [(None, "before", "after")[c % 3]]
             try:
-                await vfs.core.shipper.ship_once()
+                await vfs.shipper.ship_once()
             except CloudVergeError:
                 pass
             self.meta.faults = []
         elif kind == "replica":
-            await vfs.core.writer.write()
+            await vfs.writer.write()
         elif kind == "new chunk":
             self.bytes.new_chunk()
         elif kind == "sync":
-            await vfs.core.content.upload_all()
-            while len(vfs.core.ledger.outbox):
-                await vfs.core.shipper.ship_once()
+            await vfs.content.upload_all()
+            while len(vfs.ledger.outbox):
+                await vfs.shipper.ship_once()
         elif kind == "reopen":
             self.rights.reopen()
         elif kind == "away":
@@ -141,8 +141,8 @@ class World(crashworld.World):
         vfs = self.vfs
         if kind == "fsync":
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(vfs.core.shipper.run)
-                await vfs.core.fsync(ino)
+                nursery.start_soon(vfs.shipper.run)
+                await vfs.barriers.fsync(ino)
                 nursery.cancel_scope.cancel()
             assert contents_of(self.server, self.disk, ino) == await self.content(ino)
             await self.changed(ino, is_safe=True)
@@ -159,19 +159,19 @@ class World(crashworld.World):
             await vfs.write(fh, a % 7, bytes([self.stamp % 255 + 1]) * (b % 5 + 1))
             await self.changed(ino, is_safe=False)
         elif kind == "truncate":
-            was = vfs.core.content.is_dirty(ino)
+            was = vfs.content.is_dirty(ino)
             await vfs.setattr(ino, SetattrRequest(size=c % 9), ROOT)
             await self.cut(ino, is_safe=not was)
         elif kind == "allocate":
-            was = vfs.core.content.is_dirty(ino)
+            was = vfs.content.is_dirty(ino)
             await vfs.fallocate(fh, (3, 3, 0, 1, 16, 17)[c % 6], a % 7, b % 5 + 1)
             await self.cut(ino, is_safe=not was)
         elif kind == "copy":
-            others = [each for each in self.handles.values() if not vfs.core.handles.file(each).append]
+            others = [each for each in self.handles.values() if not vfs.handles.file(each).append]
             if others:
                 into = others[a % len(others)]
-                other = vfs.core.handles.file(into).ino
-                was = vfs.core.content.is_dirty(other)
+                other = vfs.handles.file(into).ino
+                was = vfs.content.is_dirty(other)
                 await vfs.copy_file_range(fh, a % 4, into, b % 6, b % 5 + 1)
                 await self.changed(other, is_safe=not was)
         elif kind == "close":

@@ -60,10 +60,10 @@ class World:
             break
         self.rights = rights
         self.meta.faults = []
-        core = self.vfs.core
-        core.writer.in_thread = False
-        self.bytes = core.content
-        self.journal = core.ledger.journal
+        vfs = self.vfs
+        vfs.writer.in_thread = False
+        self.bytes = vfs.content
+        self.journal = vfs.ledger.journal
         append = self.journal.append
 
         def watched(kind: int, payload: bytes) -> int:
@@ -101,7 +101,7 @@ class World:
         journal = self.journal
         ends = [position for position in self.record_ends() if position > step_began]
         journal.close()
-        self.vfs.core.rows.replica.close()
+        self.vfs.ledger.rows.replica.close()
         if ends and cut:
             self.undo_floors()
             keep = ([step_began, *ends])[max(0, len(ends) - cut)]
@@ -244,7 +244,7 @@ class World:
 
     def same(self, row, want) -> None:
         stable = ("ino", "uid", "gid", "nlink", "rdev", "parent", "entries", "target", "btime_ns")
-        if row.ino not in self.vfs.core.pendings:
+        if row.ino not in self.vfs.ledger.pendings:
             stable += ("size", "mtime_ns", "ctime_ns", "mode")
         for name in stable:
             assert getattr(row, name) == getattr(want, name), (name, row, want)

@@ -56,7 +56,7 @@ class World:
             lambda sink: FakeBytes(sink, self.disk),
             OwnerPolicy(True, 0, 0),
         )
-        self.vfs.core.writer.in_thread = False
+        self.vfs.writer.in_thread = False
 
     async def come_back(self, is_killed: bool, records: int = 0) -> None:
         """Return and store everything. With ``records``, the device is killed after so many further journal records."""
@@ -69,7 +69,7 @@ class World:
         await self._come_back(is_killed, 0)
 
     def kill_after(self, records: int) -> None:
-        journal = self.vfs.core.ledger.journal
+        journal = self.vfs.ledger.journal
         append, left = journal.append, records
 
         def dying(kind: int, payload: bytes) -> int:
@@ -95,10 +95,10 @@ class World:
     async def store(self) -> None:
         await self.vfs.changes.until(self.server.seq)
         for _ in range(3):
-            await self.vfs.core.content.upload_all()
-            while len(self.vfs.core.ledger.outbox):
-                await self.vfs.core.shipper.ship_once()
-        await self.vfs.core.writer.write()
+            await self.vfs.content.upload_all()
+            while len(self.vfs.ledger.outbox):
+                await self.vfs.shipper.ship_once()
+        await self.vfs.writer.write()
 
     def text(self, who: bytes) -> bytes:
         self.texts += 1
@@ -138,9 +138,9 @@ class World:
         elif kind == "size":
             await vfs.setattr((await vfs.lookup(parent, name)).ino, SetattrRequest(size=b), ROOT)
         elif kind == "upload":
-            await vfs.core.content.upload_all()
+            await vfs.content.upload_all()
         else:
-            await vfs.core.writer.write()
+            await vfs.writer.write()
 
     async def save(self, parent: int, name: bytes, offset: int) -> None:
         fh, _ = await self.vfs.create(parent, name, 0o644, os.O_RDWR, ROOT)
@@ -152,18 +152,18 @@ class World:
 
     async def unsent(self) -> set[bytes]:
         """The contents of all files that this device has written, and not committed."""
-        core = self.vfs.core
-        written = set(core.content.dirty)
-        for item in core.ledger.outbox:
+        vfs = self.vfs
+        written = set(vfs.content.dirty)
+        for item in vfs.ledger.outbox:
             written.update(content_changed(entry_of(item).op))
-        for held in core.holding.held.values():
+        for held in vfs.ledger.holding.held.values():
             written.update(content_changed(held.op))
         found = set()
         for ino in written:
-            node = core.rows.node(ino)
+            node = vfs.ledger.rows.node(ino)
             if node is not None and node.row is not None and node.row.nlink:
                 row = await self.vfs.getattr(ino)
-                found.add(await core.content.read(ino, 0, row.size))
+                found.add(await vfs.content.read(ino, 0, row.size))
         return found
 
     # --- others ------------------------------------------------------------------------------------------
@@ -247,7 +247,7 @@ async def play(before, program, make_world=World) -> None:
             assert not theirs - set(found), (theirs, found)
             check_own(mine, found, at_start if is_killed or records else None)
             assert not world.server.refused
-            assert not world.vfs.core.aside.count
+            assert not world.vfs.aside.count
             await assert_same(world.vfs, world.server, world.disk)
         world.vfs.abandon()
 

@@ -64,15 +64,15 @@ async def run_program(program) -> None:
             await world.vfs.release(fh)
         world.handles.clear()
         await world.step("sync", 0, 0, 0)
-        assert not len(world.vfs.core.holding)
+        assert not len(world.vfs.ledger.holding)
         await world.check_view()
         assert not world.server.refused, "the server refused an operation although there is no other device"
         await world.kill(0, True, [], world.journal.end)
         await world.step("sync", 0, 0, 0)
-        await world.vfs.core.shipper.ship_once()
+        await world.vfs.shipper.ship_once()
         same_on_server(world)
         world.journal.close()
-        world.vfs.core.rows.replica.close()
+        world.vfs.ledger.rows.replica.close()
 
 
 def same_on_server(world: World) -> None:

@@ -43,16 +43,16 @@ class Device:
             lambda sink: FakeBytes(sink, self.disk),
             OwnerPolicy(True, 0, 0),
         )
-        self.vfs.core.writer.in_thread = False
+        self.vfs.writer.in_thread = False
 
     def kill(self) -> None:
-        self.vfs.core.ledger.journal.close()
-        self.vfs.core.rows.replica.close()
+        self.vfs.ledger.journal.close()
+        self.vfs.ledger.rows.replica.close()
 
     async def settle(self) -> None:
-        await self.vfs.core.content.upload_all()
-        while len(self.vfs.core.ledger.outbox):
-            await self.vfs.core.shipper.ship_once()
+        await self.vfs.content.upload_all()
+        while len(self.vfs.ledger.outbox):
+            await self.vfs.shipper.ship_once()
 
     async def step(self, kind: str, a: int, b: int) -> None:
         vfs, name, other = self.vfs, NAMES[a % 3], NAMES[b % 3]
@@ -78,9 +78,9 @@ class Device:
         elif kind == "size":
             await vfs.setattr((await vfs.lookup(parent, name)).ino, SetattrRequest(size=b), ROOT)
         elif kind == "ship":
-            await vfs.core.shipper.ship_once()
+            await vfs.shipper.ship_once()
         else:
-            await vfs.core.writer.write()
+            await vfs.writer.write()
 
     def folders(self):
         return [row for row in self.server.rows.inodes.values() if row.is_dir and row.ino != 1]
@@ -157,6 +157,6 @@ async def away_and_back(first, there, second, later, wipe) -> None:
         await device.settle()
         await device.settle()
         await assert_same(device.vfs, device.server, device.disk)
-        assert not len(device.vfs.core.holding)
+        assert not len(device.vfs.ledger.holding)
         assert len(device.server.applied) == len(set(device.server.applied))
         device.kill()

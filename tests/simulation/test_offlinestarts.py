@@ -82,8 +82,8 @@ class World(crashsteps.World):
             is_resumable=True,
             spare_ids=spare_ids,
         )
-        core = self.vfs.core
-        core.writer.in_thread, self.bytes, self.journal = False, core.content, core.ledger.journal
+        vfs = self.vfs
+        vfs.writer.in_thread, self.bytes, self.journal = False, vfs.content, vfs.ledger.journal
         append = self.journal.append
 
         def watched(kind, payload):
@@ -128,7 +128,7 @@ async def run_program(program, *, is_forgetful):
         world = World(Path(folder))
         await world.start([])
         await world.check_view()
-        await world.vfs.core.writer.write()
+        await world.vfs.writer.write()
         began = 0
         for kind, a, b, c in BEGINNING + program:
             if kind == "kill":
@@ -154,7 +154,7 @@ async def run_program(program, *, is_forgetful):
         world.starts_offline = False
         await world.kill(0, True, [], world.journal.end)
         await world.send_all()
-        await world.vfs.core.shipper.ship_once()
+        await world.vfs.shipper.ship_once()
         same_on_server(world)
         world.close()
 
@@ -171,7 +171,7 @@ async def kill(world, cut, began, *, is_offline, is_forgetful):
         await world.connect()
         await world.check_after_kill()
     if not is_forgetful:  # the check has loaded all rows
-        await world.vfs.core.writer.write()
+        await world.vfs.writer.write()
 
 
 @given(steps)
@@ -203,7 +203,7 @@ async def with_a_document(folder):
     await world.save(b"document", b"old")
     await world.send_all()
     await world.vfs.listings.restore()
-    await world.vfs.core.writer.write()
+    await world.vfs.writer.write()
     try:
         yield world
     finally:
@@ -235,7 +235,7 @@ async def test_a_document_whose_lost_save_is_in_the_database_gives_an_error_unti
         await world.save(b"scratch", b"new")
         scratch = (await world.vfs.lookup(1, b"scratch")).ino
         await world.vfs.rename(1, b"scratch", 1, b"document", 0)
-        await world.vfs.core.writer.write()
+        await world.vfs.writer.write()
         world.bytes.free(*world.vfs.spilled()[scratch])
         for _ in range(2):
             await world.restart()
@@ -272,7 +272,7 @@ async def test_a_network_that_goes_while_rows_are_rebuilt_leaves_errors_and_no_o
         world.meta.faults = [None, "before"]
         with contextlib.suppress(Unavailable):
             await world.vfs.rebase.rebase(nothing_touched())
-        await world.vfs.core.writer.write()
+        await world.vfs.writer.write()
         await world.restart()
         for name in (b"document", b"new"):
             with pytest.raises(Unavailable):

@@ -39,20 +39,20 @@ class Mount:
             lambda sink: FakeBytes(sink, self.disk),
             OwnerPolicy(True, 0, 0),
         )
-        self.vfs.core.writer.in_thread = False
+        self.vfs.writer.in_thread = False
         return self
 
     async def ship(self) -> None:
-        while len(self.vfs.core.ledger.outbox):
-            await self.vfs.core.shipper.ship_once()
+        while len(self.vfs.ledger.outbox):
+            await self.vfs.shipper.ship_once()
 
     async def settle(self) -> None:
-        await self.vfs.core.content.upload_all()
+        await self.vfs.content.upload_all()
         await self.ship()
 
     def stop(self) -> None:
-        self.vfs.core.ledger.journal.close()
-        self.vfs.core.rows.replica.close()
+        self.vfs.ledger.journal.close()
+        self.vfs.ledger.rows.replica.close()
 
     async def ino(self, parent: int, name: bytes) -> int:
         return (await self.vfs.lookup(parent, name)).ino
@@ -139,7 +139,7 @@ async def clone(mount: Mount, p: int) -> None:
 
 
 async def chunk_done(mount: Mount, p: int) -> None:
-    mount.vfs.core.content.new_chunk()
+    mount.vfs.content.new_chunk()
 
 
 KINDS = {
@@ -233,7 +233,7 @@ async def test_held_operations_that_depend_on_a_refused_one_are_set_aside_too(tm
     await mount.vfs.setattr(p, SetattrRequest(mode=0o700), ROOT)
     await mount.file(p, b"new", b"bytes")
     await mount.vfs.rename(p, b"new", p, b"newer", 0)
-    assert len(mount.vfs.core.holding)
+    assert len(mount.vfs.ledger.holding)
     await mount.file(q, b"new", b"bytes")
     await mount.vfs.rename(q, b"new", q, b"newer", 0)
     refused = [op.Setattr]
@@ -242,7 +242,7 @@ async def test_held_operations_that_depend_on_a_refused_one_are_set_aside_too(tm
     await mount.settle()
     assert mount.server.rows.dentry(q, b"newer") is not None
     assert mount.server.rows.dentry(p, b"newer") is None
-    assert not len(mount.vfs.core.holding)
+    assert not len(mount.vfs.ledger.holding)
     await assert_same(mount.vfs, mount.server, mount.disk)
     mount.stop()
 
@@ -272,7 +272,7 @@ async def test_an_entry_is_sent_again_after_a_temporary_error(tmp_path: Path) ->
     for _ in range(2):
         mount.server.refused.clear()
         with pytest.raises(CloudVergeError):
-            await mount.vfs.core.shipper.ship_once()
+            await mount.vfs.shipper.ship_once()
     await mount.ship()
     assert mount.server.rows.inode(p).mode & 0o7777 == 0o700
     assert mount.vfs.status()["degraded"] == []
@@ -306,5 +306,5 @@ async def test_after_any_refusal_the_mount_shows_exactly_the_committed_files(
     await mount.settle()
     await mount.settle()
     await assert_same(mount.vfs, mount.server, mount.disk)
-    assert not len(mount.vfs.core.holding)
+    assert not len(mount.vfs.ledger.holding)
     mount.stop()

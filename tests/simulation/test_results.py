@@ -41,7 +41,7 @@ class Laptop:
 
     async def tree(self, ino=1, path=()):
         vfs, row = self.vfs, await self.vfs.getattr(ino)
-        data = await vfs.core.content.read(ino, 0, row.size) if row.is_file else row.target or None
+        data = await vfs.content.read(ino, 0, row.size) if row.is_file else row.target or None
         xattrs = [(name, await vfs.getxattr(ino, name)) for name in sorted(await vfs.listxattr(ino))]
         found = {path: oracle.Node(ino, data, (row.mode, row.uid, *xattrs))}
         for name, child, _ in (await vfs.listdir(ino, 0, 1000))[2:] if row.is_dir else ():
@@ -188,16 +188,16 @@ async def work(world, device, dice, steps, alike=None):
             else:
                 await step(device, dice, world.text(b"save"))
         if isinstance(device, Laptop) and dice.random() < 0.1:
-            await world.vfs.core.content.upload_all()
+            await world.vfs.content.upload_all()
 
 
 async def absence(world, dice):
     desktop, alike = Desktop(world), dice.randrange(10**6) if dice.random() < 0.3 else None
     base = await Laptop(world).tree()
-    await world.vfs.core.writer.write()
+    await world.vfs.writer.write()
     await work(world, Laptop(world), dice, dice.randint(1, 10), alike)
     if dice.random() < 0.7:
-        await world.vfs.core.writer.write()
+        await world.vfs.writer.write()
     await work(world, desktop, dice, dice.randint(1, 8), alike)
     mine, theirs = await Laptop(world).tree(), await desktop.tree()
     lacks_oplog, is_stopped = dice.random() < 0.25, dice.random() < 0.5
@@ -210,7 +210,7 @@ async def absence(world, dice):
     trees = base, mine, theirs, await desktop.tree()
     print(*({short(path): node[:2] for path, node in tree.items()} for tree in trees), sep="\n")
     assert not world.server.refused
-    assert not world.vfs.core.aside.count
+    assert not world.vfs.aside.count
     for rule in oracle.SAFETY if lacks_oplog else (*oracle.SAFETY, *oracle.TIDINESS):
         rule(*trees)
     if not records and not lacks_oplog:

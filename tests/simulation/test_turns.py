@@ -60,7 +60,7 @@ class World:
             OwnerPolicy(True, 0, 0),
             clock_ns=self.clock,
         )
-        self.vfs.core.writer.in_thread = False
+        self.vfs.writer.in_thread = False
 
     async def make_folders(self) -> None:
         for name in NAMES[:2]:
@@ -68,7 +68,7 @@ class World:
             self.names[1, name] = row.ino
             self.folders.append(row.ino)
             self.held.add(row.ino)
-        await self.vfs.core.writer.write()
+        await self.vfs.writer.write()
 
     def text(self) -> bytes:
         self.texts += 1
@@ -97,24 +97,24 @@ class World:
         returned = self.held & set(folders)
         if not returned:
             return
-        core = self.vfs.core
-        if core.has_moved_folders():
+        vfs = self.vfs
+        if vfs.guard.has_moved_folders():
             returned = set(self.held)
         for (parent, _), ino in self.names.items():
             if parent in returned:
                 if ino in self.open:
                     await self.vfs.release(self.open.pop(ino))
-                await core.content.upload(ino)
+                await vfs.content.upload(ino)
         met = returned | {ino for (parent, _), ino in self.names.items() if parent in returned}
-        await core.entered([held for held in core.holding.held.values() if met & set(held.met)])
+        await vfs.barriers.entered([held for held in vfs.ledger.holding.held.values() if met & set(held.met)])
         await self.ship()
-        assert not met & core.pendings.keys()
-        assert not any(met & set(held.met) for held in core.holding.held.values())
+        assert not met & vfs.ledger.pendings.keys()
+        assert not any(met & set(held.met) for held in vfs.ledger.holding.held.values())
         self.held -= returned
 
     async def ship(self) -> None:
-        while len(self.vfs.core.ledger.outbox):
-            await self.patiently(self.vfs.core.shipper.ship_once)
+        while len(self.vfs.ledger.outbox):
+            await self.patiently(self.vfs.shipper.ship_once)
 
     async def patiently(self, work) -> None:
         while True:
@@ -126,17 +126,17 @@ class World:
     # --- steps -------------------------------------------------------------------------------------------
 
     async def step(self, kind: str, a: int, b: int, c: int) -> None:
-        core = self.vfs.core
+        vfs = self.vfs
         if kind == "upload":
-            await core.content.upload_all()
+            await vfs.content.upload_all()
         elif kind == "ship":
-            await self.patiently(core.shipper.ship_once)
+            await self.patiently(vfs.shipper.ship_once)
         elif kind == "replica":
-            await core.writer.write()
+            await vfs.writer.write()
         elif kind == "catch up":
             await self.patiently(lambda: self.vfs.changes.until(self.server.seq))
         elif kind == "forget":
-            if not core.cover.is_doubtful:  # or it takes some of its own changes for those of others
+            if not vfs.ledger.cover.is_doubtful:  # or it takes some of its own changes for those of others
                 self.server.feed_from = self.server.seq
         elif kind == "fail":
             self.meta.faults = [(None, "before", "after")[each % 3] for each in (a, b, c)]
@@ -235,7 +235,7 @@ class World:
         self.server.commit(op.Entry(99, 1, operation), session=99)
 
     async def content(self, row) -> bytes:
-        return await self.vfs.core.content.read(row.ino, 0, row.size)
+        return await self.vfs.content.read(row.ino, 0, row.size)
 
     async def look(self) -> None:
         """The programs of our device see all names and contents in the folders that it has."""
@@ -290,7 +290,7 @@ async def play(program) -> None:
         await world.give(*world.folders)
         await world.take(*world.folders, is_told=False)
         assert not world.server.refused
-        assert not world.vfs.core.aside.count
+        assert not world.vfs.aside.count
         await world.look()
         await assert_same(world.vfs, world.server, world.disk)
         world.vfs.abandon()

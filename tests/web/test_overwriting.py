@@ -46,10 +46,10 @@ async def test_a_save_that_the_server_refuses_fails_and_leaves_the_file_whole(mo
 
 async def test_a_file_keeps_the_tag_of_an_older_version_until_it_changes(files):
     old = await save(files, b"AAAA")
-    short, core = f"{old.ino:x}-ff-4", files.fs.core
-    tags = ContentTags(core, Cutoff(old.ctime_ns + 1, old.version))
+    short, ledger = f"{old.ino:x}-ff-4", files.fs.ledger
+    tags = ContentTags(ledger, Cutoff(old.ctime_ns + 1, old.version))
     assert tags.tag(old) == short
-    assert ContentTags(core, Cutoff(old.ctime_ns + 1, old.version - 1)).tag(old) != short  # a slow clock
+    assert ContentTags(ledger, Cutoff(old.ctime_ns + 1, old.version - 1)).tag(old) != short  # a slow clock
     assert tags.tag(await save(files, b"BBBB")) != short
 
 
@@ -72,6 +72,6 @@ async def test_a_save_that_waits_for_the_servers_ends_with_the_right(mounts, fil
         await trio.sleep_forever()
 
     root = await files.find(())
-    monkeypatch.setattr(files.fs.core, "fsync", lose_the_right)
+    monkeypatch.setattr(files.fs.barriers, "fsync", lose_the_right)
     with pytest.raises(CloudVergeError, match="your right has ended"):
         await files.store(root)

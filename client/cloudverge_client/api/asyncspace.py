@@ -164,7 +164,7 @@ class Space:
             def check() -> None:
                 now = found._replace(there=self._files.held(found.folder.ino, found.name))
                 now.check_no_folder()
-                if if_unchanged and _stat_of(self._files.fs.core.shown(now.inode)) != if_unchanged:
+                if if_unchanged and _stat_of(self._files.fs.view.shown(now.inode)) != if_unchanged:
                     raise Refused(Code.STALE, "the file was changed meanwhile, so it is not removed")
 
             removed = found.inode

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from cachetools import LRUCache
 
-from cloudverge_client.operations.context import Core
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_protocol.inodes import Extent, Inode
 
 HASHES_MAX: Final = 256
@@ -40,10 +40,11 @@ def etag_of(inode: Inode) -> str:
 
 
 class ContentTags:
-    """The tags of one space. The methods are attempts for ``Core.retry``, and take the current row of a file."""
+    """The tags of one space. The methods are attempts for ``Runner.retry``, and take the current row of a file."""
 
-    def __init__(self, core: Core, cutoff: Cutoff) -> None:
-        self._core, self._cutoff = core, cutoff
+    def __init__(self, ledger: Ledger, cutoff: Cutoff) -> None:
+        self._ledger = ledger
+        self._cutoff = cutoff
         self._hashes: LRUCache[Inode, str] = LRUCache(HASHES_MAX)
 
     def tag(self, row: Inode) -> str:
@@ -57,7 +58,7 @@ class ContentTags:
         """A hash that changes with each change of the contents."""
         if known := self._hashes.get(row):
             return known
-        local = self._core.ledger.local
+        local = self._ledger.local
         regions = sorted(local.regions(row.ino)) if row.is_file else []
         extents = [each for region in regions for each in local.extents(row.ino, region)]
         digest = blake2b(b"%d" % row.size, digest_size=8)

@@ -35,7 +35,7 @@ from cloudverge_protocol.operations import RENAME_NOREPLACE
 
 T = TypeVar("T")
 Path = tuple[bytes, ...]  # the names from the root of the space
-Check = Callable[[], None]  # raises to prevent a change; a part of its attempt, see ``Core.change``
+Check = Callable[[], None]  # raises to prevent a change; a part of its attempt, see ``Runner.change``
 
 FILE_MODE: Final = 0o644
 FOLDER_MODE: Final = 0o755
@@ -97,7 +97,7 @@ class Files:
         self.space, self.number = space, number
         self.fs: Vfs = space.vfs
         self.versions = TreeVersions(space.vfs)
-        self.tags = ContentTags(space.vfs.core, cutoff)
+        self.tags = ContentTags(space.vfs.ledger, cutoff)
         self.payer = ""  # in a server: the user whose turns its expensive work takes
         self.is_closed = False  # nothing can be stored any more: open the space again
 
@@ -197,57 +197,55 @@ class Files:
     # --- versions of contents ----------------------------------------------------------------------------
 
     def tag(self, row: Inode) -> str:
-        """The ETag for the current row of a file or folder. An attempt for ``Core.retry``."""
+        """The ETag for the current row of a file or folder. An attempt for ``Runner.retry``."""
         if row.is_dir:
             return f"{row.ino:x}-{self.versions.known(row.ino):x}-{self.space.session.history[:8]}"
         return self.tags.tag(row)
 
     def state(self, ino: int) -> tuple[Inode, str, str]:
-        """The row of a file, its ETag, and the hash of its contents. An attempt for ``Core.retry``."""
-        row = self.fs.core.row(ino)
+        """The row of a file, its ETag, and the hash of its contents. An attempt for ``Runner.retry``."""
+        row = self.fs.view.row(ino)
         return row, self.tags.tag(row), self.tags.contents(row)
 
     async def current(self, ino: int) -> tuple[Inode, str, str]:
         """``state``, after loading what it needs."""
-        return await self.fs.core.retry(self.state, ino)
+        return await self.fs.runner.retry(self.state, ino)
 
     async def tagged(self, ino: int) -> tuple[Inode, str]:
         """The current row of a file or folder, and its ETag."""
 
         def attempt() -> tuple[Inode, str]:
-            row = self.fs.core.row(ino)
+            row = self.fs.view.row(ino)
             return row, self.tag(row)
 
-        return await self.fs.core.retry(attempt)
+        return await self.fs.runner.retry(attempt)
 
     async def read_unchanged(self, fh: int, contents: str, offset: int, size: int) -> Sequence[Buffer]:
         """A range of an open file. Raises Refused(STALE) unless its contents still have this hash."""
-        core = self.fs.core
-        ino = core.handles.file(fh).ino
-        before = await core.retry(self.state, ino)
+        ino = self.fs.handles.file(fh).ino
+        before = await self.fs.runner.retry(self.state, ino)
         pieces = await self.fs.views(fh, offset, size)
-        if {before[2], (await core.retry(self.state, ino))[2]} != {contents}:
+        if {before[2], (await self.fs.runner.retry(self.state, ino))[2]} != {contents}:
             raise Refused(Code.STALE, "the file was changed while it was read: try again")
         return pieces
 
     # --- changing ----------------------------------------------------------------------------------------
 
     def held(self, folder: int, name: bytes) -> Inode | None:
-        """What has this name, which no other device can change now. An attempt for ``Core.change``."""
-        core = self.fs.core
-        core.check_writable(folder)
-        entry = core.rows.name(folder, name)
+        """What has this name, which no other device can change now. An attempt for ``Runner.change``."""
+        self.fs.guard.check_writable(folder)
+        entry = self.fs.ledger.rows.name(folder, name)
         if entry is UNKNOWN:
-            core.row(folder)
+            self.fs.view.row(folder)
             raise NotLoaded(name=(folder, name))
         if not isinstance(entry, Dentry):
             return None
-        core.check_writable(folder, entry.ino)
-        return core.row(entry.ino)
+        self.fs.guard.check_writable(folder, entry.ino)
+        return self.fs.view.row(entry.ino)
 
     async def hold(self, folder: int, name: bytes) -> Inode | None:
         """``held``, after waiting for the lease."""
-        return await self.fs.core.change(self.held, folder, name)
+        return await self.fs.runner.change(self.held, folder, name)
 
     async def make_folder(self, parent: Inode, name: bytes, *, may_exist: bool = False) -> Inode:
         """A new folder; with ``may_exist``, the existing one."""
@@ -276,12 +274,12 @@ class Files:
         flags = 0 if replaces else RENAME_NOREPLACE
 
         def attempt() -> None:
-            self.fs.core.check_writable(parent.ino, folder.ino)
+            self.fs.guard.check_writable(parent.ino, folder.ino)
             check()
             self.fs.names.try_move(parent.ino, path[-1], folder.ino, checked_name(name), flags)
 
         try:
-            await self.fs.core.change(attempt)
+            await self.fs.runner.change(attempt)
         except Refused as error:
             if error.code == Code.EXISTS:
                 error.message = _in_use(name)
@@ -301,7 +299,7 @@ class Files:
             self.fs.names.try_trash(parent.ino, path[-1])
             return True
 
-        if await self.fs.core.change(delete_file):
+        if await self.fs.runner.change(delete_file):
             return
         if self.space.session.confined:  # guests have no folder for the trash
             await self.remove(parent, path[-1], trashed=True)
@@ -328,12 +326,12 @@ class Files:
             return await fs.symlink(folder.ino, name, await fs.readlink(source.ino), ctx)
         if not source.is_file:
             raise Refused(Code.NOT_SUPPORTED, f"{os.fsdecode(name)} is not an ordinary file")
-        if source.ino in fs.core.pendings:  # its row does not count the unsent bytes
+        if source.ino in fs.ledger.pendings:  # its row does not count the unsent bytes
             await self.store(source)
         fh, made = await fs.tmpfile(folder.ino, stat.S_IMODE(source.mode), os.O_RDWR, ctx)
         try:
             async with self.opened(source) as taken:
-                row, _, contents = await fs.core.retry(self.state, source.ino)
+                row, _, contents = await fs.runner.retry(self.state, source.ino)
                 await self.clone(taken, fh, 0, row.size)
                 await self.read_unchanged(taken, contents, 0, 0)
             await fs.flush(fh)
@@ -362,7 +360,7 @@ class Files:
 
         Raises Denied as soon as the right ends, because nothing is sent any more.
         """
-        await self._stored(lambda: self.fs.core.fsync(inode.ino))
+        await self._stored(lambda: self.fs.barriers.fsync(inode.ino))
 
     async def store_open(self, fh: int) -> None:
         """The same for an open file."""

@@ -47,13 +47,13 @@ class ChangedNames(Subscriber):
 async def list_in_turns(vfs: Vfs, folder: int) -> list[tuple[bytes, Inode]]:
     """All that is in the folder."""
     changed, pace = ChangedNames({folder}), Pace()
-    vfs.core.subscribers.add(changed)
+    vfs.ledger.subscribers.add(changed)
     try:
         found = await _pages(vfs, folder, pace)
         if not changed.is_complete:
             found = await _pages(vfs, folder, pace)
     finally:
-        vfs.core.subscribers.remove(changed)
+        vfs.ledger.subscribers.remove(changed)
     for _, name in changed.names:
         await pace.give_way()
         try:

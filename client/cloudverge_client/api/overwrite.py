@@ -5,9 +5,10 @@ The inode stays, and with it the id for apps, owner, mode, attributes, hard link
 
 from typing import Final
 
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.quota import Spent
-from cloudverge_client.operations.context import Core
-from cloudverge_client.operations.keeping import keep_state
+from cloudverge_client.operations.keeping import Preserver
+from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_protocol.errors import NoRoom
 from cloudverge_protocol.ids import REGION_BYTES
 from cloudverge_protocol.inodes import Inode
@@ -16,15 +17,17 @@ from cloudverge_protocol.operations import CloneRange, PunchHole, Setattr, Trunc
 SLICES: Final = 256
 
 
-def overwrite(core: Core, old: Inode, new: Inode, mtime_ns: int) -> None:
-    """An attempt for ``Core.change``. ``new`` is stored, has no name, and is empty afterwards."""
+def overwrite(
+    ledger: Ledger, guard: LeaseGuard, preserver: Preserver, old: Inode, new: Inode, mtime_ns: int
+) -> None:
+    """An attempt for ``Runner.change``. ``new`` is stored, has no name, and is empty afterwards."""
     # All that can make the attempt run again comes before the first operation.
-    core.check_writable(old.ino, new.ino)
+    guard.check_writable(old.ino, new.ino)
     for row in (old, new):
-        core.ledger.local.regions(row.ino)
-    step = _slice_bytes(core, old, new)
-    keep_state(core, old.ino)
-    accept, now_ns = core.ledger.accept, core.clock_ns()
+        ledger.local.regions(row.ino)
+    step = _slice_bytes(ledger, old, new)
+    preserver.keep_state(old.ino)
+    accept, now_ns = ledger.accept, ledger.clock_ns()
     for at in range(0, new.size, step):
         length = min(step, new.size - at)
         accept(CloneRange(new.ino, at, length, old.ino, at, now_ns))
@@ -34,13 +37,13 @@ def overwrite(core: Core, old: Inode, new: Inode, mtime_ns: int) -> None:
     accept(Setattr(old.ino, now_ns, mtime_ns=mtime_ns))
 
 
-def _slice_bytes(core: Core, old: Inode, new: Inode) -> int:
+def _slice_bytes(ledger: Ledger, old: Inode, new: Inode) -> int:
     """How much to hand over at once. Meanwhile both files have these bytes, and both count for the quota."""
 
     def checked(step: int) -> int:
         growth = step - max(0, min(step, old.size) - old.hole_bytes)
         if growth:
-            core.ledger.quota.check_bytes(growth)
+            ledger.quota.check_bytes(growth)
         return max(1, step)
 
     try:

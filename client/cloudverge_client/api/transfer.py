@@ -40,7 +40,7 @@ async def transfer(source: Files, path: Path, to: Destination, *, is_move: bool)
         return path[-1]
     if is_same and is_move and to.path[: len(path)] == path:
         raise _into_itself(path)
-    name = await target.fs.core.change(free_name, target, folder.ino, path[-1])
+    name = await target.fs.runner.change(free_name, target, folder.ino, path[-1])
     if is_same:
         await (source.move(path, folder, name) if is_move else source.copy(inode, folder, name))
         return name
@@ -71,7 +71,7 @@ async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -
         there = files.held(folder, at[-1])
         if there is None:
             return
-        now = files.fs.core.shown(there)
+        now = files.fs.view.shown(there)
         # Removing one hard link changes the ctime of the others.
         is_touched = now.ctime_ns != copied.ctime_ns and now.ino not in unlinked
         if is_touched or (now.ino, now.size, now.mtime_ns) != (copied.ino, copied.size, copied.mtime_ns):
@@ -87,7 +87,7 @@ async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -
                 if inode.is_dir:
                     await files.fs.names.rmdir(folder.ino, at[-1], trashed=True)
                 else:
-                    await files.fs.core.change(remove_file, folder.ino, at, inode)
+                    await files.fs.runner.change(remove_file, folder.ino, at, inode)
                 await files.fs.names.forget([(inode.ino, 1)])  # or it would still count for the quota
             except Refused as error:
                 if error.code != Code.NOT_FOUND:

@@ -32,7 +32,7 @@ class TreeCopy:
     async def run(self) -> None:
         """Raises CloudVergeError, and leaves what it has made."""
         changed = ChangedNames(self._copies)
-        self._vfs.core.subscribers.add(changed)
+        self._vfs.ledger.subscribers.add(changed)
         try:
             for _ in range(ROUNDS_MAX):
                 names, changed.names = changed.names, set()
@@ -41,7 +41,7 @@ class TreeCopy:
                 while self._due:
                     await self._copy_folder(self._due.pop())
         finally:
-            self._vfs.core.subscribers.remove(changed)
+            self._vfs.ledger.subscribers.remove(changed)
         source = await _unless_gone(self._vfs.getattr(self._source))
         is_going = any(self._source in each for each in self._vfs.names.emptying.values())
         if source is None or not source.nlink or is_going:

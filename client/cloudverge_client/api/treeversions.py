@@ -93,7 +93,7 @@ class TreeVersions(Subscriber):
                 done.add(ino)
                 self._versions[ino] = now
                 try:
-                    row = await self._vfs.core.retry(self._vfs.core.row, ino)
+                    row = await self._vfs.runner.retry(self._vfs.view.row, ino)
                 except Refused:  # it was deleted; its folder has changed as well
                     break
                 is_named = not row.is_dir and row.nlink > 0

@@ -20,7 +20,6 @@ from cloudverge_client.api.files import (
     unconditional,
 )
 from cloudverge_client.api.overwrite import overwrite
-from cloudverge_client.operations.attributes import set_attributes
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_client.words.utf8names import cut
 from cloudverge_protocol.errors import Code, Refused
@@ -36,7 +35,7 @@ def name_taken(name: bytes) -> Refused:
 
 
 def free_name(files: Files, folder: int, name: bytes) -> bytes:
-    """This name, or the first one like "photo (2).jpg" that no file has. An attempt for ``Core.change``."""
+    """This name, or the first one like "photo (2).jpg" that no file has. An attempt for ``Runner.change``."""
     stem, dot, ending = name.rpartition(b".")
     stem, end = (stem, dot + ending) if stem else (name, b"")
     for number in range(2, NAMES_TRIED):
@@ -143,7 +142,7 @@ class NewFile:
                 raise name_taken(name)
             return self._put(free, old, mtime_ns)
 
-        stored = await files.fs.core.change(attempt)
+        stored = await files.fs.runner.change(attempt)
         await files.store(stored)
         await files.store_open(self.fh)
         await self.close()
@@ -155,12 +154,19 @@ class NewFile:
         new, _, _ = files.state(self.inode.ino)  # loads all that the tag needs
         if old is None:
             if mtime_ns is not None:
-                set_attributes(files.fs.core, new.ino, SetattrRequest(mtime_ns=mtime_ns))
+                files.fs.attributes.set_attributes(new.ino, SetattrRequest(mtime_ns=mtime_ns))
             files.fs.names.try_link(new.ino, self._folder.ino, name)
         elif old.is_dir:
             raise Refused(Code.IS_DIR, f"there is a folder called {os.fsdecode(name)}: choose another name")
         else:
-            overwrite(files.fs.core, old, new, new.mtime_ns if mtime_ns is None else mtime_ns)
+            overwrite(
+                files.fs.ledger,
+                files.fs.guard,
+                files.fs.preserver,
+                old,
+                new,
+                new.mtime_ns if mtime_ns is None else mtime_ns,
+            )
         stored, self.tag, _ = files.state((old or new).ino)  # now: the next upload may replace it soon
         return stored
 

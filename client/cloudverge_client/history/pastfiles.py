@@ -8,10 +8,12 @@ from typing import NamedTuple, Protocol, TypeVar
 import trio
 from msgspec.structs import replace
 
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.metadata.momentnames import distinct, is_listed, just_before, micros, moment_called
 from cloudverge_client.metadata.virtualfolders import PastSource
-from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.names import Names
+from cloudverge_client.operations.runner import Runner
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode
@@ -53,9 +55,12 @@ class Source(NamedTuple):
 class PastFiles:
     """``path`` consists of the names below the root of the space."""
 
-    def __init__(self, core: Core, names: Names, meta: VersionSource) -> None:
-        self._core, self._names, self._meta = core, names, meta
-        self._space = core.rights.space
+    def __init__(
+        self, ledger: Ledger, runner: Runner, view: InodeView, names: Names, meta: VersionSource
+    ) -> None:
+        self._ledger, self._runner, self._view = ledger, runner, view
+        self._names, self._meta = names, meta
+        self._space = self._ledger.rights.space
 
     async def holding(self, action: Callable[[], Awaitable[T]]) -> T:
         """The result of ``action``. Meanwhile, the servers remove no state of the space, even if it has expired."""
@@ -81,7 +86,7 @@ class PastFiles:
     async def listed(self, item: int) -> Inode:
         """An inode from an earlier list of versions or of the trash."""
         try:
-            return await self._core.retry(self._core.row, item)
+            return await self._runner.retry(self._view.row, item)
         except Refused as error:
             raise Refused(
                 error.code, "this version is not kept any more: choose one from a new list"
@@ -89,7 +94,7 @@ class PastFiles:
 
     async def now(self, path: Sequence[bytes], root: int = ROOT_INODE) -> Inode | None:
         """The file or folder at this path; None: it does not exist. With another ``root``, in the past."""
-        inode = await self._core.retry(self._core.row, root)
+        inode = await self._runner.retry(self._view.row, root)
         for name in path:
             try:
                 inode = await self._names.lookup(inode.ino, name)
@@ -155,7 +160,7 @@ class PastFiles:
 
     async def called(self, path: Sequence[bytes], name: bytes) -> Moment | None:
         """The moment with this name in ``.snapshots``; of several snapshots, the nearest one above ``path``."""
-        if self._core.rights.confined:
+        if self._ledger.rights.confined:
             return None
         named = (await self._meta.snapshot(Snapshot(self._space))).snapshots
         folders = [each.folder for each in named if each.name == name]
@@ -179,7 +184,7 @@ class PastFiles:
         return found[0] if found else None
 
     async def _moments(self, folder: InodeId) -> tuple[Moment, ...]:
-        if self._core.rights.confined:  # guests have only versions and the trash
+        if self._ledger.rights.confined:  # guests have only versions and the trash
             return ()
         return (await self._meta.moments(Moments(self._space, folder))).moments
 
@@ -237,7 +242,7 @@ class PastFiles:
 
     async def _exists(self, ino: InodeId) -> bool:
         try:
-            return (await self._core.retry(self._core.row, ino)).nlink > 0
+            return (await self._runner.retry(self._view.row, ino)).nlink > 0
         except Refused:
             return False
 

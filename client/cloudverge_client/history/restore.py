@@ -18,18 +18,26 @@ from typing import Final, NamedTuple
 import trio
 from msgspec.structs import replace
 
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.programfiles import LOGS, PAGE_BYTES_MIN, database_of, logs_of
 from cloudverge_client.journal.reconcile import Place
 from cloudverge_client.metadata.cache import UNKNOWN
+from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.workingset import NotLoaded
-from cloudverge_client.operations.attributes import truncate, with_folder
-from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.attributes import Attributes
+from cloudverge_client.operations.barriers import Barriers
 from cloudverge_client.operations.copyrange import Copying
 from cloudverge_client.operations.inheritance import changes_to, traits_of
-from cloudverge_client.operations.keeping import keep_state
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.keeping import Preserver
+from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.names import Names
+from cloudverge_client.operations.openfiles import Handles
+from cloudverge_client.operations.runner import Runner
 from cloudverge_client.pacing import Pace, paced
+from cloudverge_client.servers.soleuse import SoleUse
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
@@ -67,8 +75,33 @@ PLAIN: Final = Manner()
 class Restoring:
     """One restore. ``count``: the files and folders that were brought back. ``stayed``: what was not replaced."""
 
-    def __init__(self, core: Core, names: Names, listing: Listing, manner: Manner = PLAIN) -> None:
-        self._core, self._names, self._listing, self._copying = core, names, listing, Copying(core)
+    def __init__(
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        view: InodeView,
+        guard: LeaseGuard,
+        barriers: Barriers,
+        content: FileData,
+        handles: Handles,
+        leases: SoleUse,
+        loader: Loader,
+        attributes: Attributes,
+        preserver: Preserver,
+        copying: Copying,
+        names: Names,
+        listing: Listing,
+        manner: Manner = PLAIN,
+    ) -> None:
+        self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
+        self._barriers, self._content, self._handles, self._leases = barriers, content, handles, leases
+        self._loader, self._attributes, self._preserver, self._copying = (
+            loader,
+            attributes,
+            preserver,
+            copying,
+        )
+        self._names, self._listing = names, listing
         self._manner = manner
         self.count = 0
         self.stayed: list[str] = []
@@ -92,18 +125,18 @@ class Restoring:
 
     def finish(self) -> None:
         """Make the kernel forget what has changed."""
-        self._core.drop_in_kernel(self._changed, self._changed_names)
+        self._view.drop_in_kernel(self._changed, self._changed_names)
 
     async def visible(self) -> None:
         """After ``finish``: wait until programs see the result."""
         with trio.move_on_after(KERNEL_PATIENCE_S):
             for ino in self._changed:
-                await self._core.settled(ino)
+                await self._view.settled(ino)
 
     async def make_room(self) -> None:
         """Wait until the quota counts what was freed."""
-        await self._core.sync()
-        await self._core.rights.ask_promise()
+        await self._barriers.sync()
+        await self._ledger.rights.ask_promise()
 
     # --- trees -------------------------------------------------------------------------------------------
 
@@ -137,9 +170,9 @@ class Restoring:
 
     async def _load_links(self, source: int) -> bool:
         """Returns whether all are known."""
-        if moment_of(source) != DELETED or not (await self._core.retry(self._core.row, source)).is_dir:
+        if moment_of(source) != DELETED or not (await self._runner.retry(self._view.row, source)).is_dir:
             return True
-        reply = await self._core.loader.virtual.links_below(source)
+        reply = await self._loader.virtual.links_below(source)
         for parent, name, ino in reply.links:
             self._links.setdefault(at_moment(parent, DELETED), {})[name] = self._copies[ino] = ino
         return reply.is_complete
@@ -158,15 +191,19 @@ class Restoring:
 
     async def _do(self, job: Job) -> list[Job]:
         """Returns the jobs below a folder."""
-        core, (source, parent, name, path) = self._core, job
-        row = await core.retry(core.row, source)
+        (source, parent, name, path) = job
+        row = await self._runner.retry(self._view.row, source)
         if parent in self._new_folders and row.nlink == 1 and not row.is_dir and source not in self._copies:
             self._copies[source] = await self._make(source, parent, name)  # most files: nothing to compare
             self._changed.add(parent)
             return []
-        there = await (core.retry(self._there, parent, name) if name else core.retry(core.row, parent))
+        there = await (
+            self._runner.retry(self._there, parent, name)
+            if name
+            else self._runner.retry(self._view.row, parent)
+        )
         if there is not None and not self._manner.replaces and not (row.is_dir and there.is_dir):
-            if not await core.retry(same_contents, core, row, there):
+            if not await self._runner.retry(same_contents, self._ledger, self._content, row, there):
                 self.stayed.append(path)
             return []
         if not row.is_dir:
@@ -186,7 +223,9 @@ class Restoring:
             folder = await self.make_folder(source, parent, name)
         else:
             folder = there.ino
-            if self._manner.replaces and not await core.retry(same_attributes, core, row, there):
+            if self._manner.replaces and not await self._runner.retry(
+                same_attributes, self._ledger, self._view, row, there
+            ):
                 self.count += 1
         if self._manner.replaces or folder in self._new_folders:
             self._folders[folder] = job
@@ -203,32 +242,32 @@ class Restoring:
     async def _remove_other_logs(self, job: Job) -> None:
         """sqlite would apply a newer log to the restored database. The history keeps it with its own one."""
         for place in logs_of((job.parent, job.name)):
-            log = await self._core.retry(self._there, *place)
+            log = await self._runner.retry(self._there, *place)
             if log is not None and log.is_file and place not in self._logs:
                 await self.remove(*place, log)
                 self.count += 1
 
     async def _check_closed(self, job: Job) -> None:
         """A program that has a database and its log open would mix their old and restored pages."""
-        core, database = self._core, database_of((job.parent, job.name))
-        there = await core.retry(self._there, *database)
-        if there is not None and may_be_database(there) and core.handles.has_writer(there.ino):
+        database = database_of((job.parent, job.name))
+        there = await self._runner.retry(self._there, *database)
+        if there is not None and may_be_database(there) and self._handles.has_writer(there.ino):
             for place in logs_of(database):
-                if await core.retry(self._there, *place) is not None:
+                if await self._runner.retry(self._there, *place) is not None:
                     raise Refused(Code.BUSY, f"a program has the database {os.fsdecode(database[1])} open")
 
     def _there(self, parent: int, name: bytes) -> Inode | None:
-        self._core.check_readable(parent)
-        entry = self._core.rows.name(parent, name)
+        self._guard.check_readable(parent)
+        entry = self._ledger.rows.name(parent, name)
         if entry is UNKNOWN:
             raise NotLoaded(name=(parent, name))
-        return self._core.row(entry.ino) if isinstance(entry, Dentry) else None
+        return self._view.row(entry.ino) if isinstance(entry, Dentry) else None
 
     # --- files -------------------------------------------------------------------------------------------
 
     async def put_file(self, row: Inode, parent: int, name: bytes) -> None:
         """Put anything of the past but a folder at a name, whatever is there."""
-        there = await self._core.retry(self._there, parent, name)
+        there = await self._runner.retry(self._there, parent, name)
         twin = self._copies.get(row.ino) or await self._survivor(row, there)
         if there is not None and (there.ino == twin if twin else await self._reuse(row, there)):
             self._copies[row.ino] = there.ino
@@ -239,7 +278,7 @@ class Restoring:
             await self._clear(row, twin, parent, name, there)
             there = None
         own = name if there is None else OWN_NAME % there.ino
-        if there is not None and (rest := await self._core.retry(self._there, parent, own)) is not None:
+        if there is not None and (rest := await self._runner.retry(self._there, parent, own)) is not None:
             await self.remove(parent, own, rest)  # an earlier restore was interrupted
         if twin:
             await self.link(twin, parent, own)
@@ -250,41 +289,51 @@ class Restoring:
 
     async def _survivor(self, row: Inode, there: Inode | None) -> InodeId | None:
         """The file itself, if it has only lost names."""
-        core = self._core
         if not self._manner.relinks or row.nlink < 2:
             return None
-        if there is not None and there.nlink == row.nlink and await core.retry(same_state, core, row, there):
+        if (
+            there is not None
+            and there.nlink == row.nlink
+            and await self._runner.retry(same_state, self._ledger, self._view, self._content, row, there)
+        ):
             return None  # an earlier restore has made a copy with all names
         try:
-            now = await core.retry(core.row, present(row.ino))
+            now = await self._runner.retry(self._view.row, present(row.ino))
         except Refused:
             return None
         has_lost = 0 < now.nlink < row.nlink and now.ino not in self._reused
-        return now.ino if has_lost and await core.retry(same_state, core, row, now) else None
+        return (
+            now.ino
+            if has_lost
+            and await self._runner.retry(same_state, self._ledger, self._view, self._content, row, now)
+            else None
+        )
 
     async def _reuse(self, row: Inode, there: Inode) -> bool:
         """Make ``there`` equal to ``row``, if that is better than a new file."""
-        core, is_itself = self._core, present(row.ino) == there.ino
+        is_itself = present(row.ino) == there.ino
         if there.ino in self._reused:
             return False
-        if (is_itself or there.nlink <= row.nlink) and await core.retry(same_state, core, row, there):
+        if (is_itself or there.nlink <= row.nlink) and await self._runner.retry(
+            same_state, self._ledger, self._view, self._content, row, there
+        ):
             return True
         if there.nlink > 1:  # its other names change, too, which is wrong for links that were made since
             is_better = is_itself and there.nlink <= row.nlink and self._manner.relinks
         elif row.is_file and there.is_file and self._needs_same_inode(row, there):
             is_better = True
         else:
-            is_better = await core.retry(same_contents, core, row, there)
+            is_better = await self._runner.retry(same_contents, self._ledger, self._content, row, there)
         if is_better:
             await self.rewrite(row.ino, there.ino)
         return is_better
 
     def _needs_same_inode(self, row: Inode, there: Inode) -> bool:
         # After a rename, a program that has the file open would save into one without a name.
-        return self._manner.in_place or not self._fits(row) or self._core.handles.has_writer(there.ino)
+        return self._manner.in_place or not self._fits(row) or self._handles.has_writer(there.ino)
 
     def _fits(self, row: Inode) -> bool:
-        return self._core.ledger.quota.has_room(_stored(row))
+        return self._ledger.quota.has_room(_stored(row))
 
     async def tree(self, parent: int, name: bytes, there: Inode) -> list[tuple[int, bytes, Inode]]:
         """This name and all below it, each folder before its contents."""
@@ -304,15 +353,15 @@ class Restoring:
         if not twin:
             names = Counter(inode for _, _, inode in found)
             freed = [inode for inode, count in names.items() if inode.is_dir or count >= inode.nlink]
-            await self._core.retry(self._check_room, _stored(row) - sum(map(_stored, freed)), not freed)
+            await self._runner.retry(self._check_room, _stored(row) - sum(map(_stored, freed)), not freed)
         for each in reversed(found):
             await self.remove(*each)
 
     def _check_room(self, growth: int, is_new: bool) -> None:
         if is_new:
-            self._core.ledger.quota.check_inode()
+            self._ledger.quota.check_inode()
         if growth > 0:
-            self._core.ledger.quota.check_bytes(growth)
+            self._ledger.quota.check_bytes(growth)
 
     # --- changes -----------------------------------------------------------------------------------------
 
@@ -342,48 +391,55 @@ class Restoring:
         return folder
 
     async def _make(self, source: int, parent: int, name: bytes) -> InodeId:
-        ino = await self._core.change(self._copy, source, parent, name)
+        ino = await self._runner.change(self._copy, source, parent, name)
         self.count += 1
         return ino
 
     def _copy(self, source: int, parent: int, name: bytes) -> InodeId:
-        core = self._core
-        core.check_writable(parent)
-        row, inherits = core.row(source), core.row(parent).mode & stat.S_ISGID
+        self._guard.check_writable(parent)
+        row, inherits = self._view.row(source), self._view.row(parent).mode & stat.S_ISGID
         self._check_room(_stored(row), True)
-        ino, dentry, now_ns = InodeId(core.take_id()), DentryId(core.take_id()), core.clock_ns()
+        ino, dentry, now_ns = (
+            InodeId(self._runner.take_id()),
+            DentryId(self._runner.take_id()),
+            self._ledger.clock_ns(),
+        )
         op = Create(
             InodeId(parent), name, ino, dentry, row.mode, row.uid, row.gid, now_ns, row.rdev, row.target,
             InodeId(source),
         )  # fmt: skip
-        core.ledger.accept(op, newborn=ino, growth=_stored(row))
+        self._ledger.accept(op, newborn=ino, growth=_stored(row))
         self.made[ino] = row
         if row.is_dir:
-            core.leases.made(ino)
+            self._leases.made(ino)
         if inherits:
-            core.ledger.accept(
+            self._ledger.accept(
                 Setattr(ino, now_ns, stat.S_IMODE(row.mode) if row.is_dir else None, gid=row.gid)
             )
         return ino
 
     async def rewrite(self, source: int, ino: InodeId) -> None:
         """Give an existing file the contents and attributes that it had in the past."""
-        core = self._core
-        row, now = await core.retry(core.row, source), await core.retry(core.row, ino)
-        differs = row.is_file and not await core.retry(same_contents, core, row, now)
+        row, now = (
+            await self._runner.retry(self._view.row, source),
+            await self._runner.retry(self._view.row, ino),
+        )
+        differs = row.is_file and not await self._runner.retry(
+            same_contents, self._ledger, self._content, row, now
+        )
         if differs:  # nothing may fail after the first change
-            await core.retry(_load_extents, core, row)
-            await core.retry(self._check_room, _stored(row) - _stored(now), False)
-        await core.change(keep_state, core, ino)
+            await self._runner.retry(_load_extents, self._ledger, row)
+            await self._runner.retry(self._check_room, _stored(row) - _stored(now), False)
+        await self._runner.change(self._preserver.keep_state, ino)
         self.count += 1
         self._changed.add(ino)
         if differs:
-            await core.change(truncate, core, ino, row.size, None)
+            await self._runner.change(self._attributes.truncate, ino, row.size, None)
             await self._clone(source, ino, row.size)
         await self.set_attributes(source, ino)
 
     async def _clone(self, source: int, ino: int, size: int) -> None:
-        handles, done = self._core.handles, 0
+        handles, done = self._handles, 0
         taken = handles.open_file(source, 0, os.O_RDONLY, True)
         given = handles.open_file(ino, 0, os.O_WRONLY, True)
         try:
@@ -395,21 +451,25 @@ class Restoring:
 
     async def set_attributes(self, source: int, ino: int, mtime_ns: int | None = None) -> None:
         """Give an inode the attributes and times of ``source``, or another mtime."""
-        await self._core.change(self._set_attributes, source, InodeId(ino), mtime_ns)
+        await self._runner.change(self._set_attributes, source, InodeId(ino), mtime_ns)
 
     def _set_attributes(self, source: int, ino: InodeId, mtime_ns: int | None) -> None:
-        core = self._core
-        core.check_writable(*with_folder(core, ino))
-        row, now_ns = core.row(source), core.clock_ns()
+        self._guard.check_writable(*self._view.with_folder(ino))
+        row, now_ns = self._view.row(source), self._ledger.clock_ns()
         ops: list[Operation] = [
             replace(op, mode=None) if isinstance(op, Setattr) and stat.S_ISLNK(row.mode) else op
-            for op in changes_to(ino, traits_of(core, ino), traits_of(core, source), now_ns)
+            for op in changes_to(
+                ino,
+                traits_of(self._ledger, self._view, ino),
+                traits_of(self._ledger, self._view, source),
+                now_ns,
+            )
         ]
         mtime_ns = row.mtime_ns if mtime_ns is None else mtime_ns
-        if core.shown(core.row(ino)).mtime_ns != mtime_ns:
+        if self._view.shown(self._view.row(ino)).mtime_ns != mtime_ns:
             ops.append(Setattr(ino, now_ns, atime_ns=row.atime_ns, mtime_ns=mtime_ns))
         for op in ops:
-            core.ledger.accept(op)
+            self._ledger.accept(op)
             self._changed.add(ino)
 
 
@@ -426,30 +486,32 @@ def _special(row: Inode) -> tuple[int, bytes, int]:
     return stat.S_IFMT(row.mode), row.target, row.rdev
 
 
-def _load_extents(core: Core, row: Inode) -> None:
-    """An attempt for ``Core.retry``: the extents of a file are known afterwards."""
-    for region in core.ledger.local.regions(row.ino):
-        core.ledger.local.extents(row.ino, region)
+def _load_extents(ledger: Ledger, row: Inode) -> None:
+    """An attempt for ``Runner.retry``: the extents of a file are known afterwards."""
+    for region in ledger.local.regions(row.ino):
+        ledger.local.extents(row.ino, region)
 
 
-def same_contents(core: Core, then: Inode, now: Inode) -> bool:
-    """Whether two files have the same bytes or target. An attempt for ``Core.retry``."""
+def same_contents(ledger: Ledger, content: FileData, then: Inode, now: Inode) -> bool:
+    """Whether two files have the same bytes or target. An attempt for ``Runner.retry``."""
     if not (then.is_file and now.is_file):
         return _special(then) == _special(now)
-    if then.size != now.size or core.content.is_dirty(now.ino):
+    if then.size != now.size or content.is_dirty(now.ino):
         return False
-    local = core.ledger.local
+    local = ledger.local
     regions = {*local.regions(then.ino), *local.regions(now.ino)}
     return all(
         tuple(local.extents(then.ino, each)) == tuple(local.extents(now.ino, each)) for each in regions
     )
 
 
-def same_attributes(core: Core, then: Inode, now: Inode) -> bool:
+def same_attributes(ledger: Ledger, view: InodeView, then: Inode, now: Inode) -> bool:
     """Whether mode, owner, mtime and extended attributes are equal. An attempt."""
-    return then.mtime_ns == now.mtime_ns and traits_of(core, then.ino) == traits_of(core, now.ino)
+    return then.mtime_ns == now.mtime_ns and traits_of(ledger, view, then.ino) == traits_of(
+        ledger, view, now.ino
+    )
 
 
-def same_state(core: Core, then: Inode, now: Inode) -> bool:
+def same_state(ledger: Ledger, view: InodeView, content: FileData, then: Inode, now: Inode) -> bool:
     """Whether contents and attributes are equal. An attempt."""
-    return same_attributes(core, then, now) and same_contents(core, then, now)
+    return same_attributes(ledger, view, then, now) and same_contents(ledger, content, then, now)

@@ -16,13 +16,19 @@ import trio
 from msgspec.structs import replace
 
 from cloudverge_client.history.restore import Restoring
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.sender import Shipper
+from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.virtualfolders import EXPUNGED, FILES, INFO, INFO_SUFFIX
 from cloudverge_client.operations.attributes import Attributes
-from cloudverge_client.operations.context import Core, past_is_fixed
+from cloudverge_client.operations.barriers import Barriers
+from cloudverge_client.operations.context import past_is_fixed
 from cloudverge_client.operations.files import Files
 from cloudverge_client.operations.filesystem import Caller, Opened, SetattrRequest
+from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.names import Names
+from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.operations.removal import Removal
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import InodeId
@@ -43,16 +49,25 @@ class TrashFolder:
 
     def __init__(
         self,
-        core: Core,
+        ledger: Ledger,
+        view: InodeView,
+        barriers: Barriers,
+        handles: Handles,
+        loader: Loader,
+        shipper: Shipper,
         names: Names,
         attributes: Attributes,
         files: Files,
         listing: Listing,
         purge: Callable[[tuple[InodeId, ...]], Awaitable[object]],
+        restoring: Callable[[], Restoring],
     ) -> None:
-        self._core, self._names, self._listing, self._purge = core, names, listing, purge
+        self._restoring = restoring
+        self._ledger, self._view, self._barriers, self._handles = ledger, view, barriers, handles
+        self._loader, self._shipper = loader, shipper
+        self._names, self._listing, self._purge = names, listing, purge
         self._attributes, self._files = attributes, files
-        self._folders = core.loader.virtual
+        self._folders = self._loader.virtual
 
     # --- descriptions, which are in memory only: the trash describes its files itself -------------------------
 
@@ -63,7 +78,7 @@ class TrashFolder:
         if not name.endswith(INFO_SUFFIX):
             raise past_is_fixed()
         row = self._folders.put_info(name, b"")
-        return self._handle(row.ino, flags, ctx), self._core.shown(row)
+        return self._handle(row.ino, flags, ctx), self._view.shown(row)
 
     async def open(self, ino: int, flags: int, ctx: Caller) -> Opened:
         """Open a description for writing."""
@@ -81,7 +96,7 @@ class TrashFolder:
         return self._resize(ino, len(text) if changes.size is None else changes.size)
 
     def _handle(self, ino: int, flags: int, ctx: Caller) -> int:
-        return self._core.handles.open_file(ino, ctx.uid, flags, True, partial(self._write, ino))
+        return self._handles.open_file(ino, ctx.uid, flags, True, partial(self._write, ino))
 
     def _write(self, ino: int, offset: int, data: bytes) -> int:
         end = offset + len(data)
@@ -95,9 +110,9 @@ class TrashFolder:
         if text is None or size > TEXT_MAX:
             raise past_is_fixed()
         self._folders.texts[ino] = text[:size].ljust(size, b"\0")
-        row = replace(self._core.row(ino), size=size)
-        self._core.rows.put_inode(row)
-        return self._core.shown(row)
+        row = replace(self._view.row(ino), size=size)
+        self._ledger.rows.put_inode(row)
+        return self._view.shown(row)
 
     # --- moving ------------------------------------------------------------------------------------------
 
@@ -124,7 +139,7 @@ class TrashFolder:
     async def _forget(self, names: Collection[tuple[int, bytes]]) -> None:
         """The kernel believes that the inode itself has moved, as soon as it has got the answer."""
         await trio.sleep(SETTLED_S)
-        self._core.drop_in_kernel([parent for parent, _ in names], names)
+        self._view.drop_in_kernel([parent for parent, _ in names], names)
 
     async def _item(self, name: bytes) -> Deleted:
         if name not in self._folders.items:  # the kernel may know newer names than the last list has
@@ -136,7 +151,7 @@ class TrashFolder:
 
     async def _bring_back(self, name: bytes, parent: int, new_name: bytes) -> None:
         item = await self._item(name)
-        restoring = Restoring(self._core, self._names, self._listing)
+        restoring = self._restoring()
         with trio.CancelScope(shield=True):  # the trash does not list a folder of which one half is back
             await restoring.bring_back(item.inode.ino, parent, new_name)
         self._folders.taken_out.add((item.parent, item.name, item.at_s))
@@ -148,10 +163,10 @@ class TrashFolder:
         """
         inode = await self._names.lookup(parent, name)
         if not inode.is_dir:
-            await self._core.fsync(inode.ino)
-        elif not self._core.rights.contact.is_away:
-            await self._core.sync()
+            await self._barriers.fsync(inode.ino)
+        elif not self._ledger.rights.contact.is_away:
+            await self._barriers.sync()
         with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
             await Removal(self._names, self._listing, trashed=True).run(parent, name)
         with trio.move_on_after(LISTED_S), contextlib.suppress(CloudVergeError):
-            await self._core.shipper.barrier()
+            await self._shipper.barrier()

@@ -17,12 +17,16 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
+from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.history.restore import TURN, Restoring, same_state
 from cloudverge_client.history.undoplan import Kind, NamePlan, Place, Step, Wanted
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.metadata.virtualfolders import path_of
-from cloudverge_client.operations.context import Core
 from cloudverge_client.operations.filesystem import Caller
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.names import Names
+from cloudverge_client.operations.runner import Runner
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode, root_inode
@@ -56,13 +60,19 @@ class Undo:
 
     def __init__(
         self,
-        core: Core,
+        ledger: Ledger,
+        runner: Runner,
+        view: InodeView,
+        guard: LeaseGuard,
+        content: FileData,
         names: Names,
         restoring: Restoring,
         is_below: Callable[[int], Awaitable[bool]],
         top: Place | None = None,
     ) -> None:
-        self._core, self._names, self._restoring, self._is_below = core, names, restoring, is_below
+        self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
+        self._content = content
+        self._names, self._restoring, self._is_below = names, restoring, is_below
         self._top = top
         self.staying: list[str] = []
         self._lost_names: list[Place] = []  # of deleted files whose earlier state is not kept
@@ -183,7 +193,7 @@ class Undo:
             return None
         if then.is_dir:
             then = replace(then, mtime_ns=self._mtimes.get(ino, now.mtime_ns))
-        if await self._core.retry(same_state, self._core, then, now):
+        if await self._runner.retry(same_state, self._ledger, self._view, self._content, then, now):
             return None
         return Step("rewrite", now.parent, b"", then, now, path=self._path(ino, b""))
 
@@ -222,7 +232,7 @@ class Undo:
         names: list[bytes] = []
         with suppress(CloudVergeError, KeyError):
             while ino != ROOT_INODE and len(names) < DEPTH_MAX:
-                parent = (await self._core.retry(self._current, ino)).parent
+                parent = (await self._runner.retry(self._current, ino)).parent
                 if parent not in self._names_in:
                     self._names_in[parent] = await self._restoring.names_in(parent)
                 names.append(self._names_in[parent][ino])
@@ -233,14 +243,14 @@ class Undo:
     async def _row(self, ino: int) -> Inode | None:
         """None: it has no name."""
         try:
-            row = await self._core.retry(self._current, ino)
+            row = await self._runner.retry(self._current, ino)
         except Refused:
             return None
         return row if row.nlink else None
 
     def _current(self, ino: int) -> Inode:
-        self._core.check_readable(ino)
-        return self._core.row(ino)
+        self._guard.check_readable(ino)
+        return self._view.row(ino)
 
     async def _named(self, parent: int, name: bytes) -> Inode | None:
         try:
@@ -300,7 +310,7 @@ class Undo:
             if step.kind in ("rename", "remove") and step.now and error and error.code != Code.STALE:
                 place = _source(step)
                 if place in needed and place not in self._aside:
-                    name = ASIDE % (step.now.ino, self._core.clock_ns())
+                    name = ASIDE % (step.now.ino, self._ledger.clock_ns())
                     await self._rename(place, (place[0], name))
                     self._aside[place] = name
         return len(self._aside) > count
@@ -318,7 +328,7 @@ class Undo:
         kind, then, now = step.kind, step.then, step.now
         place = self._successors.get(step.parent, step.parent), step.name
         if now is not None:
-            await self._core.change(self._check, now)
+            await self._runner.change(self._check, now)
         if then is None:
             assert now is not None
             if now.ino in self._to_rewrite and now.ino not in self._rewritten and kind != "remove":
@@ -348,7 +358,7 @@ class Undo:
             return there.ino
         if is_kept:
             return await self._restoring.make_folder(then.ino, *place)
-        above = await self._core.retry(self._core.row, place[0])
+        above = await self._runner.retry(self._view.row, place[0])
         self._restoring.note(*place)
         return (
             await self._names.mkdir(*place, stat.S_IMODE(then.mode), Caller(above.uid, above.gid, 0, 0))
@@ -378,8 +388,8 @@ class Undo:
     def _check(self, now: Inode) -> None:
         """Take the lease of this file. Raise Refused if it has changed since the plan was made."""
         if not now.is_dir:
-            self._core.check_writable(now.ino)
-        row = self._core.shown(self._core.row(now.ino))
+            self._guard.check_writable(now.ino)
+        row = self._view.shown(self._view.row(now.ino))
         is_changed = row.is_file and (row.size, row.mtime_ns) != (now.size, now.mtime_ns)
         if not row.nlink or (is_changed and now.ino not in self._rewritten):
             raise Refused(Code.STALE, "it was changed meanwhile")

@@ -12,13 +12,13 @@ when they become entries. ``writes`` contains the future attributes of dirty fil
 
 import itertools
 import stat
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from cloudverge_client.journal.entries import Entries, attributes_of
 from cloudverge_client.journal.filewrites import Writes
 from cloudverge_client.journal.leasecover import LeaseCover
 from cloudverge_client.journal.order import HELD_MAX, Held
-from cloudverge_client.journal.outbox import Item
+from cloudverge_client.journal.outbox import Item, entry_of
 from cloudverge_client.journal.records import HeldRecord
 from cloudverge_client.journal.segments import Journal
 from cloudverge_client.journal.subscribers import Subscribers
@@ -31,6 +31,7 @@ from cloudverge_protocol.operations import (
     RENAME_EXCHANGE,
     ChunkDone,
     Create,
+    Entry,
     Link,
     Operation,
     PunchHole,
@@ -48,7 +49,9 @@ __all__ = ["Ledger", "made"]
 class Ledger:
     """Accepts operations, and restores them after a start."""
 
-    def __init__(self, rows: Rows, journal: Journal, rights: Rights) -> None:
+    def __init__(self, rows: Rows, journal: Journal, rights: Rights, clock_ns: Callable[[], int]) -> None:
+        self.clock_ns = clock_ns  # for the times in operations
+        self.seq = -1  # the rows have all committed changes up to it
         self.rows = rows
         self.journal = journal
         self.rights = rights
@@ -139,6 +142,14 @@ class Ledger:
                 place = InodeId(0) if above is None else above.parent
         return chain
 
+    def wants_stored(self, ino: int) -> bool:
+        """Whether dirty bytes of this file must be uploaded before any of them is cut off.
+
+        They must be if a rename or link waits for them (I9). This is impossible while the servers are away, when
+        users still save the same file repeatedly. Then the rename waits for the new bytes of the file instead.
+        """
+        return self.holding.waits_for(ino) and not self.rights.contact.is_away
+
     def overtake(self, op: Operation) -> None:
         """``op`` replaces older future attributes of these dirty files."""
         for ino in (getattr(op, "ino", 0), getattr(op, "target", 0), getattr(op, "dst", 0)):
@@ -208,6 +219,10 @@ class Ledger:
         for ino in list(writes.spills):
             if ino not in awaited and ino not in self.pendings and not writes.content.is_dirty(InodeId(ino)):
                 writes.spill_committed(ino, writes.spills.last(ino))
+
+    def unsent(self) -> tuple[list[Entry], list[Held]]:
+        """The journal entries that the metaserver does not have, and the operations that wait to become one."""
+        return [entry_of(item) for item in self.outbox], list(self.holding.held.values())
 
     def needs_old(self) -> bool:
         """Whether an old incarnation is still needed, for chunks of waiting Writes or orphans of waiting Links."""

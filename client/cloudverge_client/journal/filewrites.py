@@ -43,10 +43,12 @@ _log = structlog.get_logger()
 
 
 class Writes:
-    """Write entries, and the future attributes of dirty files. ``startup`` sets the attributes without a value."""
+    """Write entries, and the future attributes of dirty files."""
 
-    content: FileData
-    on_freed: Callable[[int], None]  # no operation waits for the bytes of this inode any more
+    content: FileData  # set by ``Vfs``: the contents and the journal need each other
+    on_freed: Callable[
+        [int], None
+    ]  # set by ``Orphans``: no operation waits for the bytes of this inode any more
 
     def __init__(self, entries: Entries, local: LocalSet, journal: Journal) -> None:
         self._entries = entries

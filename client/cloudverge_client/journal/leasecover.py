@@ -5,7 +5,7 @@
 until the leases are there and the operations are fitted to the changes of others (``sharing/securing``).
 """
 
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 
 import trio
@@ -13,6 +13,10 @@ import trio
 
 class LeaseCover:
     """Begins as covered."""
+
+    secure: Callable[
+        [], Awaitable[None]
+    ]  # ``Securing.secure``, which needs the sender, and which the sender needs
 
     def __init__(self) -> None:
         self.is_doubtful = False

@@ -77,7 +77,7 @@ def _subject(op: Op) -> int:
 class Outbox:
     """First in, first out. ``reread(position)`` returns the journal records from there on."""
 
-    on_push: Callable[[], None]  # set by ``startup``: an entry has been added
+    on_push: Callable[[], None]  # set by ``Shipper``: an entry has been added
 
     def __init__(self, reread: Callable[[int], Iterator[Found]]) -> None:
         self._reread = reread

@@ -25,7 +25,7 @@ LAST_BYTES: Final = 16 << 20  # of the chunkservers: they may be too few for ano
 
 
 class Spent(Exception):
-    """The promise is used up, but the metaserver may promise more. ``Core.retry`` asks for it."""
+    """The promise is used up, but the metaserver may promise more. ``Runner.retry`` asks for it."""
 
 
 class Quota:

@@ -71,12 +71,10 @@ _log = structlog.get_logger()
 
 
 class Shipper:
-    """Sends the outbox of one ledger. ``secure`` gets the leases for entries that were accepted without them."""
+    """Sends the outbox of one ledger."""
 
-    def __init__(
-        self, ledger: Ledger, meta: BatchTarget, set_aside: SetAside, secure: Callable[[], Awaitable[None]]
-    ) -> None:
-        self._secure = secure
+    def __init__(self, ledger: Ledger, meta: BatchTarget, set_aside: SetAside) -> None:
+        ledger.outbox.on_push = self.wake
         self._ledger = ledger
         self._outbox = ledger.outbox
         self._meta = meta
@@ -144,7 +142,7 @@ class Shipper:
     async def ship_once(self) -> None:
         """Send one batch and process the reply."""
         if self._needs_lease():
-            await self._secure()
+            await self._ledger.cover.secure()
         try:
             self._busy.acquire_nowait()  # usually free; an await would cost a scheduler turn
         except trio.WouldBlock:

@@ -15,7 +15,7 @@ from cloudverge_protocol.inodes import Dentry, Extents, Inode
 
 
 class NotLoaded(Exception):
-    """Not an error: ``Core.retry`` loads these rows and tries again. It never reaches the kernel room."""
+    """Not an error: ``Runner.retry`` loads these rows and tries again. It never reaches the kernel room."""
 
     def __init__(
         self,

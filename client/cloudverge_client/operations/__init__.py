@@ -2,7 +2,8 @@
 
 Reading order:
 
-- filesystem (the interface that the kernel room calls), context, contentport, openfiles;
+- filesystem (the interface that the kernel room calls), context;
+- what every call uses: runner, inodeview, leaseguard, barriers, contentport, openfiles;
 - the families of calls: names, nameless, attributes, files (open, read, write, fsync; close is flush and release),
   listing, holes, copyrange, xattrs;
 - appends: keeps an append whole while another device waits for the file;

@@ -1,6 +1,6 @@
 """Stores access control lists (acl(5)) as extended attributes, consistent with modes, and inherits them to new files.
 
-The kernel checks permissions by them where it has agreed to (FUSE_POSIX_ACL); then ``Core.has_acls`` is set, and
+The kernel checks permissions by them where it has agreed to (FUSE_POSIX_ACL); then ``is_enforced`` is set, and
 umasks are left to us (FUSE_DONT_MASK). Other mounts neither show nor take lists (see ``xattrs``). A chmod keeps stored
 lists in step on these mounts too, or it would take nothing away on mounts that enforce them.
 
@@ -21,6 +21,7 @@ that it may have some. This is known without a request for all listed folders.
 import stat
 from typing import Final, NamedTuple
 
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.metadata.database import HAS_XATTRS, XATTRS
 from cloudverge_client.operations.acl import (
     ACCESS,
@@ -34,7 +35,7 @@ from cloudverge_client.operations.acl import (
     mode_of,
     parse_acl,
 )
-from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import Removexattr, Setattr, Setxattr
@@ -50,99 +51,93 @@ class Inherited(NamedTuple):
     permissions: int | None
 
 
-def _list(core: Core, ino: int, name: bytes) -> Acl | None:
-    """A list of an inode, or None. An invalid one counts as None."""
-    node = core.rows.node(ino)
-    if node is not None and node.known & (XATTRS | HAS_XATTRS) == XATTRS:
-        return None
-    value = core.ledger.local.xattrs(InodeId(ino)).get(name)
-    try:
-        return None if value is None else parse_acl(value)
-    except Refused:
-        return None
+class AccessLists:
+    """The methods are parts of attempts (see ``runner``)."""
 
+    def __init__(self, ledger: Ledger, view: InodeView) -> None:
+        self._ledger, self._view = ledger, view
+        self.is_enforced = False
 
-def shown_list(core: Core, ino: int, stored: bytes) -> bytes:
-    """The value of an access list, in agreement with the mode."""
-    acl = _list(core, ino, ACCESS)
-    return stored if acl is None else format_acl(after_chmod(acl, core.row(ino).mode))
+    def _list(self, ino: int, name: bytes) -> Acl | None:
+        """A list of an inode, or None. An invalid one counts as None."""
+        node = self._ledger.rows.node(ino)
+        if node is not None and node.known & (XATTRS | HAS_XATTRS) == XATTRS:
+            return None
+        value = self._ledger.local.xattrs(InodeId(ino)).get(name)
+        try:
+            return None if value is None else parse_acl(value)
+        except Refused:
+            return None
 
+    def shown_list(self, ino: int, stored: bytes) -> bytes:
+        """The value of an access list, in agreement with the mode."""
+        acl = self._list(ino, ACCESS)
+        return stored if acl is None else format_acl(after_chmod(acl, self._view.row(ino).mode))
 
-# --- making ------------------------------------------------------------------------------------------
+    def inherit(self, parent: int, mode: int, umask: int) -> tuple[int, Inherited | None]:
+        """The mode for a new file or folder, and the lists to ``bequeath`` to it afterwards."""
+        if stat.S_ISLNK(mode):
+            return mode, None
+        default = self._list(parent, DEFAULT)
+        if default is None:
+            return mode & ~umask, None
+        access = at_birth(default, mode)
+        full = (mode & ~PERMISSIONS) | mode_of(access)
+        attributes: tuple[tuple[bytes, bytes], ...] = (
+            ((DEFAULT, format_acl(default)),) if stat.S_ISDIR(mode) else ()
+        )
+        if not is_extended(access):
+            return full, Inherited(attributes, None)
+        attributes = (*attributes, (ACCESS, format_acl(access)))
+        return full & OWNER_ONLY, Inherited(attributes, full & PERMISSIONS)
 
+    def bequeath(self, ino: int, inherited: Inherited, now_ns: int) -> None:
+        """Set the inherited lists and permissions of a new file or folder."""
+        for name, value in inherited.attributes:
+            self._ledger.accept(Setxattr(InodeId(ino), name, value, 0, now_ns))
+        if inherited.permissions is not None:
+            mode = (self._view.row(ino).mode & SPECIAL) | inherited.permissions
+            self._ledger.accept(Setattr(InodeId(ino), now_ns, mode))
 
-def inherit(core: Core, parent: int, mode: int, umask: int) -> tuple[int, Inherited | None]:
-    """The mode for a new file or folder, and the lists to ``bequeath`` to it afterwards."""
-    if stat.S_ISLNK(mode):
-        return mode, None
-    default = _list(core, parent, DEFAULT)
-    if default is None:
-        return mode & ~umask, None
-    access = at_birth(default, mode)
-    full = (mode & ~PERMISSIONS) | mode_of(access)
-    attributes: tuple[tuple[bytes, bytes], ...] = (
-        ((DEFAULT, format_acl(default)),) if stat.S_ISDIR(mode) else ()
-    )
-    if not is_extended(access):
-        return full, Inherited(attributes, None)
-    attributes = (*attributes, (ACCESS, format_acl(access)))
-    return full & OWNER_ONLY, Inherited(attributes, full & PERMISSIONS)
+    def before_chmod(self, ino: int, mode: int, now_ns: int) -> None:
+        """Update the access list before the mode is set."""
+        acl = self._list(ino, ACCESS)
+        if acl is not None and (changed := after_chmod(acl, mode)) != acl:
+            self._ledger.accept(Setxattr(InodeId(ino), ACCESS, format_acl(changed), 0, now_ns))
 
+    def set_list(self, ino: int, name: bytes, value: bytes, flags: int, kill_sgid: bool) -> None:
+        """Set a list. An access list also sets the mode, and is not stored if the mode expresses all of it.
 
-def bequeath(core: Core, ino: int, inherited: Inherited, now_ns: int) -> None:
-    """Set the inherited lists and permissions of a new file or folder."""
-    for name, value in inherited.attributes:
-        core.ledger.accept(Setxattr(InodeId(ino), name, value, 0, now_ns))
-    if inherited.permissions is not None:
-        mode = (core.row(ino).mode & SPECIAL) | inherited.permissions
-        core.ledger.accept(Setattr(InodeId(ino), now_ns, mode))
+        Raises Refused(INVALID) for an invalid value, Refused(NOT_SUPPORTED) for a symlink, Denied(FORBIDDEN) for
+        a default list of anything but a folder.
+        """
+        row = self._view.shown(self._view.row(ino))
+        if stat.S_ISLNK(row.mode):
+            raise Refused(Code.NOT_SUPPORTED, f"inode {ino} is a symlink, which has no access control list")
+        if name == DEFAULT and not row.is_dir:
+            raise Denied(Code.FORBIDDEN, f"inode {ino} is not a folder, so it cannot have a default list")
+        acl = parse_acl(value)
+        if name == DEFAULT:
+            self._ledger.accept(Setxattr(InodeId(ino), name, format_acl(acl), flags, self._ledger.clock_ns()))
+        else:
+            mode = (row.mode & SPECIAL) | mode_of(acl)
+            self._set_access(ino, acl, flags, mode & ~stat.S_ISGID if kill_sgid else mode)
 
+    def _set_access(self, ino: int, acl: Acl, flags: int, mode: int) -> None:
+        accept, now_ns = self._ledger.accept, self._ledger.clock_ns()
+        has_one = ACCESS in self._ledger.local.xattrs(InodeId(ino))
+        if (has_one or is_extended(acl)) and (self._view.row(ino).mode ^ mode) & ~OWNER_ONLY:
+            accept(Setattr(InodeId(ino), now_ns, mode & OWNER_ONLY))
+        if is_extended(acl):
+            accept(Setxattr(InodeId(ino), ACCESS, format_acl(acl), flags, now_ns))
+        elif has_one:
+            accept(Removexattr(InodeId(ino), ACCESS, now_ns))
+        accept(Setattr(InodeId(ino), now_ns, mode))
 
-# --- changing ----------------------------------------------------------------------------------------
+    def remove_list(self, ino: int, name: bytes) -> None:
+        """Remove a list, if there is one. The mode stays the same, so the group gets the permissions of the mask.
 
-
-def before_chmod(core: Core, ino: int, mode: int, now_ns: int) -> None:
-    """Update the access list before the mode is set."""
-    acl = _list(core, ino, ACCESS)
-    if acl is not None and (changed := after_chmod(acl, mode)) != acl:
-        core.ledger.accept(Setxattr(InodeId(ino), ACCESS, format_acl(changed), 0, now_ns))
-
-
-def set_list(core: Core, ino: int, name: bytes, value: bytes, flags: int, kill_sgid: bool) -> None:
-    """Set a list. An access list also sets the mode, and is not stored if the mode expresses all of it.
-
-    Raises Refused(INVALID) for an invalid value, Refused(NOT_SUPPORTED) for a symlink, Denied(FORBIDDEN) for
-    a default list of anything but a folder.
-    """
-    row = core.shown(core.row(ino))
-    if stat.S_ISLNK(row.mode):
-        raise Refused(Code.NOT_SUPPORTED, f"inode {ino} is a symlink, which has no access control list")
-    if name == DEFAULT and not row.is_dir:
-        raise Denied(Code.FORBIDDEN, f"inode {ino} is not a folder, so it cannot have a default list")
-    acl = parse_acl(value)
-    if name == DEFAULT:
-        core.ledger.accept(Setxattr(InodeId(ino), name, format_acl(acl), flags, core.clock_ns()))
-    else:
-        mode = (row.mode & SPECIAL) | mode_of(acl)
-        _set_access(core, ino, acl, flags, mode & ~stat.S_ISGID if kill_sgid else mode)
-
-
-def _set_access(core: Core, ino: int, acl: Acl, flags: int, mode: int) -> None:
-    accept, now_ns = core.ledger.accept, core.clock_ns()
-    has_one = ACCESS in core.ledger.local.xattrs(InodeId(ino))
-    if (has_one or is_extended(acl)) and (core.row(ino).mode ^ mode) & ~OWNER_ONLY:
-        accept(Setattr(InodeId(ino), now_ns, mode & OWNER_ONLY))
-    if is_extended(acl):
-        accept(Setxattr(InodeId(ino), ACCESS, format_acl(acl), flags, now_ns))
-    elif has_one:
-        accept(Removexattr(InodeId(ino), ACCESS, now_ns))
-    accept(Setattr(InodeId(ino), now_ns, mode))
-
-
-def remove_list(core: Core, ino: int, name: bytes) -> None:
-    """Remove a list, if there is one. The mode stays the same, so the group gets the permissions of the mask.
-
-    setfacl(1) -b does not use this. It sets a list without names instead.
-    """
-    if name in core.ledger.local.xattrs(InodeId(ino)):
-        core.ledger.accept(Removexattr(InodeId(ino), name, core.clock_ns()))
+        setfacl(1) -b does not use this. It sets a list without names instead.
+        """
+        if name in self._ledger.local.xattrs(InodeId(ino)):
+            self._ledger.accept(Removexattr(InodeId(ino), name, self._ledger.clock_ns()))

@@ -7,8 +7,10 @@ from typing import Final
 
 import trio
 
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.rebuild import Gate
 from cloudverge_client.journal.records import Receipts
-from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.runner import Runner
 from cloudverge_protocol import extents as arithmetic
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.ids import InodeId, region_of
@@ -17,6 +19,8 @@ from cloudverge_protocol.inodes import Extents
 MANY_EXTENTS: Final = 1000
 FRAGMENTS_MAX: Final = 10_000
 
+Fragments = dict[tuple[InodeId, int], float]  # regions with many extents, and when they were written
+
 
 class ContentPort:
     """The ``Sink`` of the file contents, over the ledger, the loader and the gate.
@@ -24,25 +28,25 @@ class ContentPort:
     While rows are being rebuilt, no Write can be made: the bytes stay dirty and are offered again.
     """
 
-    def __init__(self, core: Core) -> None:
-        self.core, ledger = core, core.ledger
+    def __init__(self, ledger: Ledger, runner: Runner, gate: Gate, fragments: Fragments) -> None:
+        self._ledger, self._runner, self._gate, self._fragments = ledger, runner, gate, fragments
         self.log_spill, self.chunk_done = ledger.writes.log_spill, ledger.entries.chunk_done
 
     async def file_extents(self, ino: InodeId, offset: int, length: int) -> Extents:
         """See ``Sink``."""
-        if self.core.gate.closed is None:
-            node = self.core.rows.node(ino)
+        if self._gate.closed is None:
+            node = self._ledger.rows.node(ino)
             if node is not None and node.row is not None and node.row.size == 0:
                 return ()
-        return await self.core.retry(self._file_extents, ino, offset, length)
+        return await self._runner.retry(self._file_extents, ino, offset, length)
 
     def _file_extents(self, ino: InodeId, offset: int, length: int) -> Extents:
-        local = self.core.ledger.local
+        local = self._ledger.local
         first, last = region_of(offset), region_of(max(offset, offset + length - 1))
         if first == last:
             extents = local.extents(ino, first)
-            if len(extents) > MANY_EXTENTS and len(self.core.fragments) < FRAGMENTS_MAX:
-                self.core.fragments.setdefault((ino, first), trio.current_time())
+            if len(extents) > MANY_EXTENTS and len(self._fragments) < FRAGMENTS_MAX:
+                self._fragments.setdefault((ino, first), trio.current_time())
             return arithmetic.meeting(extents, offset, offset + length)
         found: list[Extents] = [local.extents(ino, region) for region in range(first, last + 1)]
         return tuple(e for part in found for e in arithmetic.meeting(part, offset, offset + length))
@@ -53,22 +57,22 @@ class ContentPort:
         """See ``Sink``."""
         if not self._are_rows_whole():
             raise Unavailable(Code.UNAVAILABLE, "the local view is being rebuilt")
-        self.core.ledger.writes.enter_write(ino, extents, receipts, durable_below, spilled_through)
-        self.core.subscribers.written(ino)
+        self._ledger.writes.enter_write(ino, extents, receipts, durable_below, spilled_through)
+        self._ledger.subscribers.written(ino)
         for region in {region_of(extent.offset) for extent in extents}:
-            is_known = (ino, region) in self.core.fragments or len(self.core.fragments) < FRAGMENTS_MAX
-            if is_known and len(self.core.rows.extents(ino, region)) > MANY_EXTENTS:
-                self.core.fragments[ino, region] = trio.current_time()
+            is_known = (ino, region) in self._fragments or len(self._fragments) < FRAGMENTS_MAX
+            if is_known and len(self._ledger.rows.extents(ino, region)) > MANY_EXTENTS:
+                self._fragments[ino, region] = trio.current_time()
 
     def content_settled(self, ino: InodeId) -> None:
         """See ``Sink``. After a rebuild, ``retry`` does this."""
         if self._are_rows_whole():
-            self.core.ledger.writes.content_settled(ino)
+            self._ledger.writes.content_settled(ino)
 
     def _are_rows_whole(self) -> bool:
-        return self.core.gate.closed is None and self.core.ledger.unbuilt is None
+        return self._gate.closed is None and self._ledger.unbuilt is None
 
     def journaled_size(self, ino: InodeId) -> int:
         """See ``Sink``."""
-        node = self.core.rows.node(ino)
+        node = self._ledger.rows.node(ino)
         return 0 if node is None or node.row is None else node.row.size

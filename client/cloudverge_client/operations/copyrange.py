@@ -18,9 +18,15 @@ long. The caller continues with the rest, as copy_file_range(2) allows.
 from collections.abc import Iterator
 from typing import Final
 
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.refused import Aside
 from cloudverge_client.operations.attributes import without_setid
-from cloudverge_client.operations.context import Core, NotStored
-from cloudverge_client.operations.openfiles import FileHandle
+from cloudverge_client.operations.context import NotStored
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.openfiles import FileHandle, Handles
+from cloudverge_client.operations.runner import Runner
 from cloudverge_protocol import extents as arithmetic
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId, region_of
@@ -34,30 +40,39 @@ EXTENTS_AT_ONCE: Final = 10_000  # of the source or the target
 class Copying:
     """copy_file_range(2)."""
 
-    def __init__(self, core: Core) -> None:
-        self.core = core
+    def __init__(
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        view: InodeView,
+        guard: LeaseGuard,
+        content: FileData,
+        handles: Handles,
+        aside: Aside,
+    ) -> None:
+        self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
+        self._content, self._handles, self._aside = content, handles, aside
 
     async def copy_file_range(
         self, fh_in: int, offset_in: int, fh_out: int, offset_out: int, length: int
     ) -> int:
         """Copy a range of one file to another file, or within a file. Returns the number of copied bytes."""
-        source, target = self.core.handles.file(fh_in), self.core.handles.file(fh_out)
+        source, target = self._handles.file(fh_in), self._handles.file(fh_out)
         if not target.writable:  # the kernel checks O_APPEND, which fcntl(2) can change
             raise Refused(Code.BAD_HANDLE, "the file is not open for writing")
         if min(offset_in, offset_out, length) < 0:
             raise Refused(
                 Code.INVALID, f"{length} bytes from {offset_in} to {offset_out} are not valid ranges"
             )
-        return await self.core.change(self._copy, source, offset_in, target, offset_out, length)
+        return await self._runner.change(self._copy, source, offset_in, target, offset_out, length)
 
     def _copy(self, source: FileHandle, at: int, target: FileHandle, to: int, length: int) -> int:
-        core = self.core
         target.check_unfenced()
         from_past = source.ino >= PRESENT_END
-        core.check_writable(*(() if from_past else (source.ino,)), target.ino)
-        row, into = core.shown(core.row(source.ino)), core.shown(core.row(target.ino))
+        self._guard.check_writable(*(() if from_past else (source.ino,)), target.ino)
+        row, into = self._view.shown(self._view.row(source.ino)), self._view.shown(self._view.row(target.ino))
         if target.failure is not None or to > into.size:
-            core.aside.check_whole(target.ino)
+            self._aside.check_whole(target.ino)
         length = _clipped(row, at, into, to, length)
         if not length:
             return 0
@@ -66,20 +81,19 @@ class Copying:
         length = min(self._reach(row.ino, at, length), self._reach(into.ino, to, length))
         growth = max(0, self._mapped(row.ino, at, length) - self._mapped(into.ino, to, length))
         if growth:
-            core.ledger.quota.check_bytes(growth)
+            self._ledger.quota.check_bytes(growth)
         permissions = without_setid(into.mode, target.keeps_setgid) if target.uid else None
-        op = CloneRange(row.ino, at, length, into.ino, to, core.clock_ns(), permissions)
-        core.ledger.accept(op, growth=growth)
-        if into.ino in core.pendings:
-            core.ledger.writes.settle_if_clean(into.ino)
+        op = CloneRange(row.ino, at, length, into.ino, to, self._ledger.clock_ns(), permissions)
+        self._ledger.accept(op, growth=growth)
+        if into.ino in self._ledger.pendings:
+            self._ledger.writes.settle_if_clean(into.ino)
         return length
 
     def _check_stored(self, ino: InodeId, start: int, end: int) -> None:
         """Raise NotStored if bytes of this range must be uploaded before the clone."""
-        core = self.core
-        grows = end > core.row(ino).size and core.content.is_dirty(ino)
-        if grows or core.holding.waits_for(ino) or core.content.dirty_ranges(ino, start, end):
-            if core.rights.contact.is_away:
+        grows = end > self._view.row(ino).size and self._content.is_dirty(ino)
+        if grows or self._ledger.holding.waits_for(ino) or self._content.dirty_ranges(ino, start, end):
+            if self._ledger.rights.contact.is_away:
                 raise Refused(Code.NOT_SUPPORTED, "the servers are away: the bytes must be copied one by one")
             raise NotStored(ino)
 
@@ -97,7 +111,7 @@ class Copying:
         return sum(extent.length for extent in self._extents(ino, start, start + length))
 
     def _extents(self, ino: InodeId, start: int, end: int) -> Iterator[Extent]:
-        local = self.core.ledger.local
+        local = self._ledger.local
         first, last = region_of(start), region_of(end - 1)
         for region in sorted(each for each in local.regions(ino) if first <= each <= last):
             yield from arithmetic.clip(local.extents(ino, region), start, end)

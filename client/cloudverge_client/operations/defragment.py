@@ -19,7 +19,12 @@ from typing import Final
 import structlog
 import trio
 
-from cloudverge_client.operations.context import Core
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.rebuild import Gate
+from cloudverge_client.operations.contentport import Fragments
+from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.runner import Runner
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.extents import bytes_within, meeting
 from cloudverge_protocol.ids import InodeId, region_of
@@ -39,10 +44,19 @@ _log = structlog.get_logger()
 
 
 class Defragment:
-    """Works on ``core.fragments``."""
+    """Works on ``fragments``."""
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
+    def __init__(
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        guard: LeaseGuard,
+        content: FileData,
+        gate: Gate,
+        fragments: Fragments,
+    ) -> None:
+        self._ledger, self._runner, self._guard, self._content = ledger, runner, guard, content
+        self._gate, self._fragments = gate, fragments
         self._making_room = trio.Lock()
         self._resting: dict[tuple[InodeId, int], float] = {}  # until when no program waits for these regions
 
@@ -50,10 +64,10 @@ class Defragment:
         """Rewrite idle regions, one after the other; runs until cancelled."""
         while True:
             await trio.sleep(LOOK_EVERY_S)
-            for (ino, region), written_at in list(self._core.fragments.items()):
+            for (ino, region), written_at in list(self._fragments.items()):
                 if trio.current_time() < written_at + IDLE_S or not self._may_work():
                     continue
-                del self._core.fragments[ino, region]
+                del self._fragments[ino, region]
                 began_at = trio.current_time()
                 try:
                     await self._rewrite(ino, region)
@@ -66,20 +80,20 @@ class Defragment:
     async def before_write(self, ino: InodeId, offset: int) -> None:
         """Wait if the region has so many extents that it must be rewritten first."""
         key = ino, region_of(offset)
-        if key in self._core.fragments and self._is_crowded(*key):
+        if key in self._fragments and self._is_crowded(*key):
             async with self._making_room:
                 if self._is_crowded(*key):
                     await self._make_room(*key)
 
     def _is_crowded(self, ino: InodeId, region: int) -> bool:
-        if self._core.rights.contact.is_away or trio.current_time() < self._resting.get((ino, region), 0.0):
+        if self._ledger.rights.contact.is_away or trio.current_time() < self._resting.get((ino, region), 0.0):
             return False
-        return len(self._core.rows.extents(ino, region)) > CROWDED
+        return len(self._ledger.rows.extents(ino, region)) > CROWDED
 
     async def _make_room(self, ino: InodeId, region: int) -> None:
         try:
             with trio.move_on_after(PATIENCE_S):
-                await self._core.content.upload(ino)
+                await self._content.upload(ino)
                 await self._rewrite(ino, region, is_urgent=True)
         except CloudVergeError as error:  # for example, older bytes of the file cannot be read now
             _log.info("a region keeps its extents", inode=ino, region=region, reason=error.message)
@@ -89,49 +103,48 @@ class Defragment:
             self._resting[ino, region] = now + REST_S
 
     def _may_work(self, *, is_urgent: bool = False) -> bool:
-        core = self._core
-        is_connected = not core.rights.read_only and not core.rights.contact.is_away
-        is_fast = is_urgent or core.content.upload_bytes_per_s > FAST_BYTES_PER_S
-        return is_connected and core.is_calm() and is_fast
+        is_connected = not self._ledger.rights.read_only and not self._ledger.rights.contact.is_away
+        is_fast = is_urgent or self._content.upload_bytes_per_s > FAST_BYTES_PER_S
+        return is_connected and self._runner.is_calm() and is_fast
 
     async def _rewrite(self, ino: InodeId, region: int, *, is_urgent: bool = False) -> None:
-        core = self._core
-        extents = core.rows.extents(ino, region)
+        extents = self._ledger.rows.extents(ino, region)
         ranges = list(joined(extents))
         for start, end in ranges if len(ranges) * WORTH < len(extents) else ():
             for at in range(start, end, PIECE_BYTES):
-                if not self._may_work(is_urgent=is_urgent) or not core.holds(ino):
+                if not self._may_work(is_urgent=is_urgent) or not self._guard.holds(ino):
                     return
                 await self._rewrite_piece(ino, region, at, min(end, at + PIECE_BYTES))
-        await core.content.upload(ino)
-        core.fragments.pop((ino, region), None)
+        await self._content.upload(ino)
+        self._fragments.pop((ino, region), None)
 
     async def _rewrite_piece(self, ino: InodeId, region: int, start: int, end: int) -> None:
-        core = self._core
 
         def stored() -> Extents:
-            return meeting(core.rows.extents(ino, region), start, end)
+            return meeting(self._ledger.rows.extents(ino, region), start, end)
 
         def check() -> None:
-            is_same = stored() == before and core.pendings.get(ino) is pending and core.holds(ino)
-            if not is_same or core.gate.closed is not None or core.content.dirty_ranges(ino, start, end):
+            is_same = (
+                stored() == before and self._ledger.pendings.get(ino) is pending and self._guard.holds(ino)
+            )
+            if not is_same or self._gate.closed is not None or self._content.dirty_ranges(ino, start, end):
                 raise Changed
             if bytes_within(before, start, end) != end - start:
                 raise Changed  # the file was cut before the bytes were read
 
-        pending = await core.change(core.begin_dirty, ino)
+        pending = await self._runner.change(self._guard.begin_dirty, ino)
         pending.writers += 1
         try:
             before = stored()
-            data = b"".join(await core.content.views(ino, start, end - start))
+            data = b"".join(await self._content.views(ino, start, end - start))
             check()
-            await core.content.write(ino, start, data, check)
+            await self._content.write(ino, start, data, check)
         except Changed:
             _log.debug("a program has changed the piece", inode=ino, start=start)
         finally:
             pending.writers -= 1
-            if core.gate.closed is None:
-                core.ledger.writes.settle_if_clean(ino)
+            if self._gate.closed is None:
+                self._ledger.writes.settle_if_clean(ino)
 
 
 class Changed(Exception):

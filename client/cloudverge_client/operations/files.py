@@ -9,18 +9,30 @@ from typing import Final
 
 import trio
 
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.quota import Spent
+from cloudverge_client.journal.refused import Aside
 from cloudverge_client.journal.unsavedattributes import Pending
+from cloudverge_client.localdisk import LocalDisk
 from cloudverge_client.metadata.database import EXTENTS
+from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.workingset import NotLoaded
-from cloudverge_client.operations.attributes import may_keep_setgid, truncate, without_setid
-from cloudverge_client.operations.context import Core, NotHeld, past_is_fixed
+from cloudverge_client.operations.appends import Appends
+from cloudverge_client.operations.attributes import Attributes, may_keep_setgid, without_setid
+from cloudverge_client.operations.barriers import Barriers
+from cloudverge_client.operations.contentport import Fragments
+from cloudverge_client.operations.context import NotHeld, past_is_fixed
 from cloudverge_client.operations.defragment import Defragment
 from cloudverge_client.operations.filesystem import Caller, Opened
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.locking import Locking
-from cloudverge_client.operations.nameless import pin_nameless, reap
+from cloudverge_client.operations.nameless import Orphans
 from cloudverge_client.operations.names import Names
-from cloudverge_client.operations.openfiles import FileHandle
+from cloudverge_client.operations.openfiles import FileHandle, Handles
+from cloudverge_client.operations.runner import Runner
+from cloudverge_client.servers.soleuse import SoleUse
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
 from cloudverge_protocol.ids import FILE_BYTES_MAX, REGION_BYTES, InodeId
@@ -39,8 +51,31 @@ class _Forked(Exception):
 class Files:
     """The calls on open files."""
 
-    def __init__(self, core: Core, names: Names, locking: Locking, defragment: Defragment) -> None:
-        self.core = core
+    def __init__(
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        view: InodeView,
+        guard: LeaseGuard,
+        barriers: Barriers,
+        content: FileData,
+        handles: Handles,
+        leases: SoleUse,
+        loader: Loader,
+        aside: Aside,
+        disk: LocalDisk,
+        appends: Appends,
+        fragments: Fragments,
+        orphans: Orphans,
+        attributes: Attributes,
+        names: Names,
+        locking: Locking,
+        defragment: Defragment,
+    ) -> None:
+        self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
+        self._barriers, self._content, self._handles, self._leases = barriers, content, handles, leases
+        self._loader, self._aside, self._disk, self._appends = loader, aside, disk, appends
+        self._fragments, self._orphans, self._attributes = fragments, orphans, attributes
         self._names = names
         self._locking = locking
         self._defragment = defragment
@@ -70,11 +105,11 @@ class Files:
         ino = (await self._names.lookup(parent, name)).ino
         fh = (await self.open(ino, flags, ctx)).fh
         try:
-            row = await self.core.retry(self.core.fresh_row, ino)  # O_TRUNC has changed it
+            row = await self._runner.retry(self._view.fresh_row, ino)  # O_TRUNC has changed it
         except BaseException:
             await self.release(fh)
             raise
-        return fh, self.core.shown(row)
+        return fh, self._view.shown(row)
 
     async def tmpfile(self, parent: int, mode: int, flags: int, ctx: Caller) -> tuple[int, Inode]:
         """Create a file without a name and open it (O_TMPFILE). Without O_EXCL, ``link`` can give it a name.
@@ -84,71 +119,69 @@ class Files:
         """
         row = await self._names.make(parent, b"", stat.S_IFREG | stat.S_IMODE(mode), ctx)
         fh = self._handle(row, flags, ctx)
-        self.core.handles.allow_link(row.ino, not flags & os.O_EXCL)
-        pin_nameless(self.core, row.ino)
+        self._handles.allow_link(row.ino, not flags & os.O_EXCL)
+        self._orphans.pin_nameless(row.ino)
         return fh, row
 
     def _handle(self, row: Inode, flags: int, ctx: Caller) -> int:
-        return self.core.handles.open_file(row.ino, ctx.uid, flags, may_keep_setgid(row, ctx))
+        return self._handles.open_file(row.ino, ctx.uid, flags, may_keep_setgid(row, ctx))
 
     async def open(self, ino: int, flags: int, ctx: Caller) -> Opened:
         """Open a file. O_TRUNC empties it, and clears setuid and setgid like a write."""
-        core = self.core
-        row = core.shown(await core.retry(self._row_to_open, ino))
+        row = self._view.shown(await self._runner.retry(self._row_to_open, ino))
         if not row.is_file:
             raise Refused(Code.IS_DIR if row.is_dir else Code.INVALID, f"inode {ino} is not a regular file")
         if flags & (os.O_ACCMODE | os.O_TRUNC):
-            core.check_permitted()
+            self._guard.check_permitted()
             if ino >= PRESENT_END:
                 raise past_is_fixed()
             if not flags & os.O_TRUNC and 0 < row.size <= REGION_BYTES:
                 await self._prepare_writes(ino)
         fh = self._handle(row, flags, ctx)
-        if not core.may_keep_reading(ino):  # another mount may delete the file at any time
-            with core.rights.contact.limited(0):
-                await core.leases.release(())
+        if not self._guard.may_keep_reading(ino):  # another mount may delete the file at any time
+            with self._ledger.rights.contact.limited(0):
+                await self._leases.release(())
         if flags & os.O_TRUNC:
             try:
-                kept = without_setid(row.mode, core.handles.file(fh).keeps_setgid) if ctx.uid else None
-                await core.change(truncate, core, ino, 0, kept)
+                kept = without_setid(row.mode, self._handles.file(fh).keeps_setgid) if ctx.uid else None
+                await self._runner.change(self._attributes.truncate, ino, 0, kept)
             except BaseException:
                 await self.release(fh)
                 raise
-        return Opened(fh, keep_cache=not core.handles.take_bypassed(ino))
+        return Opened(fh, keep_cache=not self._handles.take_bypassed(ino))
 
     async def _prepare_writes(self, ino: int) -> None:
         """Load the extents now: the servers may be away at the first write. That write reports any error."""
-        core = self.core
-        if (node := core.rows.node(ino)) is not None and not node.known & EXTENTS:
-            with core.rights.contact.limited(0), suppress(CloudVergeError):
-                await core.loader.load(NotLoaded(extents=ino))
-            await core.retry(self._row_to_open, ino)  # another device may have deleted it meanwhile
+        if (node := self._ledger.rows.node(ino)) is not None and not node.known & EXTENTS:
+            with self._ledger.rights.contact.limited(0), suppress(CloudVergeError):
+                await self._loader.load(NotLoaded(extents=ino))
+            await self._runner.retry(self._row_to_open, ino)  # another device may have deleted it meanwhile
 
     def _row_to_open(self, ino: int) -> Inode:
-        self.core.check_readable(ino)
-        return self.core.fresh_row(ino)
+        self._guard.check_readable(ino)
+        return self._view.fresh_row(ino)
 
     async def release(self, fh: int, flock_owner: int = 0) -> None:
         """Close a handle. Its locks end, also that of ``flock_owner``."""
         await self._locking.unlock_released(fh)
-        ino = InodeId(self.core.handles.close_file(fh))
+        ino = InodeId(self._handles.close_file(fh))
         if ino:
-            self.core.appends.closed(ino)
-            reap(self.core, ino)
-            if not self.core.content.is_spilled(ino):  # written through a memory map after the last close(2)
-                self.core.content.save_locally(ino)
+            self._appends.closed(ino)
+            self._orphans.reap(ino)
+            if not self._content.is_spilled(ino):  # written through a memory map after the last close(2)
+                self._content.save_locally(ino)
 
     async def flush(self, fh: int, lock_owner: int = 0) -> None:
         """close(2) of a descriptor. Save the written bytes (``upload/crashcopy``), and end the program's locks."""
-        handle = self.core.handles.file(fh)
+        handle = self._handles.file(fh)
         handle.is_written, ino = False, InodeId(handle.ino)
         try:
             if handle.failure is not None and handle.writable:
-                self.core.aside.check_whole(ino)
-            if self.core.content.is_dirty(ino):
-                self.core.content.save_locally(ino)
-                if self.core.rights.contact.is_away and not self.core.content.is_spilled(ino):
-                    raise self.core.rights.contact.out_of("written bytes")
+                self._aside.check_whole(ino)
+            if self._content.is_dirty(ino):
+                self._content.save_locally(ino)
+                if self._ledger.rights.contact.is_away and not self._content.is_spilled(ino):
+                    raise self._ledger.rights.contact.out_of("written bytes")
         finally:
             if lock_owner:
                 await self._locking.unlock_closed(ino, fh, lock_owner)
@@ -158,9 +191,9 @@ class Files:
 
         If changes were lost, each program that has the file open gets the error once, whoever calls this first.
         """
-        handle = self.core.handles.file(fh)
+        handle = self._handles.file(fh)
         try:
-            await self.core.fsync(handle.ino)
+            await self._barriers.fsync(handle.ino)
         except CloudVergeError as error:
             if error is handle.failure:
                 handle.failure = None
@@ -177,31 +210,30 @@ class Files:
 
     async def views(self, fh: int, offset: int, size: int) -> Sequence[Buffer]:
         """The same in pieces, which the caller must use at once."""
-        core = self.core
-        ino = InodeId(core.handles.file(fh).ino)
+        ino = InodeId(self._handles.file(fh).ino)
         if ino >= VIRTUAL_START:
-            return (core.loader.virtual.texts.get(ino, b"")[offset : offset + size],)
-        pending = core.pendings.get(ino)
+            return (self._loader.virtual.texts.get(ino, b"")[offset : offset + size],)
+        pending = self._ledger.pendings.get(ino)
         if pending is not None:
             end = pending.size
         else:
-            node = core.rows.node(ino)
+            node = self._ledger.rows.node(ino)
             row = None if node is None else node.row
             try:
-                end = (await core.retry(core.row, ino) if row is None else row).size
+                end = (await self._runner.retry(self._view.row, ino) if row is None else row).size
             except Refused:
-                handle = core.handles.file(fh)
+                handle = self._handles.file(fh)
                 if not (handle.is_fenced and handle.is_wal_index):
                     raise
                 return (bytes(size),)  # an error in a memory map would kill the program; its next lock fails
         length = min(size, end - offset)
         if length <= 0:
             return ()
-        return await core.content.views(ino, offset, length)
+        return await self._content.views(ino, offset, length)
 
     async def write(self, fh: int, offset: int, data: bytes, appends: bool | None = None) -> int:
         """Write a range, or at the current end of the file. See ``FileSystem.write``."""
-        handle = self.core.handles.file(fh)
+        handle = self._handles.file(fh)
         if handle.write_text is not None:
             return handle.write_text(offset, data)
         if not (handle.append if appends is None else appends):
@@ -218,9 +250,9 @@ class Files:
         except trio.WouldBlock:
             await turn.acquire()
         try:
-            await self.core.appends.admit(handle.ino)
+            await self._appends.admit(handle.ino)
             at = await self._write(handle, offset, data, appends=True)
-            self.core.appends.stored(handle.ino, offset, len(data))
+            self._appends.stored(handle.ino, offset, len(data))
         finally:
             turn.release()
         return at
@@ -230,32 +262,31 @@ class Files:
 
         Readers get there only after the answer to the write, because the kernel's size of the file grows then.
         """
-        self.core.handles.bypass(ino)
-        if self.core.handles.has_reader(ino):
+        self._handles.bypass(ino)
+        if self._handles.has_reader(ino):
             dropped = trio.Event()
-            self.core.subscribers.misplaced(ino, offset, dropped.set)
+            self._ledger.subscribers.misplaced(ino, offset, dropped.set)
             with trio.move_on_after(DROP_WAIT_S):
                 await dropped.wait()
 
     async def _write(self, handle: FileHandle, offset: int, data: bytes, *, appends: bool) -> int:
         """Returns the offset that the bytes have got."""
-        core = self.core
-        if core.fragments:
+        if self._fragments:
             await self._defragment.before_write(InodeId(handle.ino), offset)
         try:
             at = await self._put(handle, offset, data, appends)
         except NoRoom:
-            if not await core.ledger.writes.free_covered(core.disk.sync, least=1):
+            if not await self._ledger.writes.free_covered(self._disk.sync, least=1):
                 raise
             at = await self._put(handle, offset, data, appends)
-            core.rights.contact.shortage = ""
+            self._ledger.rights.contact.shortage = ""
         ino = InodeId(handle.ino)
-        if ino not in core.pendings:
-            core.content.drop(ino)
+        if ino not in self._ledger.pendings:
+            self._content.drop(ino)
             raise Refused(Code.NOT_FOUND, "the file was deleted during the write")
         self._written(handle, at + len(data), len(data))
         if handle.direct:
-            core.handles.bypass(ino)
+            self._handles.bypass(ino)
         return at
 
     async def _put(self, handle: FileHandle, offset: int, data: bytes, appends: bool) -> int:
@@ -264,11 +295,10 @@ class Files:
         After each wait, the file may have another size, and the mount may need the lease again. If another device has
         changed the file, the handle may be fenced, or belong to a copy.
         """
-        core = self.core
         while True:
-            pending = core.pendings.get(handle.ino)
-            if pending is None or not core.is_calm() or not core.holds(handle.ino):
-                pending = await core.change(self._begin_writing, handle)
+            pending = self._ledger.pendings.get(handle.ino)
+            if pending is None or not self._runner.is_calm() or not self._guard.holds(handle.ino):
+                pending = await self._runner.change(self._begin_writing, handle)
             ino = InodeId(handle.ino)
             at = pending.size if appends else offset
             check = partial(self._check_growth, handle, ino, at + len(data), pending.size, len(data))
@@ -278,28 +308,32 @@ class Files:
                 return at
             except Spent:
                 with suppress(_Forked):
-                    await core.change(check)
+                    await self._runner.change(check)
             except (NotHeld, _Forked):
                 pass
             except BaseException:  # includes an interrupted wait for room
-                core.ledger.writes.settle_if_clean(ino)  # a failed write leaves no pending attributes
+                self._ledger.writes.settle_if_clean(ino)  # a failed write leaves no pending attributes
                 raise
-            core.ledger.writes.settle_if_clean(ino)
+            self._ledger.writes.settle_if_clean(ino)
 
     async def _store(
         self, ino: InodeId, pending: Pending, offset: int, data: bytes, check: Callable[[], None]
     ) -> None:
         pending.writers += 1
         try:
-            await self.core.content.write(ino, offset, data, check)
+            await self._content.write(ino, offset, data, check)
         finally:
             pending.writers -= 1
 
     def _begin_writing(self, handle: FileHandle) -> Pending:
         handle.check_unfenced()
-        core, pending = self.core, self.core.begin_dirty(handle.ino)
-        if core.handles.is_exposed and not core.cover.is_doubtful:  # then all changes of others are known
-            core.handles.cover(lambda fh, ino: all(map(core.leases.may_change, core.unit_known(ino))))
+        pending = self._guard.begin_dirty(handle.ino)
+        if (
+            self._handles.is_exposed and not self._ledger.cover.is_doubtful
+        ):  # then all changes of others are known
+            self._handles.cover(
+                lambda fh, ino: all(map(self._leases.may_change, self._guard.unit_known(ino)))
+            )
         return pending
 
     def _check_growth(self, handle: FileHandle, ino: InodeId, end: int, size: int, length: int) -> None:
@@ -307,26 +341,26 @@ class Files:
             handle.check_unfenced()
             raise _Forked
         if handle.failure is not None or end - length > size:
-            self.core.aside.check_whole(ino)
-        if not self.core.holds(ino):
-            raise NotHeld(self.core.units_of((ino,)))
+            self._aside.check_whole(ino)
+        if not self._guard.holds(ino):
+            raise NotHeld(self._guard.units_of((ino,)))
         if end > FILE_BYTES_MAX:
             raise Refused(Code.FILE_TOO_BIG, f"{end} bytes, a file can have {FILE_BYTES_MAX}")
         if end > size:
-            self.core.ledger.quota.check_bytes(min(length, end - size))
+            self._ledger.quota.check_bytes(min(length, end - size))
 
     def _written(self, handle: FileHandle, end: int, length: int) -> None:
         """Update the future size, times and mode after a write."""
-        core, ino, handle.is_written = self.core, handle.ino, True
-        pending = core.pendings[ino]
+        ino, handle.is_written = handle.ino, True
+        pending = self._ledger.pendings[ino]
         if end > pending.size:
-            core.ledger.writes.grow(pending, min(length, end - pending.size))
+            self._ledger.writes.grow(pending, min(length, end - pending.size))
             pending.size = end
-        pending.touch(core.clock_ns())
+        pending.touch(self._ledger.clock_ns())
         if handle.uid:
             self._clear_setid(handle, pending)
 
     def _clear_setid(self, handle: FileHandle, pending: Pending) -> None:
-        node = self.core.rows.node(handle.ino)
+        node = self._ledger.rows.node(handle.ino)
         if node is not None and node.row is not None and node.row.mode & SETID and pending.mode is None:
             pending.mode = without_setid(node.row.mode, handle.keeps_setgid)

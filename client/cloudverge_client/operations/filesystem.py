@@ -135,8 +135,8 @@ class FileSystem(Protocol):
         """As ``readdir``, for a folder that was not opened."""
 
     async def releasedir(self, fh: int) -> None: ...
-    async def fsyncdir(self, fh: int) -> None:
-        """``fh`` 0: a folder that was not opened."""
+    async def fsyncdir(self, fh: int, ino: int = 0) -> None:
+        """With ``fh`` 0, the folder ``ino`` was not opened."""
 
     async def statfs(self) -> Statfs: ...
     async def getxattr(self, ino: int, name: bytes) -> bytes: ...
@@ -156,3 +156,47 @@ class FileSystem(Protocol):
 
         The caller can cancel the call, and then does not have the lock.
         """
+
+
+class Layer:
+    """A ``FileSystem`` over another one. A subclass assigns the calls that it changes; the others cost nothing."""
+
+    def __init__(self, below: FileSystem) -> None:
+        self.lookup = below.lookup
+        self.forget = below.forget
+        self.getattr = below.getattr
+        self.setattr = below.setattr
+        self.readlink = below.readlink
+        self.mknod = below.mknod
+        self.mkdir = below.mkdir
+        self.symlink = below.symlink
+        self.link = below.link
+        self.unlink = below.unlink
+        self.rmdir = below.rmdir
+        self.rename = below.rename
+        self.rename_with_whiteout = below.rename_with_whiteout
+        self.create = below.create
+        self.open = below.open
+        self.read = below.read
+        self.views = below.views
+        self.write = below.write
+        self.flush = below.flush
+        self.release = below.release
+        self.fsync = below.fsync
+        self.tmpfile = below.tmpfile
+        self.fallocate = below.fallocate
+        self.lseek = below.lseek
+        self.copy_file_range = below.copy_file_range
+        self.opendir = below.opendir
+        self.readdir = below.readdir
+        self.listdir = below.listdir
+        self.releasedir = below.releasedir
+        self.fsyncdir = below.fsyncdir
+        self.statfs = below.statfs
+        self.getxattr = below.getxattr
+        self.setxattr = below.setxattr
+        self.listxattr = below.listxattr
+        self.removexattr = below.removexattr
+        self.access = below.access
+        self.getlk = below.getlk
+        self.setlk = below.setlk

@@ -17,10 +17,15 @@ from collections.abc import Iterable, Iterator
 from heapq import merge
 from typing import Final
 
-from cloudverge_client.operations.attributes import set_attributes, truncate, without_setid
-from cloudverge_client.operations.context import Core, NotStored
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.operations.attributes import Attributes, without_setid
+from cloudverge_client.operations.context import NotStored
 from cloudverge_client.operations.filesystem import SetattrRequest
-from cloudverge_client.operations.openfiles import FileHandle
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.openfiles import FileHandle, Handles
+from cloudverge_client.operations.runner import Runner
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId, region_of
 from cloudverge_protocol.inodes import Inode
@@ -59,24 +64,34 @@ def hole_from(ranges: Iterable[Range], offset: int) -> int:
 class Holes:
     """The calls that find and make holes."""
 
-    def __init__(self, core: Core) -> None:
-        self.core = core
+    def __init__(
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        view: InodeView,
+        guard: LeaseGuard,
+        content: FileData,
+        handles: Handles,
+        attributes: Attributes,
+    ) -> None:
+        self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
+        self._content, self._handles, self._attributes = content, handles, attributes
 
     # --- finding -----------------------------------------------------------------------------------------
 
     async def lseek(self, fh: int, offset: int, whence: int) -> int:
         """The next offset with data (SEEK_DATA) or a hole (SEEK_HOLE). The end of the file counts as a hole."""
-        handles = self.core.handles
+        handles = self._handles
         is_whole = handles.is_mappable_elsewhere(fh)
-        return await self.core.retry(self._seek, handles.file(fh).ino, offset, whence, is_whole)
+        return await self._runner.retry(self._seek, handles.file(fh).ino, offset, whence, is_whole)
 
     def _seek(self, ino: int, offset: int, whence: int, is_whole: bool) -> int:
         if whence not in (os.SEEK_DATA, os.SEEK_HOLE):
             raise Refused(Code.INVALID, f"lseek does not support whence {whence}")
-        size = self.core.shown(self.core.row(ino)).size
+        size = self._view.shown(self._view.row(ino)).size
         if not 0 <= offset < size:
             raise Refused(Code.BEYOND_END, f"{offset} is not within the {size} bytes of the file")
-        dirty = self.core.content.dirty_ranges(InodeId(ino), offset, size)
+        dirty = self._content.dirty_ranges(InodeId(ino), offset, size)
         ranges = iter([(0, size)]) if is_whole else merge(self._stored_ranges(InodeId(ino), offset), dirty)
         if whence == os.SEEK_HOLE:
             return min(hole_from(ranges, offset), size)
@@ -87,7 +102,7 @@ class Holes:
 
     def _stored_ranges(self, ino: InodeId, offset: int) -> Iterator[Range]:
         """The ranges of all extents from the region of ``offset`` on. Regions without extents are skipped."""
-        local = self.core.ledger.local
+        local = self._ledger.local
         for region in sorted(each for each in local.regions(ino) if each >= region_of(offset)):
             yield from ((extent.offset, extent.end) for extent in local.extents(ino, region))
 
@@ -95,7 +110,7 @@ class Holes:
 
     async def fallocate(self, fh: int, mode: int, offset: int, length: int) -> None:
         """fallocate(2) without COLLAPSE, INSERT and UNSHARE. It does not reserve space (see above)."""
-        handle = self.core.handles.file(fh)
+        handle = self._handles.file(fh)
         if not handle.writable:
             raise Refused(Code.BAD_HANDLE, "the file is not open for writing")
         if mode not in _MODES:
@@ -104,37 +119,41 @@ class Holes:
             raise Refused(Code.INVALID, f"{length} bytes at {offset} are not a valid range")
         if offset + length > FILE_BYTES_MAX:
             raise Refused(Code.FILE_TOO_BIG, f"{offset + length} bytes, a file can have {FILE_BYTES_MAX}")
-        await self.core.change(self._allocate, handle, mode, offset, offset + length)
+        await self._runner.change(self._allocate, handle, mode, offset, offset + length)
 
     def _allocate(self, handle: FileHandle, mode: int, offset: int, end: int) -> None:
         """All checks come before the first change."""
-        core, ino = self.core, handle.ino
+        ino = handle.ino
         handle.check_unfenced()
-        core.check_writable(ino)
-        row = core.shown(core.row(ino))
+        self._guard.check_writable(ino)
+        row = self._view.shown(self._view.row(ino))
         grows = end > row.size
         if grows and not mode & FALLOC_FL_PUNCH_HOLE:
-            core.ledger.quota.check_bytes(min(end - row.size, end - offset))
+            self._ledger.quota.check_bytes(min(end - row.size, end - offset))
         permissions = without_setid(row.mode, handle.keeps_setgid) if handle.uid else None
         if mode & _EMPTIES:
             self._punch(row, offset, end, permissions)
         if grows and not mode & FALLOC_FL_KEEP_SIZE:
-            truncate(core, ino, end, permissions)
+            self._attributes.truncate(ino, end, permissions)
         elif not mode & _EMPTIES:
-            set_attributes(core, ino, SetattrRequest(mode=permissions, mtime_ns=core.clock_ns()))
+            self._attributes.set_attributes(
+                ino, SetattrRequest(mode=permissions, mtime_ns=self._ledger.clock_ns())
+            )
 
     def _punch(self, row: Inode, offset: int, end: int, permissions: int | None) -> None:
-        core, ino = self.core, row.ino
-        if core.wants_stored(ino):
+        ino = row.ino
+        if self._ledger.wants_stored(ino):
             raise NotStored(ino)
-        if core.holding.waits_for(ino) and offset >= core.row(ino).size:  # only dirty bytes are there
-            pending, now_ns = core.begin_dirty(ino), core.clock_ns()
+        if (
+            self._ledger.holding.waits_for(ino) and offset >= self._view.row(ino).size
+        ):  # only dirty bytes are there
+            pending, now_ns = self._guard.begin_dirty(ino), self._ledger.clock_ns()
             mode = pending.mode if permissions is None else permissions
-            core.ledger.writes.log_coming(ino, pending.size, now_ns, mode)
+            self._ledger.writes.log_coming(ino, pending.size, now_ns, mode)
             pending.touch(now_ns)
             pending.mode = mode
         else:
-            core.ledger.accept(PunchHole(ino, offset, end - offset, core.clock_ns(), permissions))
-        if ino in core.pendings:
-            core.content.cut(ino, offset, end)
-            core.ledger.writes.settle_if_clean(ino)
+            self._ledger.accept(PunchHole(ino, offset, end - offset, self._ledger.clock_ns(), permissions))
+        if ino in self._ledger.pendings:
+            self._content.cut(ino, offset, end)
+            self._ledger.writes.settle_if_clean(ino)

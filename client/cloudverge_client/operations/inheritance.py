@@ -7,7 +7,8 @@ import stat
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from cloudverge_client.operations.context import Core
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import Operation, Removexattr, Setattr, Setxattr
 
@@ -29,11 +30,11 @@ class Traits(NamedTuple):
         return Traits(self.mode & ~cleared, self.uid, self.gid, xattrs)
 
 
-def traits_of(core: Core, ino: int) -> Traits:
-    """An attempt (see ``Core.retry``) to read the attributes of an inode."""
-    row = core.row(ino)
-    xattrs = dict(core.ledger.local.xattrs(InodeId(ino)))
-    return Traits(stat.S_IMODE(core.shown(row).mode), row.uid, row.gid, xattrs)
+def traits_of(ledger: Ledger, view: InodeView, ino: int) -> Traits:
+    """An attempt (see ``Runner.retry``) to read the attributes of an inode."""
+    row = view.row(ino)
+    xattrs = dict(ledger.local.xattrs(InodeId(ino)))
+    return Traits(stat.S_IMODE(view.shown(row).mode), row.uid, row.gid, xattrs)
 
 
 def changes_to(ino: InodeId, had: Traits, wanted: Traits, now_ns: int) -> Iterator[Operation]:
@@ -47,13 +48,15 @@ def changes_to(ino: InodeId, had: Traits, wanted: Traits, now_ns: int) -> Iterat
         yield Setattr(ino, now_ns, wanted.mode, wanted.uid, wanted.gid)
 
 
-def inherit_attributes(core: Core, old: int, new: int, *, has_new_contents: bool = False) -> None:
-    """An attempt (see ``Core.change``) to give ``new`` exactly the attributes of ``old``, but for its times.
+def inherit_attributes(
+    ledger: Ledger, view: InodeView, old: int, new: int, *, has_new_contents: bool = False
+) -> None:
+    """An attempt (see ``Runner.change``) to give ``new`` exactly the attributes of ``old``, but for its times.
 
     ``new`` has no name yet, or the caller holds its lease. ``has_new_contents``: see ``Traits.unprivileged``.
     """
-    had, wanted = traits_of(core, new), traits_of(core, old)
+    had, wanted = traits_of(ledger, view, new), traits_of(ledger, view, old)
     if has_new_contents:
         wanted = wanted.unprivileged()
-    for op in changes_to(InodeId(new), had, wanted, core.clock_ns()):
-        core.ledger.accept(op)
+    for op in changes_to(InodeId(new), had, wanted, ledger.clock_ns()):
+        ledger.accept(op)

@@ -13,10 +13,17 @@ bits follow from ``newest``, as long as fewer than 2^19 ids are used during a li
 from collections.abc import AsyncIterator, Iterator
 from typing import Final
 
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.metadata.database import LISTED, Listed
+from cloudverge_client.metadata.folderpages import FolderPages
+from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.workingset import NotLoaded
-from cloudverge_client.operations.context import Core
-from cloudverge_client.operations.nameless import reap
+from cloudverge_client.operations.barriers import Barriers
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.nameless import Orphans
+from cloudverge_client.operations.openfiles import Handles
+from cloudverge_client.operations.runner import Runner
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
@@ -45,39 +52,51 @@ def position_of(cookie: int, newest: int) -> tuple[int, int]:
 class Listing:
     """The calls that list folders."""
 
-    def __init__(self, core: Core) -> None:
-        self.core = core
+    def __init__(
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        view: InodeView,
+        guard: LeaseGuard,
+        barriers: Barriers,
+        handles: Handles,
+        loader: Loader,
+        pages: FolderPages,
+        orphans: Orphans,
+    ) -> None:
+        self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
+        self._barriers, self._handles, self._loader, self._pages = barriers, handles, loader, pages
+        self._orphans = orphans
         self.newest = DOT_DOT  # the highest id that a listed folder had when its listing began
 
     async def opendir(self, ino: int) -> int:
         """Open a folder."""
-        row = await self.core.retry(self.core.row, ino)
+        row = await self._runner.retry(self._view.row, ino)
         if not row.is_dir:
             raise Refused(Code.NOT_DIR, f"inode {ino} is not a folder")
-        return self.core.handles.open_folder(ino)
+        return self._handles.open_folder(ino)
 
     async def releasedir(self, fh: int) -> None:
         """Close a folder."""
-        ino = self.core.handles.close_folder(fh)
+        ino = self._handles.close_folder(fh)
         if ino:
-            reap(self.core, ino)
+            self._orphans.reap(ino)
 
-    async def fsyncdir(self, fh: int) -> None:
-        """Wait until all changes of the mount are durable and committed. See ``Core.fsync_folder``."""
+    async def fsyncdir(self, fh: int, ino: int = 0) -> None:
+        """Wait until all changes of the mount are durable and committed. See ``Barriers.fsync_folder``."""
         if fh:
-            self.core.handles.folder(fh)
-        await self.core.fsync_folder()
+            self._handles.folder(fh)
+        await self._barriers.fsync_folder()
 
     async def readdir(self, fh: int, after: int, budget: int) -> list[Given]:
         """At most ``budget`` names after cookie ``after``."""
-        return await self.listdir(self.core.handles.folder(fh), after, budget)
+        return await self.listdir(self._handles.folder(fh), after, budget)
 
     async def listdir(self, ino: int, after: int, budget: int) -> list[Given]:
         """The same for a folder that was not opened."""
-        core = self.core
         if not after:
-            core.loader.ahead.opened(ino)
-        return await core.retry(self._part, ino, after, budget)
+            self._loader.ahead.opened(ino)
+        return await self._runner.retry(self._part, ino, after, budget)
 
     async def children(self, ino: int) -> AsyncIterator[tuple[bytes, Inode]]:
         """All names in a folder, without '.' and '..'."""
@@ -89,41 +108,42 @@ class Listing:
             cookie = page[-1][2]
 
     def _part(self, ino: int, cookie: int, budget: int) -> list[Given]:
-        core = self.core
-        core.check_readable(ino)
-        row = core.row(ino) if cookie else core.fresh_row(ino)
-        node = core.rows.node(ino)
+        self._guard.check_readable(ino)
+        row = self._view.row(ino) if cookie else self._view.fresh_row(ino)
+        node = self._ledger.rows.node(ino)
         if node is None or not node.known & LISTED:
             raise NotLoaded(folder=ino)
         if cookie:
             after, end = position_of(cookie, self.newest)
         else:
-            after, end = 0, max(self.newest, core.pages.last(ino))
+            after, end = 0, max(self.newest, self._pages.last(ino))
             self.newest = end
         found = self._dots(row)[after:]
         after = max(after, DOT_DOT)
         while len(found) < budget:
-            names = core.pages.names(ino, after, end)[: budget - len(found)]
+            names = self._pages.names(ino, after, end)[: budget - len(found)]
             if not names:
                 after = end  # so that the next request finds the end of the listing
                 break
             found += self._there(ino, names)
             after = names[-1][0]
-        given = [(name, core.shown(inode), cookie_of(dentry, end)) for dentry, name, inode in found[:budget]]
+        given = [
+            (name, self._view.shown(inode), cookie_of(dentry, end)) for dentry, name, inode in found[:budget]
+        ]
         if given and after == end:
             given[-1] = (*given[-1][:2], cookie_of(end, end))
         return given
 
     def _dots(self, row: Inode) -> list[Found]:
         try:
-            above = self.core.above(row)
+            above = self._view.above(row)
         except Refused:
             above = row
         return [(DOT, b".", row), (DOT_DOT, b"..", above)]
 
     def _there(self, folder: int, names: list[Listed]) -> Iterator[Found]:
         """The part of ``names`` that still exists since they were fetched."""
-        core, rows = self.core, self.core.rows
+        rows = self._ledger.rows
         changed = rows.changed_names(folder)
         for dentry, name, ino, _, stored, _ in names:
             if changed and name in changed:
@@ -132,6 +152,6 @@ class Listing:
                     continue
             node = rows.node_in_memory(ino)
             if node is None:
-                yield dentry, name, core.row(ino) if stored is None else decode(Inode, stored)
+                yield dentry, name, self._view.row(ino) if stored is None else decode(Inode, stored)
             elif node.row is not None:
                 yield dentry, name, node.row

@@ -11,9 +11,9 @@ Code that ends locks must never fail or wait. Otherwise, these locks would stay 
 import fcntl
 from typing import Final
 
-from cloudverge_client.operations.context import Core
 from cloudverge_client.operations.filesystem import Lock
 from cloudverge_client.operations.locktable import LockTable
+from cloudverge_client.operations.openfiles import Handles
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.lockrules import END_MAX, Claim, Key
 
@@ -23,22 +23,22 @@ WAL_BYTE: Final = 128  # sqlite locks it in its shared memory
 class Locking:
     """The calls that lock. ``lockers``: the locks and their owners by file handle, until the owner closes it."""
 
-    def __init__(self, core: Core, locks: LockTable) -> None:
-        self.core = core
+    def __init__(self, handles: Handles, locks: LockTable) -> None:
+        self._handles = handles
         self.locks = locks
         self.lockers: dict[int, set[tuple[Key, int]]] = {}
-        core.handles.on_fenced = self._take_away
+        self._handles.on_fenced = self._take_away
 
     def _has_locks(self, fh: int) -> bool:
         return any(self.locks.holds(*each) for each in self.lockers.get(fh, ()))
 
     def expose(self) -> None:
         """Other devices may have ignored the current locks, because this one was away."""
-        self.core.handles.expose(list(filter(self._has_locks, self.lockers)))
+        self._handles.expose(list(filter(self._has_locks, self.lockers)))
 
     def lost(self, key: Key, owner: int) -> None:
         """Another device has the lock of this owner, who must not write to the file any more."""
-        handles = self.core.handles
+        handles = self._handles
         losers = [handles.file(fh) for fh, owners in self.lockers.items() if (key, owner) in owners]
         handles.fence((key.ino,), lambda handle: handle in losers)
 
@@ -47,8 +47,8 @@ class Locking:
             self.locks.take_away(key, owner)
 
     def _unlocked(self, fh: int) -> None:
-        if self.core.handles.is_exposed and not self._has_locks(fh):
-            self.core.handles.cover(lambda each, ino: each == fh)
+        if self._handles.is_exposed and not self._has_locks(fh):
+            self._handles.cover(lambda each, ino: each == fh)
 
     async def getlk(self, ino: int, fh: int, lock: Lock) -> Lock | None:
         """F_GETLK of fcntl(2): a lock that conflicts with this one. Raises Refused: BAD_HANDLE, INVALID."""
@@ -67,7 +67,7 @@ class Locking:
         if lock.type == fcntl.F_UNLCK:
             await self.locks.release(key, claim.owner, claim.start, claim.end)
             return self._unlocked(fh)
-        handle = self.core.handles.file(fh)
+        handle = self._handles.file(fh)
         handle.check_unfenced()
         handle.locks_ranges |= (claim.start, claim.end) != (0, END_MAX)
         handle.is_wal_index |= claim.start == claim.end == WAL_BYTE
@@ -81,7 +81,7 @@ class Locking:
             handle.check_unfenced()
 
     def _named(self, fh: int, lock: Lock) -> tuple[Key, Claim]:
-        key = Key(self.core.handles.file(fh).ino, lock.is_flock)
+        key = Key(self._handles.file(fh).ino, lock.is_flock)
         start, end = (0, END_MAX) if lock.is_flock else (lock.start, lock.end)
         if lock.type not in (fcntl.F_RDLCK, fcntl.F_WRLCK, fcntl.F_UNLCK) or not 0 <= start <= end <= END_MAX:
             raise Refused(Code.INVALID, f"a lock of type {lock.type} from {start} to {end} is not valid")

@@ -10,11 +10,13 @@ from typing import Final, Protocol
 
 import trio
 
-from cloudverge_client.operations.context import Core
-from cloudverge_client.pins import walking
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.metadata.databasewriter import ReplicaWriter
+from cloudverge_client.operations.runner import Runner
 from cloudverge_client.pins.keeper import Keeper
 from cloudverge_client.pins.store import KeptStore
 from cloudverge_client.pins.tables import Tables, Version
+from cloudverge_client.pins.walking import Walker
 from cloudverge_protocol import extents as arithmetic
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
 from cloudverge_protocol.ids import InodeId, region_of
@@ -40,8 +42,18 @@ class Source(Protocol):
 class Fetcher:
     """``left``: the number of files that are not whole, and their bytes, by folder. ``failure``: of the last round."""
 
-    def __init__(self, core: Core, source: Source, store: KeptStore, keeper: Keeper) -> None:
-        self._core, self._source, self._store, self._keeper = core, source, store, keeper
+    def __init__(
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        writer: ReplicaWriter,
+        walker: Walker,
+        source: Source,
+        store: KeptStore,
+        keeper: Keeper,
+    ) -> None:
+        self._ledger, self._runner, self._writer, self._walker = ledger, runner, writer, walker
+        self._source, self._store, self._keeper = source, store, keeper
         self._large = trio.Lock()
         self._is_durable = False
         self.left: dict[int, tuple[int, int]] = {}
@@ -77,7 +89,7 @@ class Fetcher:
                     nursery.start_soon(self._work, todo)
         self.left = await self._store.write(Tables.wanted_by_folder)
         await self._store.write(Tables.sync)
-        await self._core.writer.write_durably()
+        await self._writer.write_durably()
         self._is_durable = not self.left
 
     async def _work(self, todo: Iterator[Version]) -> None:
@@ -91,7 +103,7 @@ class Fetcher:
     async def _fetch(self, version: Version) -> None:
         gaps = await self._store.write(lambda tables: tables.missing(version.id))
         size = sum(gap.length for gap in gaps)
-        if self._core.rights.contact.is_away and self._source.cached_bytes(tuple(gaps)) < size:
+        if self._ledger.rights.contact.is_away and self._source.cached_bytes(tuple(gaps)) < size:
             return
         async with self._large if size > PART_BYTES else nullcontext():
             for part in _parts(gaps):
@@ -123,9 +135,9 @@ class Fetcher:
 
     async def _has(self, ino: int, part: Extent) -> bool:
         """Whether the file consists of these bytes of the chunk at this place."""
-        walking.check_whole(self._core)
+        self._walker.check_whole()
         try:
-            extents = await self._core.retry(self._core.ledger.local.extents, ino, region_of(part.offset))
+            extents = await self._runner.retry(self._ledger.local.extents, ino, region_of(part.offset))
         except Refused:
             return False
         found, shift = arithmetic.clip(extents, part.offset, part.end), part.chunk_offset - part.offset

@@ -5,15 +5,18 @@ from typing import Final
 
 import trio
 
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.outbox import entry_of
+from cloudverge_client.journal.rebuild import Gate
 from cloudverge_client.journal.unsavedattributes import Pending
 from cloudverge_client.metadata.workingset import NotLoaded
-from cloudverge_client.operations.context import Core
 from cloudverge_client.pins import walking
 from cloudverge_client.pins.fetching import Fetcher, Source
 from cloudverge_client.pins.keeper import Keeper
 from cloudverge_client.pins.store import KeptStore
 from cloudverge_client.pins.tables import WHOLE
+from cloudverge_client.pins.walking import Walker
 from cloudverge_protocol.errors import CloudVergeError, Refused
 from cloudverge_protocol.extents import bytes_in
 from cloudverge_protocol.ids import InodeId
@@ -38,15 +41,18 @@ class FileStates:
     """The first of UNSENT to ONLINE that applies. A folder that is not pinned is UNSENT or ONLINE."""
 
     def __init__(
-        self, core: Core, source: Source, store: KeptStore, keeper: Keeper, fetcher: Fetcher
+        self,
+        ledger: Ledger,
+        content: FileData,
+        gate: Gate,
+        walker: Walker,
+        source: Source,
+        store: KeptStore,
+        keeper: Keeper,
+        fetcher: Fetcher,
     ) -> None:
-        self._core, self._source, self._store, self._keeper, self._fetcher = (
-            core,
-            source,
-            store,
-            keeper,
-            fetcher,
-        )
+        self._ledger, self._content, self._gate, self._walker = ledger, content, gate, walker
+        self._source, self._store, self._keeper, self._fetcher = source, store, keeper, fetcher
         self._unsent: set[int] = set()
         self._unsent_at = float("-inf")
 
@@ -56,8 +62,8 @@ class FileStates:
 
     async def of(self, ino: int) -> str:
         """The state of an inode."""
-        await self._core.gate.passed()
-        node = self._core.rows.node(ino)
+        await self._gate.passed()
+        node = self._ledger.rows.node(ino)
         if ino in self._unsent_inodes():
             return UNSENT
         if node is None or node.row is None:
@@ -80,7 +86,7 @@ class FileStates:
                 states = await self._store.read(lambda tables: tables.digests_of(ino))
         is_pinned = is_pinned or bool(states)
         try:
-            row, extents = walking.stored_state(self._core, ino)
+            row, extents = self._walker.stored_state(ino)
         except (NotLoaded, Refused):
             return FETCHING if is_pinned else ONLINE
         if states and states.get(walking.digest_of(row, extents)) == WHOLE:
@@ -92,19 +98,21 @@ class FileStates:
 
     def _unsent_inodes(self) -> set[int]:
         """The inodes with uncommitted changes, and the folders above them."""
-        core, now = self._core, trio.current_time()
-        count = len(core.ledger.outbox) + len(core.holding) + len(core.pendings)
+        now = trio.current_time()
+        count = len(self._ledger.outbox) + len(self._ledger.holding) + len(self._ledger.pendings)
         if count <= FEW or now > self._unsent_at + FRESH_S:
-            ops = [entry_of(item).op for item in core.ledger.outbox] + [
-                each.op for each in core.holding.held.values()
+            ops = [entry_of(item).op for item in self._ledger.outbox] + [
+                each.op for each in self._ledger.holding.held.values()
             ]
             met = {ino for op in ops if not isinstance(op, Reap) for ino in inodes_met(op)}
-            met.update(ino for ino, pending in core.pendings.items() if self._is_changed(ino, pending))
-            self._unsent = met.union(*(walking.known_above(core, ino) for ino in met))
+            met.update(
+                ino for ino, pending in self._ledger.pendings.items() if self._is_changed(ino, pending)
+            )
+            self._unsent = met.union(*(self._walker.known_above(ino) for ino in met))
             self._unsent_at = trio.current_time()
         return self._unsent
 
     def _is_changed(self, ino: int, pending: Pending) -> bool:
-        node = self._core.rows.node(ino)
-        is_dirty = self._core.content.is_dirty(InodeId(ino))
+        node = self._ledger.rows.node(ino)
+        is_dirty = self._content.is_dirty(InodeId(ino))
         return is_dirty or node is None or node.row is None or pending.differs(node.row)

@@ -12,12 +12,14 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.subscribers import Subscriber
-from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.runner import Runner
 from cloudverge_client.pins import walking
 from cloudverge_client.pins.pinlist import Pin, PinList
 from cloudverge_client.pins.store import KeptStore
 from cloudverge_client.pins.tables import Tables, Version
+from cloudverge_client.pins.walking import Walker
 from cloudverge_protocol.errors import CloudVergeError, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Extents, Inode
@@ -34,8 +36,11 @@ REST_MAX_S: Final = 5.0  # but at most this
 class Keeper(Subscriber):
     """``wanted`` is set whenever the store may want more bytes."""
 
-    def __init__(self, core: Core, store: KeptStore, pins: PinList) -> None:
-        self._core, self._store, self.pins = core, store, pins
+    def __init__(
+        self, ledger: Ledger, runner: Runner, walker: Walker, store: KeptStore, pins: PinList
+    ) -> None:
+        self._ledger, self._runner, self._walker = ledger, runner, walker
+        self._store, self.pins = store, pins
         self._below: dict[int, set[int]] = {}  # each pinned folder that was looked at, with its folders
         self._above: dict[
             int, set[bytes]
@@ -66,12 +71,12 @@ class Keeper(Subscriber):
 
     def is_within(self, ino: int, folder: int) -> bool:
         """Whether an inode is this folder, or is known to be below it."""
-        return ino == folder or folder in walking.known_above(self._core, ino)
+        return ino == folder or folder in self._walker.known_above(ino)
 
     def pin_over(self, ino: int) -> Pin | None:
         """The pin of this inode, or of a folder above it. For the files of a guest, ask about their folder, too."""
         by_inode = {pin.ino: pin for pin in self.pins.pins}
-        chain = (ino, *walking.known_above(self._core, ino)) if by_inode else ()
+        chain = (ino, *self._walker.known_above(ino)) if by_inode else ()
         return next((by_inode[each] for each in chain if each in by_inode), None)
 
     async def change(self, pins: Iterable[Pin]) -> None:
@@ -149,7 +154,7 @@ class Keeper(Subscriber):
                     self.wanted.set()
 
     async def _look(self) -> None:
-        walking.check_whole(self._core)
+        self._walker.check_whole()
         earlier = await self._store.write(Tables.dropped)
         await self._take_changes()
         before = {*self._below, *self._above}
@@ -188,12 +193,12 @@ class Keeper(Subscriber):
         except BaseException:
             self._changed |= changed
             raise
-        nodes = (self._core.rows.node(ino) for ino in changed)
+        nodes = (self._ledger.rows.node(ino) for ino in changed)
         folders.update(
             changed, (node.row.parent for node in nodes if node is not None and node.row is not None)
         )
         if any(
-            self._core.rows.node(ino) is None for ino in changed
+            self._ledger.rows.node(ino) is None for ino in changed
         ):  # forgotten: a listing above may lack a row
             folders.update(self._above)
         self._todo.update(each for each in folders if each in self._below or each in self._above)
@@ -204,7 +209,7 @@ class Keeper(Subscriber):
         pins = tuple({pin.ino: pin for pin in found if pin is not None}.values())
         above: dict[int, set[bytes]] = {}
         for pin in pins:
-            for folder in await walking.folders_above(self._core, pin.folder):
+            for folder in await self._walker.folders_above(pin.folder):
                 above.setdefault(folder, set())
             if not pin.is_dir:
                 above[pin.folder].add(pin.place[1])
@@ -219,14 +224,14 @@ class Keeper(Subscriber):
         """A folder keeps its pin wherever it goes. For a file the name counts first: editors save under a new inode."""
         if pin.ino == ROOT_INODE:
             return pin
-        there = await walking.at(self._core, *pin.place)
+        there = await self._walker.at(*pin.place)
         successor = None if there is None or there.is_dir != pin.is_dir else replace(pin, ino=there.ino)
         if successor is not None and (successor == pin or not pin.is_dir):
             return successor
-        row = await walking.row_of(self._core, pin.ino)
-        place = None if row is None else await walking.place_of(self._core, row, pin.folder)
+        row = await self._walker.row_of(pin.ino)
+        place = None if row is None else await self._walker.place_of(row, pin.folder)
         if place is None:
-            return successor or (pin if await walking.row_of(self._core, pin.folder) else None)
+            return successor or (pin if await self._walker.row_of(pin.folder) else None)
         return Pin(pin.ino, place[0], os.fsdecode(place[1]), pin.is_dir)
 
     def _add(self, folders: Iterable[int]) -> None:
@@ -247,15 +252,15 @@ class Keeper(Subscriber):
         self._todo = {each for each in self._todo if each in self._below or each in self._above}
 
     async def _look_at(self, folder: int) -> None:
-        core, is_pinned, chosen = self._core, folder in self._below, self._above.get(folder, set())
+        is_pinned, chosen = folder in self._below, self._above.get(folder, set())
         known = await self._store.write(lambda tables: tables.newest_in(folder))
         folders = set[int]()
         self._has_news |= is_pinned or bool(chosen or known)
-        if await walking.row_of(core, folder) is not None:
-            await walking.load_attributes(core, [folder])
-            async for page in walking.pages(core, folder):
+        if await self._walker.row_of(folder) is not None:
+            await self._walker.load_attributes([folder])
+            async for page in self._walker.pages(folder):
                 kept = [(name, row) for name, row in page if is_pinned or name in chosen]
-                await walking.load_attributes(core, [row.ino for _, row in kept])
+                await self._walker.load_attributes([row.ino for _, row in kept])
                 folders.update(row.ino for _, row in kept if row.is_dir)
                 if versions := await self._new_versions(folder, kept, known):
                     await self._store.write(partial(Tables.want, versions=versions))
@@ -273,7 +278,7 @@ class Keeper(Subscriber):
         for name, child in children:
             if child.is_file:
                 try:
-                    row, extents = await self._core.retry(walking.stored_state, self._core, child.ino)
+                    row, extents = await self._runner.retry(self._walker.stored_state, child.ino)
                 except Refused:
                     continue  # deleted meanwhile
                 digest = walking.digest_of(row, extents)

@@ -6,9 +6,10 @@ from typing import Final
 
 import trio
 
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.subscribers import Subscriber
-from cloudverge_client.operations.context import Core
-from cloudverge_client.pins import walking
+from cloudverge_client.metadata.loader import Loader
+from cloudverge_client.pins.walking import Walker
 from cloudverge_protocol.errors import CloudVergeError, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.moments import PRESENT_END
@@ -22,8 +23,8 @@ REST: Final = 10  # times as long as the last round took
 class Listings(Subscriber):
     """Nothing is loaded unless ``run`` or ``restore`` is called."""
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
+    def __init__(self, ledger: Ledger, loader: Loader, walker: Walker) -> None:
+        self._ledger, self._loader, self._walker = ledger, loader, walker
         self._todo: set[int] = {ROOT_INODE}
 
     def forgetting(self, inodes: Collection[int]) -> None:
@@ -33,10 +34,10 @@ class Listings(Subscriber):
                 self._todo.add(ino)
 
     def _was_listed(self, ino: int) -> bool:
-        node, unbuilt = self._core.rows.node(ino), self._core.ledger.unbuilt
+        node, unbuilt = self._ledger.rows.node(ino), self._ledger.unbuilt
         if node is None or node.row is None or not node.row.is_dir:
             return False
-        return self._core.loader.is_listed(ino) or (unbuilt is not None and ino in unbuilt.inodes)
+        return self._loader.is_listed(ino) or (unbuilt is not None and ino in unbuilt.inodes)
 
     async def run(self) -> None:
         """Runs until cancelled."""
@@ -47,13 +48,12 @@ class Listings(Subscriber):
 
     async def restore(self) -> None:
         """List these folders now, as far as that is possible."""
-        core = self._core
-        if not core.loader.is_listed(ROOT_INODE):
+        if not self._loader.is_listed(ROOT_INODE):
             self._todo.add(ROOT_INODE)
-        while self._todo and not core.rights.contact.is_away and core.ledger.unbuilt is None:
+        while self._todo and not self._ledger.rights.contact.is_away and self._ledger.unbuilt is None:
             folder = self._todo.pop()
             try:
-                async for page in walking.pages(core, folder):
+                async for page in self._walker.pages(folder):
                     del page
             except Refused:
                 pass  # it was deleted

@@ -1,7 +1,4 @@
-"""Loads and reads rows for background work. It takes no leases, because these would slow every device that writes.
-
-All functions raise CloudVergeError if a row is missing and the servers are away.
-"""
+"""Loads and reads rows for background work. It takes no leases, because these would slow every device that writes."""
 
 import hashlib
 from collections.abc import AsyncIterator, Iterator
@@ -9,10 +6,13 @@ from typing import Final
 
 import trio
 
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.metadata.database import XATTRS
 from cloudverge_client.metadata.knownpaths import KnownPaths
+from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.workingset import NotLoaded
-from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.runner import Runner
 from cloudverge_protocol.codec import encode
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.extents import clip
@@ -23,98 +23,98 @@ PAGE: Final = 500
 DEPTH_MAX: Final = 4096
 
 
-def check_whole(core: Core) -> None:
-    """Rows that lack changes of this mount must not be loaded from the servers."""
-    if core.ledger.unbuilt is not None:
-        raise Unavailable(Code.UNAVAILABLE, "some files are not known until the servers answer")
-
-
-async def row_of(core: Core, ino: int) -> Inode | None:
-    """None if the inode has no name."""
-    try:
-        row = await core.retry(core.row, ino)
-    except Refused:
-        return None
-    return row if row.nlink else None
-
-
-async def at(core: Core, folder: int, name: bytes) -> Inode | None:
-    """The inode with this name."""
-    if await row_of(core, folder) is None:
-        return None
-    entry = await core.retry(core.ledger.local.dentry, folder, name)
-    return None if entry is None else await row_of(core, entry.ino)
-
-
-def _page(core: Core, folder: int, after: int) -> list[tuple[int, bytes, Inode]]:
-    core.row(folder)
-    if not core.loader.is_listed(folder):
-        raise NotLoaded(folder=folder)
-    return [(dentry, name, core.row(ino)) for dentry, name, ino, *_ in core.rows.page(folder, after, PAGE)]
-
-
-async def pages(core: Core, folder: int) -> AsyncIterator[list[tuple[bytes, Inode]]]:
-    """All names in a folder, with their rows."""
-    after = 0
-    while page := await core.retry(_page, core, folder, after):
-        yield [(name, row) for _, name, row in page]
-        after = page[-1][0]
-        await trio.lowlevel.checkpoint()
-
-
-async def load_attributes(core: Core, inos: list[int]) -> None:
-    """The kernel asks for access control lists before it opens a file."""
-    nodes = ((ino, core.rows.node(ino)) for ino in inos)
-    if lacking := [ino for ino, node in nodes if node is not None and not node.known & XATTRS]:
-        await core.loader.xattrs(lacking)
-
-
-async def place_of(core: Core, row: Inode, last_folder: int) -> tuple[int, bytes] | None:
-    """A folder and a name of an inode. A guest is not told the folder of a file, and can only search what it knows."""
-    folder = row.parent or last_folder
-    if await row_of(core, folder) is not None:
-        async for page in pages(core, folder):
-            for name, child in page:
-                if child.ino == row.ino:
-                    return folder, name
-    entry = KnownPaths(core.rows, [row.ino]).entry(row.ino)
-    there = None if entry is None else await at(core, entry.parent, entry.name)
-    return (
-        (entry.parent, entry.name)
-        if entry is not None and there is not None and there.ino == row.ino
-        else None
-    )
-
-
-async def folders_above(core: Core, folder: int) -> list[int]:
-    """This folder and all above it."""
-    chain = [folder]
-    while chain[-1] != ROOT_INODE and len(chain) < DEPTH_MAX:
-        row = await row_of(core, chain[-1])
-        if row is None or not row.parent:
-            break
-        chain.append(row.parent)
-    return chain
-
-
-def known_above(core: Core, ino: int) -> Iterator[int]:
-    """The folders above an inode, as far as their rows are on this device."""
-    for _ in range(DEPTH_MAX):
-        node = core.rows.node(ino)
-        if ino == ROOT_INODE or node is None or node.row is None or not node.row.parent:
-            return
-        ino = node.row.parent
-        yield ino
-
-
-def stored_state(core: Core, ino: int) -> tuple[Inode, Extents]:
-    """A file without its dirty bytes. An attempt for ``Core.retry``."""
-    local, row = core.ledger.local, core.row(ino)
-    regions = sorted(local.regions(InodeId(ino)))
-    extents = tuple(each for region in regions for each in local.extents(InodeId(ino), region))
-    return row, clip(extents, 0, row.size)
-
-
 def digest_of(row: Inode, extents: Extents) -> bytes:
     """Equal for two states of files only if they have the same bytes."""
     return hashlib.blake2b(encode((row.size, extents)), digest_size=16).digest()
+
+
+class Walker:
+    """All methods raise CloudVergeError if a row is missing and the servers are away."""
+
+    def __init__(self, ledger: Ledger, runner: Runner, view: InodeView, loader: Loader) -> None:
+        self._ledger, self._runner, self._view, self._loader = ledger, runner, view, loader
+
+    def check_whole(self) -> None:
+        """Rows that lack changes of this mount must not be loaded from the servers."""
+        if self._ledger.unbuilt is not None:
+            raise Unavailable(Code.UNAVAILABLE, "some files are not known until the servers answer")
+
+    async def row_of(self, ino: int) -> Inode | None:
+        """None if the inode has no name."""
+        try:
+            row = await self._runner.retry(self._view.row, ino)
+        except Refused:
+            return None
+        return row if row.nlink else None
+
+    async def at(self, folder: int, name: bytes) -> Inode | None:
+        """The inode with this name."""
+        if await self.row_of(folder) is None:
+            return None
+        entry = await self._runner.retry(self._ledger.local.dentry, folder, name)
+        return None if entry is None else await self.row_of(entry.ino)
+
+    def _page(self, folder: int, after: int) -> list[tuple[int, bytes, Inode]]:
+        self._view.row(folder)
+        if not self._loader.is_listed(folder):
+            raise NotLoaded(folder=folder)
+        return [
+            (dentry, name, self._view.row(ino))
+            for dentry, name, ino, *_ in self._ledger.rows.page(folder, after, PAGE)
+        ]
+
+    async def pages(self, folder: int) -> AsyncIterator[list[tuple[bytes, Inode]]]:
+        """All names in a folder, with their rows."""
+        after = 0
+        while page := await self._runner.retry(self._page, folder, after):
+            yield [(name, row) for _, name, row in page]
+            after = page[-1][0]
+            await trio.lowlevel.checkpoint()
+
+    async def load_attributes(self, inos: list[int]) -> None:
+        """The kernel asks for access control lists before it opens a file."""
+        nodes = ((ino, self._ledger.rows.node(ino)) for ino in inos)
+        if lacking := [ino for ino, node in nodes if node is not None and not node.known & XATTRS]:
+            await self._loader.xattrs(lacking)
+
+    async def place_of(self, row: Inode, last_folder: int) -> tuple[int, bytes] | None:
+        """A folder and a name of an inode. A guest is not told the folder of a file, and searches what it knows."""
+        folder = row.parent or last_folder
+        if await self.row_of(folder) is not None:
+            async for page in self.pages(folder):
+                for name, child in page:
+                    if child.ino == row.ino:
+                        return folder, name
+        entry = KnownPaths(self._ledger.rows, [row.ino]).entry(row.ino)
+        there = None if entry is None else await self.at(entry.parent, entry.name)
+        return (
+            (entry.parent, entry.name)
+            if entry is not None and there is not None and there.ino == row.ino
+            else None
+        )
+
+    async def folders_above(self, folder: int) -> list[int]:
+        """This folder and all above it."""
+        chain = [folder]
+        while chain[-1] != ROOT_INODE and len(chain) < DEPTH_MAX:
+            row = await self.row_of(chain[-1])
+            if row is None or not row.parent:
+                break
+            chain.append(row.parent)
+        return chain
+
+    def known_above(self, ino: int) -> Iterator[int]:
+        """The folders above an inode, as far as their rows are on this device."""
+        for _ in range(DEPTH_MAX):
+            node = self._ledger.rows.node(ino)
+            if ino == ROOT_INODE or node is None or node.row is None or not node.row.parent:
+                return
+            ino = node.row.parent
+            yield ino
+
+    def stored_state(self, ino: int) -> tuple[Inode, Extents]:
+        """A file without its dirty bytes. An attempt for ``Runner.retry``."""
+        local, row = self._ledger.local, self._view.row(ino)
+        regions = sorted(local.regions(InodeId(ino)))
+        extents = tuple(each for region in regions for each in local.extents(InodeId(ino), region))
+        return row, clip(extents, 0, row.size)

@@ -75,17 +75,19 @@ class LeaseHolder(Protocol):
 
 
 class Leases(SoleUse):
-    """``holder`` is a function because the holder needs this object first."""
+    """Operations need no rights until ``begin``, while the state in the cache folder is restored."""
+
+    _holder: LeaseHolder
 
     def __init__(
         self,
         session: Standing,
         source: LeaseSource,
-        holder: Callable[[], LeaseHolder],
         clock: Callable[[], float] = boottime,
     ) -> None:
         super().__init__()
-        self.session, self._source, self._holder, self._clock = session, source, holder, clock
+        self.session, self._source, self._clock = session, source, clock
+        self._has_begun = False
         self.term = self._heard = self._request = 0
         self._has_term = trio.Event()
         self._has_all = False
@@ -100,6 +102,10 @@ class Leases(SoleUse):
         self.others: tuple[str, ...] = ()  # the other devices that use the space
         self.waits_for: tuple[str, ...] = ()  # devices that have not answered a recall
 
+    def begin(self, holder: LeaseHolder) -> None:
+        """Programs may use the space from now on."""
+        self._holder, self._has_begun = holder, True
+
     # --- for operations ----------------------------------------------------------------------------------
 
     def is_free(self) -> bool:
@@ -108,7 +114,7 @@ class Leases(SoleUse):
             self._used_at = now = self._clock()
             if now < self.session.valid_until:
                 return True
-        return self.session.contact.is_away
+        return self.session.contact.is_away or not self._has_begun
 
     def is_valid(self) -> bool:
         """See ``SoleUse``."""
@@ -186,7 +192,7 @@ class Leases(SoleUse):
         self.waits_for = reply.waits_for
         if not (reply.change or reply.read or reply.once):
             return False
-        await self._holder().take_in(reply.seq, reply.changes)
+        await self._holder.take_in(reply.seq, reply.changes)
         while self._pause is not None:  # the answer to a recall must not get more to commit
             await self._pause.wait()
         if reply.term != self.term:
@@ -281,7 +287,7 @@ class Leases(SoleUse):
         asked, ref = self.term, self.session.ref()
         request = Release(
             ref.session, ref.incarnation, ref.lease_epoch, asked, number, version,
-            tuple(map(InodeId, units)), tuple(map(InodeId, kept)), rests, self._holder().opened(),
+            tuple(map(InodeId, units)), tuple(map(InodeId, kept)), rests, self._holder.opened(),
         )  # fmt: skip
         while asked == self.term and ref == self.session.ref():
             try:
@@ -308,11 +314,11 @@ class Leases(SoleUse):
                 restored = None
                 while not self._heard and restored != self.term:
                     restored = self.term
-                    await self._holder().restore_locks()
+                    await self._holder.restore_locks()
                 ref = self.session.ref()
                 request = Events(
                     ref.session, ref.incarnation, ref.lease_epoch, self.term, self._heard, self.seq, self._told_others,
-                    tuple(self.known.held.items()), self.known.may_read(WHOLE_SPACE), opened=self._holder().opened(),
+                    tuple(self.known.held.items()), self.known.may_read(WHOLE_SPACE), opened=self._holder.opened(),
                 )  # fmt: skip
                 try:
                     reply = await self._source.events(request)
@@ -330,7 +336,7 @@ class Leases(SoleUse):
 
     async def _answer_all(self, recalls: trio.MemoryReceiveChannel[Recall]) -> None:
         async for recall in recalls:
-            await self._holder().answer(recall)
+            await self._holder.answer(recall)
 
     async def _begin(self) -> None:
         """Get rights before a program needs them, because the servers may be away then."""
@@ -349,10 +355,10 @@ class Leases(SoleUse):
         self._told_others = len(reply.others)
         if reply.others != self.others:
             self.others = reply.others
-            self._holder().others_changed()
+            self._holder.others_changed()
         if reply.seq > self.seq:
             self.seq = reply.seq
-            self._holder().space_changed(reply.seq, reply.changes)
+            self._holder.space_changed(reply.seq, reply.changes)
 
     def begin_term(self, term: int) -> None:
         """The metaserver has lost its memory of leases. The next EVENTS tells it what this mount has."""

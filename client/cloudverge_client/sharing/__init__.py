@@ -3,6 +3,6 @@
 Reading order:
 
 - recalls, remotechanges, sharedlocks, securing;
-- conflicts: reconciling, mergefacts, conflictcopies, successors;
+- conflicts: reconciling, mergefacts, conflictcopies, successors, kernelfiles;
 - for programs that watch files: foreignevents, foreignchanges.
 """

@@ -18,17 +18,26 @@ from typing import Final, NamedTuple
 import structlog
 from msgspec.structs import replace
 
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.amend import Added, revise, uncommitted
 from cloudverge_client.journal.merging.outcome import Outcome
 from cloudverge_client.journal.merging.ownview import OwnView, is_stand_in
 from cloudverge_client.journal.merging.packedrefs import PackedRef, loose_refs
 from cloudverge_client.journal.merging.survey import FORKED, MISSING
 from cloudverge_client.journal.reconcile import Others, Place, content_changed, contents_met
+from cloudverge_client.localdisk import LocalDisk
 from cloudverge_client.metadata.database import EXTENTS
-from cloudverge_client.operations.attributes import truncate
-from cloudverge_client.operations.context import IDS_AT_ONCE, Core
+from cloudverge_client.metadata.folderpages import FolderPages
+from cloudverge_client.metadata.loader import Loader
+from cloudverge_client.operations.attributes import Attributes
+from cloudverge_client.operations.context import Behaviour
 from cloudverge_client.operations.files import Files
 from cloudverge_client.operations.inheritance import inherit_attributes
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.openfiles import Handles
+from cloudverge_client.operations.runner import IDS_AT_ONCE, Runner
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE, DentryId, InodeId, region_of
 from cloudverge_protocol.inodes import Dentry, Inode
@@ -71,17 +80,34 @@ def _entry(place: tuple[int, bytes], ino: InodeId) -> Dentry:
 class ConflictCopies:
     """``fork`` runs before the rows of the changed files are loaded again."""
 
-    def __init__(self, core: Core, files: Files) -> None:
-        self._core, self._files = core, files
+    def __init__(
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        view: InodeView,
+        guard: LeaseGuard,
+        content: FileData,
+        handles: Handles,
+        loader: Loader,
+        disk: LocalDisk,
+        pages: FolderPages,
+        attributes: Attributes,
+        behaviour: Behaviour,
+        files: Files,
+    ) -> None:
+        self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
+        self._content, self._handles, self._loader, self._disk = content, handles, loader, disk
+        self._pages, self._attributes, self._behaviour = pages, attributes, behaviour
+        self._files = files
 
     async def restore(self, others: Others) -> set[int]:
         """The files whose bytes this mount needs as they were before others changed them."""
-        met = {ino for op in uncommitted(self._core.ledger, others) for ino in contents_met(op)}
+        met = {ino for op in uncommitted(self._ledger, others) for ino in contents_met(op)}
         return self._overlaid(others) | (met & others.contents)
 
     def _overlaid(self, others: Others) -> set[int]:
         """The files that others have changed, and that have uncommitted bytes of this mount."""
-        return Outcome(uncommitted(self._core.ledger, others), self._core.pendings).written & others.contents
+        return Outcome(uncommitted(self._ledger, others), self._ledger.pendings).written & others.contents
 
     def check(self, others: Others) -> None:
         """Raise Unavailable if a program has written to such a file since ``make``.
@@ -98,8 +124,8 @@ class ConflictCopies:
 
     async def fork(self, inos: Collection[int], others: Others, gone: Collection[int]) -> None:
         """Replace these files by copies, and do not write to them any more. Others have deleted those in ``gone``."""
-        core, copies = self._core, list[Copy]()
-        (names, written), writers = self._names(inos, others), core.handles.open_files()
+        copies = list[Copy]()
+        (names, written), writers = self._names(inos, others), self._handles.open_files()
         try:
             for ino in map(InodeId, sorted(inos)):
                 is_needed = names[ino] or writers.get(ino)
@@ -107,21 +133,20 @@ class ConflictCopies:
                 if source is not None:
                     await self._copy(ino, source, ino in written, copies)
             for copy in copies:
-                core.content.save_locally(copy.ino)
-                if not core.content.is_spilled(copy.ino):
-                    await core.content.upload(copy.ino)
-            await core.disk.sync()  # an fsync may have promised the bytes that are dropped next
-            await core.rights.ensure_ids(IDS_AT_ONCE * sum(map(len, names.values())))
-            await core.change(self._replace, copies, names, others)
+                self._content.save_locally(copy.ino)
+                if not self._content.is_spilled(copy.ino):
+                    await self._content.upload(copy.ino)
+            await self._disk.sync()  # an fsync may have promised the bytes that are dropped next
+            await self._ledger.rights.ensure_ids(IDS_AT_ONCE * sum(map(len, names.values())))
+            await self._runner.change(self._replace, copies, names, others)
         finally:
             for copy in copies:
                 await self._files.release(copy.fh)
 
     def _names(self, inos: Collection[int], others: Others) -> tuple[dict[int, list[Place]], set[int]]:
         """The names of these files, and all files with uncommitted bytes."""
-        core = self._core
-        mine = Outcome(uncommitted(core.ledger, others), core.pendings)
-        view = OwnView(core.rows, core.pendings, mine, others)
+        mine = Outcome(uncommitted(self._ledger, others), self._ledger.pendings)
+        view = OwnView(self._ledger.rows, self._ledger.pendings, mine, others)
         view.learn(inos)
         names = {ino: view.names(ino) for ino in inos}
         for ino in mine.written.intersection(inos):
@@ -131,80 +156,82 @@ class ConflictCopies:
 
     async def unpack(self, refs: Collection[PackedRef]) -> None:
         """Give these branches of git their files again."""
-        core = self._core
         for packed in {InodeId(ref.packed) for ref in refs}:
-            size = core.shown(await core.retry(core.row, packed)).size
+            size = self._view.shown(await self._runner.retry(self._view.row, packed)).size
             texts = loose_refs(await self._read(packed, 0, min(size, PACKED_BYTES_MAX), []))
             wanted = {
                 ref.place: texts[ref.name] for ref in refs if ref.packed == packed and ref.name in texts
             }
             for (folder, name), text in wanted.items():
-                _, new, dentry = await core.change(self._begin, packed)
-                fh = core.handles.open_file(new, 0, os.O_RDWR, True)
+                _, new, dentry = await self._runner.change(self._begin, packed)
+                fh = self._handles.open_file(new, 0, os.O_RDWR, True)
                 try:
                     await self._files.write(fh, 0, text)
-                    await core.change(self._link, Link(new, InodeId(folder), name, dentry, core.clock_ns()))
+                    await self._runner.change(
+                        self._link, Link(new, InodeId(folder), name, dentry, self._ledger.clock_ns())
+                    )
                 finally:
                     await self._files.release(fh)
 
     def _link(self, op: Link) -> None:
-        self._core.content.save_locally(op.ino)
+        self._content.save_locally(op.ino)
         with suppress(Refused):  # the name is taken, and so the branch has a file
-            self._core.ledger.accept(op, sources=(op.ino,) if self._core.content.is_dirty(op.ino) else ())
+            self._ledger.accept(op, sources=(op.ino,) if self._content.is_dirty(op.ino) else ())
 
     # --- copying -----------------------------------------------------------------------------------------
 
     async def _source(self, ino: InodeId, is_gone: bool, is_written: bool, others: Others) -> InodeId | None:
         """The inode with the bytes of this mount's version: the file, or that in the trash. None: there is none."""
-        core, node = self._core, self._core.rows.node(ino)
+        node = self._ledger.rows.node(ino)
         if node is not None and node.row is not None:
             has_extents = bool(node.known & EXTENTS) or not node.row.size
             if is_written or (has_extents and not is_stand_in(node.row)):
                 return ino
-        if is_gone and not core.shows_past:
+        if is_gone and not self._behaviour.shows_past:
             return None
         source = at_moment(ino, DELETED) if is_gone else ino
-        await core.loader.inodes((source,))
-        node = core.rows.node(source)
+        await self._loader.inodes((source,))
+        node = self._ledger.rows.node(source)
         if node is None or node.row is None or not node.row.is_file:
             return None
         return source if is_gone or ino not in others.written else None
 
     async def _copy(self, ino: InodeId, source: InodeId, is_written: bool, copies: list[Copy]) -> None:
         """Add a copy, unless none of its bytes can be read and none is new."""
-        core, lacking = self._core, list[int]()
-        await core.rights.ensure_ids(IDS_AT_ONCE)
-        row, new, dentry = await core.change(self._begin, source)
-        fh = core.handles.open_file(new, 0, os.O_RDWR, True)
+        lacking = list[int]()
+        await self._ledger.rights.ensure_ids(IDS_AT_ONCE)
+        row, new, dentry = await self._runner.change(self._begin, source)
+        fh = self._handles.open_file(new, 0, os.O_RDWR, True)
         copies.append(Copy(fh, new, dentry, _entry((row.parent, b""), ino), row))
-        await core.change(inherit_attributes, core, source, new)
+        await self._runner.change(inherit_attributes, self._ledger, self._view, source, new)
         for at in range(0, row.size, STEP_BYTES):
             data = await self._read(source, at, min(STEP_BYTES, row.size - at), lacking)
             if data.strip(b"\0"):
                 await self._files.write(fh, at, data)
         if row.size:
-            await core.change(truncate, core, new, row.size, None)
+            await self._runner.change(self._attributes.truncate, new, row.size, None)
         missing = sum(lacking) + (row.hole_bytes if is_stand_in(row) else 0)
         if missing and missing == row.size and not is_written:
             return await self._files.release(copies.pop().fh)
         if missing:
-            await core.change(core.ledger.accept, Setxattr(new, MISSING, b"%d" % missing, 0, core.clock_ns()))
-        times = Setattr(new, core.clock_ns(), atime_ns=row.atime_ns, mtime_ns=row.mtime_ns)
-        await core.change(core.ledger.accept, times)
+            await self._runner.change(
+                self._ledger.accept, Setxattr(new, MISSING, b"%d" % missing, 0, self._ledger.clock_ns())
+            )
+        times = Setattr(new, self._ledger.clock_ns(), atime_ns=row.atime_ns, mtime_ns=row.mtime_ns)
+        await self._runner.change(self._ledger.accept, times)
 
     def _begin(self, ino: InodeId) -> tuple[Inode, InodeId, DentryId]:
         """Create the new file, without a name."""
-        core = self._core
-        row = core.row(ino)
-        core.ledger.quota.check_inode()
-        new, dentry = InodeId(core.take_id()), DentryId(core.take_id())
-        op = Create(ROOT_INODE, b"", new, DentryId(0), row.mode, row.uid, row.gid, core.clock_ns())
-        core.ledger.accept(op, newborn=new)
-        return core.shown(row), new, dentry
+        row = self._view.row(ino)
+        self._ledger.quota.check_inode()
+        new, dentry = InodeId(self._runner.take_id()), DentryId(self._runner.take_id())
+        op = Create(ROOT_INODE, b"", new, DentryId(0), row.mode, row.uid, row.gid, self._ledger.clock_ns())
+        self._ledger.accept(op, newborn=new)
+        return self._view.shown(row), new, dentry
 
     async def _read(self, ino: InodeId, offset: int, length: int, lacking: list[int]) -> bytes:
         """The bytes of this mount's version. Those that others have replaced may be gone: see ``lacking``."""
-        content, end = self._core.content, offset + length
+        content, end = self._content, offset + length
         try:
             return b"".join(await content.views(ino, offset, length))
         except Unavailable:
@@ -223,9 +250,9 @@ class ConflictCopies:
 
     def _edges(self, ino: InodeId, start: int, end: int) -> list[int]:
         """Where dirty bytes, or those of one chunk, begin and end in this range."""
-        edges = {edge for dirty in self._core.content.dirty_ranges(ino, start, end) for edge in dirty}
+        edges = {edge for dirty in self._content.dirty_ranges(ino, start, end) for edge in dirty}
         for region in range(region_of(start), region_of(end - 1) + 1):
-            for before, after in pairwise(self._core.rows.extents(ino, region)):
+            for before, after in pairwise(self._ledger.rows.extents(ino, region)):
                 if before.chunk != after.chunk:
                     edges |= {before.end, after.offset}
         return sorted(edge for edge in edges if start < edge < end)
@@ -234,12 +261,12 @@ class ConflictCopies:
 
     def _replace(self, copies: list[Copy], names: Mapping[int, Sequence[Place]], others: Others) -> None:
         """Give the copies the names of the old files, and take out what wrote to these. Does not suspend."""
-        core, ledger = self._core, self._core.ledger
-        states = ((core.shown(core.row(copy.old.ino)), copy.old) for copy in copies)
+        ledger = self._ledger
+        states = ((self._view.shown(self._view.row(copy.old.ino)), copy.old) for copy in copies)
         is_same = all((now.size, now.ctime_ns) == (old.size, old.ctime_ns) for now, old in states)
         if not is_same or self._names(names, others)[0] != names:
             raise Unavailable(Code.UNAVAILABLE, WRITTEN_MEANWHILE)
-        rows = {copy.ino: core.row(copy.ino) for copy in copies}
+        rows = {copy.ino: self._view.row(copy.ino) for copy in copies}
         moves = [self._move(copy, place) for copy in copies for place in names[copy.entry.ino]]
         added = [
             Added(each)
@@ -248,23 +275,23 @@ class ConflictCopies:
         ]
         ledger.entries.restate -= names.keys()
         revise(ledger, others, lambda op: op if names.keys().isdisjoint(content_changed(op)) else None, added)
-        core.doubt()
+        self._guard.doubt()
         for op in moves:
             row = rows[op.ino] = replace(rows[op.ino], nlink=rows[op.ino].nlink + 1, parent=op.parent)
-            core.rows.put_inode(row)
-            core.rows.drop_orphan(op.ino)
-            core.rows.put_name(Dentry(op.parent, op.new_name, op.ino, stat.S_IFREG, op.dentry))
-            core.pages.drop(op.parent)
+            self._ledger.rows.put_inode(row)
+            self._ledger.rows.drop_orphan(op.ino)
+            self._ledger.rows.put_name(Dentry(op.parent, op.new_name, op.ino, stat.S_IFREG, op.dentry))
+            self._pages.drop(op.parent)
         for ino in names:
             ledger.writes.forget_content(InodeId(ino))
         for copy in copies:
-            core.handles.move_writers(copy.entry.ino, copy.ino)
+            self._handles.move_writers(copy.entry.ino, copy.ino)
         others.touched.inodes.update(names)
-        core.drop_in_kernel((), [(op.parent, op.new_name) for op in moves])
+        self._view.drop_in_kernel((), [(op.parent, op.new_name) for op in moves])
 
     def _move(self, copy: Copy, place: Place) -> Rename:
-        core, folder, old = self._core, InodeId(place[0]), copy.entry.ino
+        folder, old = InodeId(place[0]), copy.entry.ino
         return Rename(
-            folder, FORKED % copy.ino, folder, place[1], copy.ino, old, 0, False, DentryId(core.take_id()),
-            DentryId(0), core.clock_ns(), trashed=True,
+            folder, FORKED % copy.ino, folder, place[1], copy.ino, old, 0, False, DentryId(self._runner.take_id()),
+            DentryId(0), self._ledger.clock_ns(), trashed=True,
         )  # fmt: skip

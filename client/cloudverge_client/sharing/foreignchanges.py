@@ -15,10 +15,15 @@ from typing import Final
 
 import trio
 
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.metadata.cache import UNKNOWN
+from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.workingset import NotLoaded
-from cloudverge_client.operations.context import Core, NotFresh
+from cloudverge_client.operations.context import NotFresh
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.runner import Runner
 from cloudverge_client.sharing.foreignevents import Event, Kind, Place, difference, events_between
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.ids import ROOT_INODE
@@ -40,8 +45,11 @@ _ITSELF: Final = b"."
 class ForeignChanges(Subscriber):
     """``events`` may be called again when it has returned."""
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
+    def __init__(
+        self, ledger: Ledger, runner: Runner, view: InodeView, guard: LeaseGuard, loader: Loader
+    ) -> None:
+        self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
+        self._loader = loader
         self._names: dict[Place, Inode | None] = {}
         self._inodes: dict[int, Inode] = {}
         self._counts: Counter[int] = Counter()  # changes by folder
@@ -62,7 +70,7 @@ class ForeignChanges(Subscriber):
         self._are_rows_old = True
         if self._is_ready.is_set():
             self._is_ready = trio.Event()
-        rows = self._core.rows
+        rows = self._ledger.rows
         known = rows.known_among(touched.inodes)
         for key in touched.names:
             place = Place(*key)
@@ -73,7 +81,7 @@ class ForeignChanges(Subscriber):
                 break
             node = rows.node(ino)
             if node is not None and node.row is not None:
-                self._inodes[ino] = self._core.shown(node.row)
+                self._inodes[ino] = self._view.shown(node.row)
         self._late.update(Place(*key) for key in touched.names if key in self._names)
         self._late.update(known & self._inodes.keys(), known & self._crowded)
 
@@ -97,12 +105,12 @@ class ForeignChanges(Subscriber):
 
     def _former(self, place: Place) -> Inode | None:
         """The inode that had this name. If its row is not known, no program has used it."""
-        entry = self._core.rows.name(*place)
+        entry = self._ledger.rows.name(*place)
         if type(entry) is not Dentry:
             return None
-        node = self._core.rows.node(entry.ino)
+        node = self._ledger.rows.node(entry.ino)
         if node is not None and node.row is not None:
-            return self._core.shown(node.row)
+            return self._view.shown(node.row)
         return Inode(entry.ino, entry.kind | 0o600, 0, 0, 1, 0, 0, 0, 0, 0)
 
     # --- comparing ---------------------------------------------------------------------------------------
@@ -140,7 +148,9 @@ class ForeignChanges(Subscriber):
         if not watched:
             return []
         elsewhere = [place for place in before if place.folder not in watched]
-        known = [place for place in elsewhere[:ELSEWHERE_MAX] if self._core.rows.name(*place) is not UNKNOWN]
+        known = [
+            place for place in elsewhere[:ELSEWHERE_MAX] if self._ledger.rows.name(*place) is not UNKNOWN
+        ]
         now = await self._now([*(before.keys() - {*elsewhere}), *known])
         events = [event for event in events_between(before, now) if not watched.isdisjoint(_numbers(event))]
         named = {inode.ino for state in (before, now) for inode in state.values() if inode is not None}
@@ -171,15 +181,15 @@ class ForeignChanges(Subscriber):
         """The inodes that have these names."""
         found, missing = dict[Place, Inode | None](), list[Place]()
         for place in places:
-            entry = self._core.rows.name(*place)
-            node = self._core.rows.node(entry.ino) if type(entry) is Dentry else None
+            entry = self._ledger.rows.name(*place)
+            node = self._ledger.rows.node(entry.ino) if type(entry) is Dentry else None
             if entry is UNKNOWN or (entry is not None and node is None):
                 missing.append(place)
             else:
-                found[place] = None if node is None or node.row is None else self._core.shown(node.row)
+                found[place] = None if node is None or node.row is None else self._view.shown(node.row)
         if missing:
-            reply = await self._core.loader.look((), missing)
-            inodes = {inode.ino: self._core.shown(inode) for inode in reply.inodes}
+            reply = await self._loader.look((), missing)
+            inodes = {inode.ino: self._view.shown(inode) for inode in reply.inodes}
             found |= dict.fromkeys(missing)
             found |= {Place(entry.parent, entry.name): inodes.get(entry.ino) for entry in reply.dentries}
         return found
@@ -193,16 +203,16 @@ class ForeignChanges(Subscriber):
 
     async def inode(self, ino: int) -> Inode | None:
         """The inode, or None if it does not exist any more."""
-        node = self._core.rows.node(ino)
+        node = self._ledger.rows.node(ino)
         row = node.row if node is not None else None
         if node is None:
-            row = next(iter((await self._core.loader.look((ino,), ())).inodes), None)
-        return None if row is None else self._core.shown(row)
+            row = next(iter((await self._loader.look((ino,), ())).inodes), None)
+        return None if row is None else self._view.shown(row)
 
     def is_current(self, event: Event) -> bool:
         """Whether a name is still as the event left it. Programs on this device may have changed it."""
         place = event.to or event.place
-        entry = self._core.rows.name(*place)
+        entry = self._ledger.rows.name(*place)
         if entry is UNKNOWN or place.name == _ITSELF:
             return True
         expected = 0 if event.kind == Kind.REMOVED else event.inode.ino
@@ -212,14 +222,14 @@ class ForeignChanges(Subscriber):
         """Wait until the kernel has no outdated pages of these inodes. False if that takes too long."""
         with trio.move_on_after(SETTLED_WITHIN_S):
             for ino in inos:
-                await self._core.settled(ino)
+                await self._view.settled(ino)
             return True
         return False
 
     def current(self, inode: Inode) -> Inode | None:
         """The inode with its attributes of this moment. None while the kernel has outdated pages of it."""
         try:
-            return self._core.shown(self._core.fresh_row(inode.ino))
+            return self._view.shown(self._view.fresh_row(inode.ino))
         except NotFresh:
             return None
         except (NotLoaded, Refused):  # no program uses it, or it is gone
@@ -249,7 +259,7 @@ class ForeignChanges(Subscriber):
                 return found
         inode = await self.inode(ino)
         try:
-            found = None if inode is None else await self._core.retry(self._search, inode.parent, ino)
+            found = None if inode is None else await self._runner.retry(self._search, inode.parent, ino)
         except Refused:  # the folder is gone, or another device does not let it be read
             return None
         if found is not None:
@@ -259,13 +269,13 @@ class ForeignChanges(Subscriber):
         return found
 
     def _search(self, folder: int, ino: int) -> Place | None:
-        core, after = self._core, 0
-        if not core.loader.is_listed(folder):
-            core.check_readable(folder)
-            core.row(folder)
+        after = 0
+        if not self._loader.is_listed(folder):
+            self._guard.check_readable(folder)
+            self._view.row(folder)
             raise NotLoaded(folder=folder)
         for _ in range(SEARCHED_MAX // PAGE):
-            page = core.rows.page(folder, after, PAGE)
+            page = self._ledger.rows.page(folder, after, PAGE)
             for after, name, number, *_ in page:  # noqa: B007
                 if number == ino:
                     return Place(folder, name)

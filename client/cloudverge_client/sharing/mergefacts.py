@@ -5,7 +5,15 @@ A plan cannot wait. So it gets a cautious answer at first, and is made again whe
 
 from typing import Final
 
-from cloudverge_client.operations.context import Core
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.metadata.databasewriter import ReplicaWriter
+from cloudverge_client.metadata.loader import Loader
+from cloudverge_client.operations.context import Behaviour
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.openfiles import Handles
+from cloudverge_client.operations.runner import Runner
+from cloudverge_client.sharing.conflictcopies import label_now
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.moments import PRESENT_END
@@ -19,8 +27,20 @@ Question = tuple[int, bytes | int, int]
 class MergeFacts:
     """Implements ``Facts``."""
 
-    def __init__(self, core: Core, label: bytes) -> None:
-        self._core, self.label, self.now_ns = core, label, 0
+    def __init__(
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        view: InodeView,
+        content: FileData,
+        handles: Handles,
+        loader: Loader,
+        writer: ReplicaWriter,
+        behaviour: Behaviour,
+    ) -> None:
+        self._ledger, self._runner, self._view, self._content = ledger, runner, view, content
+        self._handles, self._loader, self._writer = handles, loader, writer
+        self.label, self.now_ns = label_now(ledger.clock_ns(), behaviour.device_name), 0
         self._answers: dict[Question, bool] = {}
         self._asked: set[Question] = set()
         self._ids: list[int] = []
@@ -30,7 +50,7 @@ class MergeFacts:
     def begin(self) -> None:
         """A new plan begins."""
         self._asked, self._used = set(), 0
-        self._open, self.now_ns = self._core.handles.open_files(), self._core.clock_ns()
+        self._open, self.now_ns = self._handles.open_files(), self._ledger.clock_ns()
 
     def is_open(self, ino: int) -> bool:
         """Whether a program has the file open."""
@@ -49,13 +69,13 @@ class MergeFacts:
         """Whether there were enough ids for the last plan. There are for the next one."""
         lacking = self._used - len(self._ids)
         for _ in range(lacking):
-            await self._core.rights.ensure_ids(1)
-            self._ids.append(self._core.rights.take_id())
+            await self._ledger.rights.ensure_ids(1)
+            self._ids.append(self._ledger.rights.take_id())
         return lacking <= 0
 
     def has_same_bytes(self, own: int, other: int) -> bool:
         """Whether two files of one size are equal."""
-        return self._answer((other, own, self._core.shown(self._core.row(own)).ctime_ns))
+        return self._answer((other, own, self._view.shown(self._view.row(own)).ctime_ns))
 
     def contains(self, other: int, text: bytes) -> bool:
         """Whether a file of others contains this text."""
@@ -73,15 +93,17 @@ class MergeFacts:
 
     async def find_out(self) -> None:
         """Read the files. If one cannot be read, both versions are kept."""
-        core, others = self._core, {other for other, _, _ in self._asked}
-        await core.writer.drop(others - core.pendings.keys(), set())  # the rows may be of an earlier version
-        await core.loader.inodes(sorted(others))
+        others = {other for other, _, _ in self._asked}
+        await self._writer.drop(
+            others - self._ledger.pendings.keys(), set()
+        )  # the rows may be of an earlier version
+        await self._loader.inodes(sorted(others))
         for question in sorted(self._asked, key=lambda question: question[0]):
             other, wanted, _ = question
             try:
                 self._answers[question] = await self._compare(InodeId(other), wanted)
             except CloudVergeError:
-                if core.rights.contact.is_away:
+                if self._ledger.rights.contact.is_away:
                     raise
                 self._answers[question] = isinstance(wanted, bytes)
 
@@ -100,7 +122,7 @@ class MergeFacts:
         return isinstance(wanted, int)
 
     async def _size(self, ino: int) -> int:
-        return self._core.shown(await self._core.retry(self._core.row, ino)).size
+        return self._view.shown(await self._runner.retry(self._view.row, ino)).size
 
     async def _read(self, ino: int, offset: int, length: int) -> bytes:
-        return b"".join(await self._core.content.views(InodeId(ino), offset, length))
+        return b"".join(await self._content.views(InodeId(ino), offset, length))

@@ -20,12 +20,17 @@ from typing import Any, Final, Protocol
 import structlog
 import trio
 
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.outbox import entry_of
-from cloudverge_client.operations.context import Core
+from cloudverge_client.journal.sender import Shipper
+from cloudverge_client.operations.appends import Appends
+from cloudverge_client.operations.barriers import Barriers
+from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.servers.leases import LET_READ, STOP_READING, Leases
 from cloudverge_client.servers.soleuse import Leaving
 from cloudverge_client.sharing.remotechanges import RemoteChanges
-from cloudverge_client.sharing.securing import secure
 from cloudverge_client.sharing.sharedlocks import SharedLocks
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
@@ -64,14 +69,22 @@ class Recalls:
 
     def __init__(
         self,
-        core: Core,
+        ledger: Ledger,
+        guard: LeaseGuard,
+        barriers: Barriers,
+        content: FileData,
+        handles: Handles,
+        shipper: Shipper,
+        appends: Appends,
         leases: Leases,
         locks: SharedLocks,
         changes: RemoteChanges,
         known: Callable[[], tuple[list[int], list[tuple[int, bytes]]]],
     ) -> None:
         self._changes = changes
-        self._core, self._leases, self.locks, self._known = core, leases, locks, known
+        self._ledger, self._guard, self._barriers, self._content = ledger, guard, barriers, content
+        self._handles, self._shipper, self._appends = handles, shipper, appends
+        self._leases, self.locks, self._known = leases, locks, known
         self._turn = trio.Lock()
         self.kernel: KernelCaches | None = None
 
@@ -128,9 +141,9 @@ class Recalls:
     async def _answer(self, recall: Recall) -> None:
         if recall.kind == STOP_READING:
             return await self._stop_reading(recall)
-        if self._core.cover.is_doubtful:
+        if self._ledger.cover.is_doubtful:
             with trio.move_on_after(COMMIT_WITHIN_S):
-                await self._try(partial(secure, self._core, self._changes, self.locks))
+                await self._try(self._ledger.cover.secure)
         leases, asked = self._leases, set[int](recall.units)
         await self._use_turn()
         if self.kernel is not None:
@@ -139,9 +152,9 @@ class Recalls:
         unused = set[int](leases.known.held) - used - {WHOLE_SPACE}
         leaving = Leaving(used, is_all=True) if leases.has_all else Leaving(asked | unused)
         kept: set[int] | None = None
-        if not self._core.cover.is_doubtful:
+        if not self._ledger.cover.is_doubtful:
             kept = await self._commit(leaving, asked, lets_read=recall.kind == LET_READ)
-        if self._core.cover.is_doubtful:  # perhaps only since then
+        if self._ledger.cover.is_doubtful:  # perhaps only since then
             kept = set()
         if kept is None:
             return await leases.report(recall.number, (), kept=asked)
@@ -160,19 +173,21 @@ class Recalls:
         One of them can be a file in a folder that this mount holds, and may have changed. From now on, such a file is a
         unit of its own here, too.
         """
-        core, leases, asked = self._core, self._leases, set[int](recall.units)
+        leases, asked = self._leases, set[int](recall.units)
         await self._prepared()
-        if core.has_moved_folders() and not core.cover.is_doubtful:
-            with core.cover.committing():
-                await self._try(core.store_all)
-        await core.appends.finish(asked.__contains__)
+        if self._guard.has_moved_folders() and not self._ledger.cover.is_doubtful:
+            with self._ledger.cover.committing():
+                await self._try(self._barriers.store_all)
+        await self._appends.finish(asked.__contains__)
         held = leases.known.may_change
         ours = {
-            ino for ino in asked if any(unit != ino and held(InodeId(unit)) for unit in core.unit_known(ino))
+            ino
+            for ino in asked
+            if any(unit != ino and held(InodeId(unit)) for unit in self._guard.unit_known(ino))
         }
         leases.give_back(recall, (), ())
-        if ours and not core.cover.is_doubtful:
-            with core.cover.committing():
+        if ours and not self._ledger.cover.is_doubtful:
+            with self._ledger.cover.committing():
                 await self._store_all(Leaving(ours))
         await self._forget(asked)
         await leases.report(
@@ -183,7 +198,7 @@ class Recalls:
         """Commit all changes of units that no operation can change any more."""
         while True:
             await self._store(leaving, set())
-            if not self._left(leaving) and await self._try(self._core.shipper.barrier):
+            if not self._left(leaving) and await self._try(self._shipper.barrier):
                 return
             await trio.sleep(STORE_AGAIN_S)
 
@@ -197,12 +212,12 @@ class Recalls:
     async def _prepared(self) -> None:
         """Let operations finish that have just got a lease. Otherwise they could lose it each time before its use."""
         with trio.move_on_after(PREPARE_S):
-            while self._core.cover.is_preparing:  # noqa: ASYNC110
+            while self._ledger.cover.is_preparing:  # noqa: ASYNC110
                 await trio.sleep(IDLE_S)
 
     async def take_in(self, seq: int, changes: Sequence[Change]) -> None:
         """See ``LeaseHolder``."""
-        with self._core.cover.preparing():
+        with self._ledger.cover.preparing():
             await self._changes.until(seq, changes)
 
     async def restore_locks(self) -> None:
@@ -211,7 +226,7 @@ class Recalls:
 
     def opened(self) -> tuple[InodeId, ...]:
         """See ``LeaseHolder``."""
-        return self._core.handles.report()
+        return self._handles.report()
 
     def space_changed(self, seq: int, changes: Sequence[Change]) -> None:
         """See ``LeaseHolder``."""
@@ -228,7 +243,7 @@ class Recalls:
             return
         folders = set(units)
         for unit in units:  # the kernel knows a file by a name in its folder
-            node = self._core.rows.node(unit)
+            node = self._ledger.rows.node(unit)
             if node is not None and node.row is not None:
                 folders.add(node.row.parent)
         await self.kernel.forget(folders)
@@ -237,17 +252,16 @@ class Recalls:
 
     def _used(self) -> set[int]:
         """The units with changes that are not committed."""
-        core = self._core
-        inos = list(core.pendings)[-RECENT:]
-        for item in core.ledger.outbox.last(RECENT):
+        inos = list(self._ledger.pendings)[-RECENT:]
+        for item in self._ledger.outbox.last(RECENT):
             op = entry_of(item).op
             inos += [getattr(op, field) for field in ("parent", "new_parent") if hasattr(op, field)]
-        return {unit for ino in inos for unit in core.unit_known(ino)}
+        return {unit for ino in inos for unit in self._guard.unit_known(ino)}
 
     def _writers(self, leaving: Leaving, asked: set[int], *, lets_read: bool) -> set[int]:
         """The files that programs are writing, and whose folder is returned, except those that are asked for."""
-        written = self._core.handles.written() - (set() if lets_read else asked)
-        return {ino for ino in written if any(unit in leaving for unit in self._core.unit_known(ino))}
+        written = self._handles.written() - (set() if lets_read else asked)
+        return {ino for ino in written if any(unit in leaving for unit in self._guard.unit_known(ino))}
 
     # --- committing --------------------------------------------------------------------------------------
 
@@ -256,49 +270,47 @@ class Recalls:
 
         Returns the parts of them that the mount must keep, or None if nothing could be committed.
         """
-        with self._core.cover.committing():
+        with self._ledger.cover.committing():
             self._leases.pause(Leaving(set()))
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
             with trio.move_on_after(COMMIT_WITHIN_S):
-                if self._core.pendings or len(self._core.holding):
+                if self._ledger.pendings or len(self._ledger.holding):
                     await self._store(leaving, kept)
-            await self._core.appends.finish(lambda ino: ino not in kept and self._meets((ino,), leaving))
+            await self._appends.finish(lambda ino: ino not in kept and self._meets((ino,), leaving))
             self._leases.pause(leaving)
             is_done = False
             with trio.move_on_after(COMMIT_WITHIN_S):
                 await self._store(leaving, kept)
                 is_done = True
             left = self._left(leaving) - kept
-            if is_done or await self._try(self._core.shipper.barrier):
+            if is_done or await self._try(self._shipper.barrier):
                 return kept | left
         return None
 
     async def _store(self, leaving: Leaving, kept: set[int]) -> None:
         """Make the changes of these units durable, and commit them."""
-        core = self._core
         files = self._left(leaving) - kept
         if len(files) > UPLOADS_MAX:
-            await self._try(core.content.upload_all)
+            await self._try(self._content.upload_all)
         else:
             async with trio.open_nursery() as nursery:
-                for ino in files & core.pendings.keys():
-                    nursery.start_soon(self._try, lambda ino=ino: core.content.upload(InodeId(ino)))
-        waiting = [held for held in core.holding.held.values() if self._meets(held.met, leaving)]
+                for ino in files & self._ledger.pendings.keys():
+                    nursery.start_soon(self._try, lambda ino=ino: self._content.upload(InodeId(ino)))
+        waiting = [held for held in self._ledger.holding.held.values() if self._meets(held.met, leaving)]
         if waiting:
-            await self._try(lambda: core.entered(waiting))
-        await self._try(core.shipper.barrier)
+            await self._try(lambda: self._barriers.entered(waiting))
+        await self._try(self._shipper.barrier)
 
     def _left(self, leaving: Leaving) -> set[int]:
         """The files with dirty bytes, and the inodes of waiting operations, in these units."""
-        core = self._core
-        found = {ino for ino in core.pendings if self._meets((ino,), leaving)}
-        for held in core.holding.held.values():
+        found = {ino for ino in self._ledger.pendings if self._meets((ino,), leaving)}
+        for held in self._ledger.holding.held.values():
             if self._meets(held.met, leaving):
-                found.update(unit for ino in held.met for unit in core.unit_known(ino))
+                found.update(unit for ino in held.met for unit in self._guard.unit_known(ino))
         return found
 
     def _meets(self, inos: Iterable[int], leaving: Leaving) -> bool:
-        return any(unit in leaving for ino in inos for unit in self._core.unit_known(ino))
+        return any(unit in leaving for ino in inos for unit in self._guard.unit_known(ino))
 
     async def _try(self, store: Callable[[], Awaitable[Any]]) -> bool:
         try:

@@ -14,6 +14,7 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.amend import Added, revise, uncommitted
 from cloudverge_client.journal.conflictlist import Conflict, ConflictList
 from cloudverge_client.journal.merging.outcome import Outcome
@@ -23,16 +24,19 @@ from cloudverge_client.journal.merging.plan import Plan
 from cloudverge_client.journal.merging.programfiles import database_of
 from cloudverge_client.journal.merging.survey import Survey
 from cloudverge_client.journal.merging.theirrows import TheirRows
-from cloudverge_client.journal.rebuild import Rebase
+from cloudverge_client.journal.rebuild import Gate, Rebase
 from cloudverge_client.journal.reconcile import Others, Place
+from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.changes import Node
 from cloudverge_client.metadata.database import EXTENTS, XATTRS
+from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.manyrows import load_all
 from cloudverge_client.metadata.workingset import NotLoaded
-from cloudverge_client.operations.context import Core
-from cloudverge_client.operations.nameless import freed
-from cloudverge_client.sharing.conflictcopies import WRITTEN_MEANWHILE, ConflictCopies, label_now
+from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.nameless import Orphans
+from cloudverge_client.operations.openfiles import Handles
+from cloudverge_client.sharing.conflictcopies import WRITTEN_MEANWHILE, ConflictCopies
 from cloudverge_client.sharing.mergefacts import MergeFacts
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import REGION_BYTES, ROOT_INODE, InodeId
@@ -51,14 +55,30 @@ class NoPlan(Exception):
 class Reconciling:
     """Nothing may be sent while its methods run."""
 
-    def __init__(self, core: Core, rebase: Rebase, copies: ConflictCopies, conflicts: ConflictList) -> None:
-        self._core, self._rebase, self._copies, self._conflicts = core, rebase, copies, conflicts
+    def __init__(
+        self,
+        ledger: Ledger,
+        guard: LeaseGuard,
+        handles: Handles,
+        loader: Loader,
+        shipper: Shipper,
+        gate: Gate,
+        orphans: Orphans,
+        rebase: Rebase,
+        copies: ConflictCopies,
+        conflicts: ConflictList,
+        new_facts: Callable[[], MergeFacts],
+    ) -> None:
+        self._new_facts = new_facts
+        self._ledger, self._guard, self._handles, self._loader = ledger, guard, handles, loader
+        self._shipper, self._gate, self._orphans = shipper, gate, orphans
+        self._rebase, self._copies, self._conflicts = rebase, copies, conflicts
 
     def _outcome(self, others: Others) -> Outcome:
-        return Outcome(uncommitted(self._core.ledger, others), self._core.pendings)
+        return Outcome(uncommitted(self._ledger, others), self._ledger.pendings)
 
     def _view(self, mine: Outcome, others: Others) -> OwnView:
-        view = OwnView(self._core.rows, self._core.pendings, mine, others)
+        view = OwnView(self._ledger.rows, self._ledger.pendings, mine, others)
         view.learn(mine.inodes)
         return view
 
@@ -66,7 +86,7 @@ class Reconciling:
         """The committed files whose logs have uncommitted changes."""
         nobody = Others(0)
         mine = self._outcome(nobody)
-        view = OwnView(self._core.rows, self._core.pendings, mine, nobody)
+        view = OwnView(self._ledger.rows, self._ledger.pendings, mine, nobody)
         view.learn(mine.written)
         places = {*mine.after, *(place for ino in mine.written for place in view.names(ino))}
         databases = {database_of(place) for place in places if database_of(place) != place}
@@ -76,7 +96,7 @@ class Reconciling:
 
     async def restore_view(self, others: Others, doubtful: Touched) -> None:
         """Rebuild these rows and those of uncommitted operations, as this device's programs saw them last."""
-        rows, mine = self._core.rows, self._outcome(others)
+        rows, mine = self._ledger.rows, self._outcome(others)
         view, theirs = self._view(mine, others), TheirRows(mine.created)
         old = mine.inodes - mine.created.keys()
         theirs.missing.inodes.update(old | rows.known_among(doubtful.inodes) - mine.created.keys())
@@ -108,14 +128,13 @@ class Reconciling:
 
     async def run(self, others: Others, *, must_rebuild: Callable[[], bool]) -> bool:
         """Returns whether the rows were rebuilt, which is not needed if the changes do not meet. Raises NoPlan, too."""
-        core = self._core
-        facts = MergeFacts(core, label_now(core.clock_ns(), core.device_name))
+        facts = self._new_facts()
         tried: set[int] = set()  # a fork is impossible if the bytes of the file are gone
         unpacked: set[PackedRef] = set()
         for _ in range(ROUNDS_MAX):
-            async with core.gate.shut():
-                if core.ledger.unbuilt is not None:
-                    await self.restore_view(others, core.ledger.unbuilt)
+            async with self._gate.shut():
+                if self._ledger.unbuilt is not None:
+                    await self.restore_view(others, self._ledger.unbuilt)
                 survey = await self._survey(others)
                 forks = survey.forks() - (tried - survey.mine.written)
                 self._stop_programs(survey, forks)
@@ -136,8 +155,7 @@ class Reconciling:
 
     async def run_on_names(self, others: Others) -> bool:
         """``run`` before the file contents work. Returns False, and changes nothing, if they are needed."""
-        core = self._core
-        facts = MergeFacts(core, label_now(core.clock_ns(), core.device_name))
+        facts = self._new_facts()
         survey = await self._survey(others)
         if survey.forks() or any(hidden_refs(survey)):
             return False
@@ -145,13 +163,13 @@ class Reconciling:
         return not facts.has_questions and await self._carry_out(plan, survey, must_rebuild=True)
 
     async def _survey(self, others: Others) -> Survey:
-        core, mine = self._core, self._outcome(others)
-        view, theirs, locked = self._view(mine, others), TheirRows(mine.created), core.handles.exposed()
+        mine = self._outcome(others)
+        view, theirs, locked = self._view(mine, others), TheirRows(mine.created), self._handles.exposed()
         rows = (view.row(ino) for ino in mine.written if not view.names(ino))
         if folders := {row.parent for row in rows if row is not None and row.nlink and row.parent}:
-            await core.loader.inodes(sorted(folders))
+            await self._loader.inodes(sorted(folders))
             for folder in folders:  # the local database is new
-                await core.loader.load(NotLoaded(folder=folder))
+                await self._loader.load(NotLoaded(folder=folder))
             view = self._view(mine, others)
         for ino in (*mine.inodes, *locked):
             theirs.inode(ino)
@@ -183,7 +201,7 @@ class Reconciling:
 
     async def _load(self, theirs: TheirRows, mine: Outcome) -> bool:
         """Load the missing rows. Returns whether there were any."""
-        space, ask, missing = self._core.rights.space, self._core.loader.ask, theirs.missing
+        space, ask, missing = self._ledger.rights.space, self._loader.ask, theirs.missing
         has_any = bool(missing.inodes or missing.names)
 
         def request(part: Sequence[InodeId]) -> Load:
@@ -199,7 +217,7 @@ class Reconciling:
 
     def _stop_programs(self, survey: Survey, forks: Collection[int]) -> None:
         """Databases find their logs by name, and trust their caches, so they cannot go on with a copy."""
-        handles = self._core.handles
+        handles = self._handles
         handles.fence(survey.database_files())
         handles.fence(forks, lambda handle: handle.locks_ranges)
         overtaken = {ino for ino in handles.exposed() if ino not in forks and survey.is_taken(ino)}
@@ -208,33 +226,35 @@ class Reconciling:
     # --- carrying out ------------------------------------------------------------------------------------
 
     async def _carry_out(self, plan: Plan, survey: Survey, must_rebuild: bool) -> bool:
-        core, others, placing = self._core, survey.others, plan.placing
+        others, placing = survey.others, plan.placing
         conflicts = self._listed(plan, survey)
-        core.ledger.entries.restate -= plan.void
-        is_revised = revise(core.ledger, others, plan.fit, list(self._added(plan)))
+        self._ledger.entries.restate -= plan.void
+        is_revised = revise(self._ledger, others, plan.fit, list(self._added(plan)))
         if not is_revised and not must_rebuild:
             return False
         others.touched.include(survey.mine.inodes, survey.mine.after)
         for op in plan.added:
             others.touched.add(op)
-        core.ledger.unbuilt = others.touched
+        self._ledger.unbuilt = others.touched
         self._conflicts.add(conflicts)
-        core.handles.fence(placing.split)
-        core.handles.fence({ino for ino, _, _ in placing.renamed}, lambda handle: handle.locks_ranges)
+        self._handles.fence(placing.split)
+        self._handles.fence({ino for ino, _, _ in placing.renamed}, lambda handle: handle.locks_ranges)
         for ino in plan.void:
-            core.ledger.writes.forget_content(InodeId(ino))
+            self._ledger.writes.forget_content(InodeId(ino))
         if is_revised:
-            core.doubt()
-            core.shipper.retire((), core.shipper.old_orphans)  # new operations may name their orphans
+            self._guard.doubt()
+            self._shipper.retire((), self._shipper.old_orphans)  # new operations may name their orphans
         successors = placing.revived | placing.united
-        core.handles.move_folders(successors)
-        core.subscribers.succeeded({ino: new for ino, new in successors.items() if placing.chain(new)})
-        insisting = Insisting(others, self._outcome(others), core.rows)
+        self._handles.move_folders(successors)
+        self._ledger.subscribers.succeeded(
+            {ino: new for ino, new in successors.items() if placing.chain(new)}
+        )
+        insisting = Insisting(others, self._outcome(others), self._ledger.rows)
         await self._rebase.rebase(others.touched, insisting, (), partial(self._install, survey.theirs))
-        core.ledger.entries.release_all(core.holding.all_ready())
+        self._ledger.entries.release_all(self._ledger.holding.all_ready())
         for ino in survey.mine.inodes:
-            if not core.holding.waits_for(ino):
-                freed(core, ino)
+            if not self._ledger.holding.waits_for(ino):
+                self._orphans.freed(ino)
         return True
 
     def _added(self, plan: Plan) -> Iterator[Added]:
@@ -249,7 +269,7 @@ class Reconciling:
 
     def _install(self, theirs: TheirRows) -> None:
         """Use the rows on which the decision rests: the network may be gone, and others may have gone on."""
-        rows = self._core.rows
+        rows = self._ledger.rows
         for ino, row in theirs.inodes.items():
             if rows.node(ino) is not None:
                 continue
@@ -268,7 +288,7 @@ class Reconciling:
 
     def _listed(self, plan: Plan, survey: Survey) -> list[Conflict]:
         """The lines for ``cv conflicts``."""
-        placing, now_s = plan.placing, self._core.clock_ns() / 1e9
+        placing, now_s = plan.placing, self._ledger.clock_ns() / 1e9
 
         def path(place: Place) -> str:
             return os.fsdecode(b"/".join((b"", *placing.path(place[0]), place[1])))

@@ -6,7 +6,7 @@ uncommitted operation of this mount meets them, because another mount could chan
 the right to. After a time without the servers this is not certain: then all uncommitted operations are applied again
 (``journal/rebuild``).
 
-Until the kernel has dropped the pages of a changed file, ``Core.fresh_row`` delays requests for its attributes.
+Until the kernel has dropped the pages of a changed file, ``InodeView.fresh_row`` delays requests for its attributes.
 Otherwise the kernel would show zeroes between the old last page and a new, longer size.
 """
 
@@ -18,17 +18,26 @@ from typing import Final
 import structlog
 import trio
 
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.amend import amend, uncommitted
 from cloudverge_client.journal.conflictlist import Conflict, ConflictList
 from cloudverge_client.journal.outbox import entry_of
-from cloudverge_client.journal.rebuild import Rebase
+from cloudverge_client.journal.rebuild import Gate, Rebase
 from cloudverge_client.journal.reconcile import Others, Reconciler
 from cloudverge_client.journal.recovery import CatchUp
+from cloudverge_client.journal.refused import Aside
+from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.metadata.database import LISTED
+from cloudverge_client.metadata.databasewriter import ReplicaWriter
 from cloudverge_client.metadata.knownpaths import KnownPaths
-from cloudverge_client.operations.context import Core
-from cloudverge_client.operations.nameless import deleted_elsewhere
+from cloudverge_client.metadata.loader import Loader
+from cloudverge_client.operations.context import Behaviour
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.nameless import Orphans
+from cloudverge_client.operations.openfiles import Handles
+from cloudverge_client.servers.soleuse import SoleUse
 from cloudverge_client.sharing.conflictcopies import WRITTEN_MEANWHILE, ConflictCopies, label_now
 from cloudverge_client.sharing.reconciling import NoPlan, Reconciling
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused, Unavailable
@@ -50,23 +59,37 @@ _log = structlog.get_logger()
 
 
 class RemoteChanges(Subscriber):
-    """``seq``: all changes up to it are in the rows. ``expose_locks``: see ``Locking.expose``."""
+    """It moves ``Ledger.seq`` on. ``expose_locks``: see ``Locking.expose``."""
 
     def __init__(
         self,
-        core: Core,
+        ledger: Ledger,
+        view: InodeView,
+        guard: LeaseGuard,
+        handles: Handles,
+        leases: SoleUse,
+        loader: Loader,
+        writer: ReplicaWriter,
+        shipper: Shipper,
+        aside: Aside,
+        gate: Gate,
+        orphans: Orphans,
+        behaviour: Behaviour,
         rebase: Rebase,
         catch_up: CatchUp,
         copies: ConflictCopies,
         conflicts: ConflictList,
-        seq: int,
+        reconciling: Reconciling,
         expose_locks: Callable[[], None],
     ) -> None:
-        self.core, self.rebase, self.seq = core, rebase, seq
+        self._ledger, self._view, self._guard, self._handles = ledger, view, guard, handles
+        self._leases, self._loader, self._writer, self._shipper = leases, loader, writer, shipper
+        self._aside, self._gate, self._orphans, self._behaviour = aside, gate, orphans, behaviour
+        self.rebase = rebase
         self._catch_up, self._copies, self.conflicts = catch_up, copies, conflicts
-        self.reconciling = Reconciling(core, rebase, copies, conflicts)
-        self._acknowledged = seq  # this mount has the replies for all its changes up to it
-        self._told = seq  # the space has reached it
+        self.reconciling = reconciling
+        self._acknowledged = ledger.seq  # this mount has the replies for all its changes up to it
+        self._told = ledger.seq  # the space has reached it
         self._lock = trio.Lock()
         self._behind = trio.Event()
         self._noted: dict[int, Change] = {}  # by their first seq
@@ -79,9 +102,9 @@ class RemoteChanges(Subscriber):
     async def until(self, seq: int, changes: Sequence[Change] = ()) -> None:
         """Return when all changes up to ``seq`` are known. Raises CloudVergeError."""
         self._note(changes)
-        while self.seq < seq:
+        while self._ledger.seq < seq:
             async with self._lock:
-                if self.seq < seq:
+                if self._ledger.seq < seq:
                     await self._take_in(seq)
 
     async def follow(self) -> None:
@@ -91,42 +114,44 @@ class RemoteChanges(Subscriber):
             self._behind = trio.Event()
             try:
                 async with self._lock:
-                    before, told = self.seq, self._told
+                    before, told = self._ledger.seq, self._told
                     await self._take_in(0)
-                if before < self.seq < told:  # not all changes were noted: the next look reads the oplog
+                if (
+                    before < self._ledger.seq < told
+                ):  # not all changes were noted: the next look reads the oplog
                     self._behind.set()
             except CloudVergeError as error:
                 _log.warning("the oplog could not be read", reason=error.message)
                 await trio.sleep(RETRY_S)
                 self._behind.set()
-            if not self.core.rights.read_only:  # the session of a reader sets the pace
+            if not self._ledger.rights.read_only:  # the session of a reader sets the pace
                 await trio.sleep(PAUSE_S)
 
     def seq_is(self, seq: int, changes: Sequence[Change] = ()) -> None:
         """The space is at ``seq``."""
         self._note(changes)
         self._told = max(self._told, seq)
-        if seq > self.seq:
+        if seq > self._ledger.seq:
             self._behind.set()
 
     def committed(self, seqs: Sequence[int], seq: int) -> None:
         """See ``Subscriber``."""
         fresh = [number for number in seqs if number]
         self._acknowledged = seq
-        if seq == self.seq + len(fresh) and len(fresh) == len(seqs):
-            self.seq = seq
+        if seq == self._ledger.seq + len(fresh) and len(fresh) == len(seqs):
+            self._ledger.seq = seq
         else:
             self.seq_is(seq)
 
     def reopened(self) -> None:
         """The session has been opened again."""
         self._expose_locks()
-        self.is_outdated = self.core.rights.seq_now > self.seq
+        self.is_outdated = self._ledger.rights.seq_now > self._ledger.seq
         self._behind.set()
 
     def rebuild(self) -> None:
         """Rows lack uncommitted operations of this mount: rebuild them when the servers answer."""
-        if not self.core.rights.contact.is_away:
+        if not self._ledger.rights.contact.is_away:
             self._behind.set()
 
     def _note(self, changes: Sequence[Change]) -> None:
@@ -136,21 +161,21 @@ class RemoteChanges(Subscriber):
 
     async def _take_in(self, seq: int) -> None:
         """Take in all changes that are known, and those up to ``seq`` at least."""
-        if not self.core.leases.is_valid():
+        if not self._leases.is_valid():
             self._expose_locks()
         touched, last = self._noted_changes()
-        if last <= self.seq or last < seq or self._must_fit() or self._meets_locks(touched):
+        if last <= self._ledger.seq or last < seq or self._must_fit() or self._meets_locks(touched):
             touched, last = await self._from_oplog()
         if touched.inodes:
             await self._renew(touched)
-        is_new, self.seq = last > self.seq, max(self.seq, last)
-        if not len(self.core.ledger.outbox):
-            self._acknowledged = self.seq
+        is_new, self._ledger.seq = last > self._ledger.seq, max(self._ledger.seq, last)
+        if not len(self._ledger.outbox):
+            self._acknowledged = self._ledger.seq
         self.is_outdated = False
         self._catch_up.caught_up()
-        self.core.subscribers.taken_in()
+        self._ledger.subscribers.taken_in()
         if is_new:
-            await self.core.writer.note_seq()
+            await self._writer.note_seq()
 
     async def _from_oplog(self) -> tuple[Touched, int]:
         """What others have changed, but for what the uncommitted operations of this mount were fitted to.
@@ -160,12 +185,12 @@ class RemoteChanges(Subscriber):
         """
         if not self._must_fit():
             others = await self._read_oplog()
-            if others.is_complete and self.core.leases.is_valid() and not self._meets_locks(others.touched):
+            if others.is_complete and self._leases.is_valid() and not self._meets_locks(others.touched):
                 return others.touched, others.seq
             # Then it does not tell whether the last batch was committed.
             if not (others.is_complete or self._must_fit()):
-                await self.core.shipper.ship_once()
-        async with self.core.shipper.paused():  # no operation may be on its way while they are changed
+                await self._shipper.ship_once()
+        async with self._shipper.paused():  # no operation may be on its way while they are changed
             others = await self._read_oplog()
             if not others.is_complete:
                 self._acknowledged = others.seq  # the oplog says nothing about the time before
@@ -177,14 +202,13 @@ class RemoteChanges(Subscriber):
 
     def _must_fit(self) -> bool:
         """Whether uncommitted operations of this mount may have to be applied again."""
-        is_unsure = self.core.cover.is_doubtful or self._catch_up.is_resumed
-        return is_unsure or self.core.ledger.unbuilt is not None or bool(self._in_use)
+        is_unsure = self._ledger.cover.is_doubtful or self._catch_up.is_resumed
+        return is_unsure or self._ledger.unbuilt is not None or bool(self._in_use)
 
     def _meets_locks(self, touched: Touched) -> bool:
         """Whether these rows include a file whose lock others may have ignored, or the folder with its logs."""
-        core = self.core
-        exposed = core.handles.exposed() if core.handles.is_exposed else ()
-        return any(not touched.inodes.isdisjoint((ino, *core.unit_known(ino))) for ino in exposed)
+        exposed = self._handles.exposed() if self._handles.is_exposed else ()
+        return any(not touched.inodes.isdisjoint((ino, *self._guard.unit_known(ino))) for ino in exposed)
 
     async def spare_databases(self, is_used_elsewhere: Callable[[int], Awaitable[bool]]) -> None:
         """A database that is open on another device counts as changed there: a change would damage it."""
@@ -195,10 +219,10 @@ class RemoteChanges(Subscriber):
 
     async def _reconcile(self, others: Others) -> bool:
         """Fit the uncommitted work of this mount to what others have done. Returns whether the rows were rebuilt."""
-        core, is_unbuilt = self.core, self.core.ledger.unbuilt is not None
+        is_unbuilt = self._ledger.unbuilt is not None
         if not others.touched.inodes and not is_unbuilt:
             return False
-        self.core.subscribers.note(others.touched)
+        self._ledger.subscribers.note(others.touched)
         others.touched.include(*self._unsettled)
         is_unbuilt = is_unbuilt or bool(self._unsettled.inodes)
         self._unsettled = others.touched
@@ -208,25 +232,27 @@ class RemoteChanges(Subscriber):
             )
         except NoPlan as error:
             _log.error("offline changes are fitted to those of others one by one", reason=str(error))
-            label, is_rebuilt = label_now(core.clock_ns(), core.device_name), True
+            label, is_rebuilt = label_now(self._ledger.clock_ns(), self._behaviour.device_name), True
             copies = await self._copies.make(others, label)
-            async with core.gate.shut():
+            async with self._gate.shut():
                 self._copies.check(others)
                 await self.fit_own(others, label, copies)
         self._unsettled = nothing_touched()
         if is_rebuilt:
-            core.drop_in_kernel(others.touched.inodes, others.touched.names)
+            self._view.drop_in_kernel(others.touched.inodes, others.touched.names)
         return is_rebuilt
 
     async def begin(self, others: Others) -> None:
         """After a start with this device's own view: reconcile now, or as soon as the file contents work."""
         if not others.is_complete:
-            await self.core.writer.write()
-            others.touched.include(*self.core.rows.everything())
+            await self._writer.write()
+            others.touched.include(*self._ledger.rows.everything())
         with suppress(NoPlan):
             if await self.reconciling.run_on_names(others):
-                self.seq = others.seq
-                self.core.contact_changed(self.core.rights.contact.is_away)  # nothing may be left to doubt
+                self._ledger.seq = others.seq
+                self._guard.contact_changed(
+                    self._ledger.rights.contact.is_away
+                )  # nothing may be left to doubt
                 return
         self._unsettled, self.is_outdated = others.touched, True
         self._behind.set()
@@ -238,26 +264,25 @@ class RemoteChanges(Subscriber):
 
         ``copies``: see ``ConflictCopies.make``.
         """
-        core = self.core
-        own = list(uncommitted(core.ledger, others))
+        own = list(uncommitted(self._ledger, others))
         reconciler = Reconciler(others, own, label, self._above(own), copies)
         refused = await self.rebase.rebase(others.touched, reconciler, kept)
-        amend(core.ledger, reconciler.entries, reconciler.held)
+        amend(self._ledger, reconciler.entries, reconciler.held)
         if reconciler.entries or reconciler.held:  # the kernel knows the results of the old operations
             others.touched.names.update(place for op in own for place in names_met(op))
             others.touched.names.update(new for _, new in reconciler.renamed)
         self._tell(reconciler)
-        await core.aside.held(refused, Refused(Code.STALE, CHANGED_ELSEWHERE))
+        await self._aside.held(refused, Refused(Code.STALE, CHANGED_ELSEWHERE))
 
     def _tell(self, reconciler: Reconciler) -> None:
         """Add the conflicts to the list for the user, except those of temporary files."""
-        rows = self.core.rows
+        rows = self._ledger.rows
         renamed = [pair for pair in reconciler.renamed if isinstance(rows.name(*pair[1]), Dentry)]
         if not renamed and not reconciler.kept:
             return
         places = [place for pair in renamed for place in pair] + reconciler.kept
         paths = KnownPaths(rows, {InodeId(folder) for folder, _ in places})
-        now_s = self.core.clock_ns() / 1e9
+        now_s = self._ledger.clock_ns() / 1e9
         found = [Conflict(now_s, paths.path(*wanted), paths.path(*new)) for wanted, new in renamed]
         found += [Conflict(now_s, paths.path(*place)) for place in reconciler.kept]
         self.conflicts.add(found)
@@ -268,7 +293,7 @@ class RemoteChanges(Subscriber):
         todo = {folder for op in own for folder, _ in names_met(op)}
         while todo:
             folder = todo.pop()
-            node = self.core.rows.node(folder)
+            node = self._ledger.rows.node(folder)
             if folder not in above and node is not None and node.row is not None:
                 above[folder] = node.row.parent
                 todo.add(node.row.parent)
@@ -276,9 +301,9 @@ class RemoteChanges(Subscriber):
 
     def _noted_changes(self) -> tuple[Touched, int]:
         """What the metaserver has told without a gap since ``seq``."""
-        touched, last = nothing_touched(), self.seq
+        touched, last = nothing_touched(), self._ledger.seq
         while (change := self._noted.pop(last + 1, None)) is not None:
-            if change.session != self.core.rights.session:
+            if change.session != self._ledger.rights.session:
                 touched.include(change.inodes, change.names)
             last = change.last
         self._noted = {first: change for first, change in self._noted.items() if first > last}
@@ -286,45 +311,43 @@ class RemoteChanges(Subscriber):
 
     async def forget_past(self) -> None:
         """Rows of the past never change, so they are cached for good. A purge is the exception."""
-        core = self.core
-        await core.writer.write()
-        known, places = core.rows.everything(PRESENT_END)
+        await self._writer.write()
+        known, places = self._ledger.rows.everything(PRESENT_END)
         inodes = {ino for ino in known if PRESENT_END <= ino < VIRTUAL_START}
         names = {place for place in places if PRESENT_END <= place[0] < VIRTUAL_START}
-        core.loader.generation += 1
-        await core.writer.drop(inodes, names)
-        core.loader.generation += 1
-        core.drop_in_kernel(inodes, names)
+        self._loader.generation += 1
+        await self._writer.drop(inodes, names)
+        self._loader.generation += 1
+        self._view.drop_in_kernel(inodes, names)
 
     async def _read_oplog(self) -> Others:
-        found = await self._catch_up.foreign(min(self.seq, self._acknowledged), seen=self.seq)
+        found = await self._catch_up.foreign(min(self._ledger.seq, self._acknowledged), seen=self._ledger.seq)
         if found is not None:
             if found.has_purge:
                 await self.forget_past()
             return found
         _log.warning("the oplog does not contain all changes by others: reading everything again")
-        others, self._has_all_names = Others(self.core.rights.seq_now, is_complete=False), False
-        if self.core.cover.is_doubtful or self.core.handles.is_exposed or not self.core.leases.is_valid():
-            await self._catch_up.compare(others, self.core.ledger, self.seq)
+        others, self._has_all_names = Others(self._ledger.rights.seq_now, is_complete=False), False
+        if self._ledger.cover.is_doubtful or self._handles.is_exposed or not self._leases.is_valid():
+            await self._catch_up.compare(others, self._ledger, self._ledger.seq)
         else:
             self._catch_up.note_committed(others)
-        await self.core.writer.write()
-        others.touched = Touched(*self.core.rows.everything())
+        await self._writer.write()
+        others.touched = Touched(*self._ledger.rows.everything())
         return others
 
     def _meets_own(self, touched: Touched) -> bool:
         """Whether uncommitted operations of this mount need these rows."""
-        core = self.core
-        own = set(core.pendings)
-        for item in core.ledger.outbox:
+        own = set(self._ledger.pendings)
+        for item in self._ledger.outbox:
             own.update(inodes_met(entry_of(item).op))
-        for held in core.holding.held.values():
+        for held in self._ledger.holding.held.values():
             own.update(held.met)
         return not own.isdisjoint(touched.inodes)
 
     def _check(self, touched: Touched) -> None:
         """Raise Unavailable if a program has changed these rows meanwhile, without a lease."""
-        if self.core.cover.is_doubtful and self._meets_own(touched):
+        if self._ledger.cover.is_doubtful and self._meets_own(touched):
             raise Unavailable(Code.UNAVAILABLE, WRITTEN_MEANWHILE)
 
     async def _renew(self, touched: Touched) -> None:
@@ -333,33 +356,35 @@ class RemoteChanges(Subscriber):
         The new rows are fetched before the old ones are forgotten, because the metaserver may not answer. Names can be
         known although the row of their folder is not.
         """
-        core, rows = self.core, self.core.rows
+        rows = self._ledger.rows
         known, names = rows.known_among(touched.inodes), touched.names
-        core.loader.generation += 1  # replies that are under way may be older than these changes
+        self._loader.generation += 1  # replies that are under way may be older than these changes
         changed = Counter(parent for parent, _ in names)
         listed = {
             folder
             for folder, count in changed.items()
-            if count <= NAMES_MAX and core.loader.is_listed(folder) and self._has_all_names
+            if count <= NAMES_MAX and self._loader.is_listed(folder) and self._has_all_names
         }
         wanted, again = known, [key for key in names if key[0] in listed]
         put = None
         if len(known) + len(again) <= ROWS_MAX:
             with suppress(ProtocolFault):  # large attributes do not fit one reply
-                put = await core.loader.fetch_again(wanted, again)
+                put = await self._loader.fetch_again(wanted, again)
         if put is None:
-            wanted, listed = set(filter(core.handles.must_reap, known)), set()
-            put = await core.loader.fetch_again(wanted, ())
-        self.core.subscribers.note(touched)
+            wanted, listed = set(filter(self._handles.must_reap, known)), set()
+            put = await self._loader.fetch_again(wanted, ())
+        self._ledger.subscribers.note(touched)
         # A folder that has been loaded meanwhile would count as complete without the dropped names.
-        await core.writer.drop(known | changed.keys(), names, lambda: self._check(touched))
-        core.loader.generation += 1
+        await self._writer.drop(known | changed.keys(), names, lambda: self._check(touched))
+        self._loader.generation += 1
         # A recall makes the kernel forget names. But readers get none, and a restore of the servers sends none.
-        core.drop_in_kernel(known, names if core.rights.read_only or not self._has_all_names else ())
+        self._view.drop_in_kernel(
+            known, names if self._ledger.rights.read_only or not self._has_all_names else ()
+        )
         put()
         if len(wanted) < len(known):
-            core.loader.forgot(known)
-        deleted_elsewhere(core, wanted)
+            self._loader.forgot(known)
+        self._orphans.deleted_elsewhere(wanted)
         for folder in listed:
             rows.mark(folder, LISTED)
         self._has_all_names = True

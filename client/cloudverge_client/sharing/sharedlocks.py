@@ -16,8 +16,14 @@ from typing import Final, Protocol
 import structlog
 import trio
 
-from cloudverge_client.operations.context import Core, NotHeld
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.sender import Shipper
+from cloudverge_client.operations.barriers import Barriers
+from cloudverge_client.operations.context import NotHeld
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.locktable import MountLocks, Moved
+from cloudverge_client.operations.runner import Runner
 from cloudverge_client.servers.leases import Leases
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import InodeId
@@ -54,9 +60,20 @@ class SharedLocks:
     """Implements ``LockTable``. ``on_lost`` hears of each owner whose lock another device has now."""
 
     def __init__(
-        self, core: Core, leases: Leases, source: LockSource, on_lost: Callable[[Key, int], None]
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        view: InodeView,
+        guard: LeaseGuard,
+        barriers: Barriers,
+        shipper: Shipper,
+        leases: Leases,
+        source: LockSource,
+        on_lost: Callable[[Key, int], None],
     ) -> None:
-        self._core, self._leases, self._source = core, leases, source
+        self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
+        self._barriers, self._shipper = barriers, shipper
+        self._leases, self._source = leases, source
         self.own = MountLocks()
         self._alone_since: int | None = None  # version of the lease with which this mount decides alone
         self._unreported: dict[Part, None] = {}  # in the order of their changes
@@ -66,7 +83,7 @@ class SharedLocks:
         self._asked: dict[int, tuple[Key, int]] = {}  # requests whose owner was not reported since
         self._is_sending = False
         self._on_lost = on_lost
-        core.rights.contact.on_change(self._contact_changed)
+        self._ledger.rights.contact.on_change(self._contact_changed)
 
     # --- LockTable ---------------------------------------------------------------------------------------
 
@@ -151,7 +168,7 @@ class SharedLocks:
             self.own.rules.end_waits()
 
     def _decides_alone(self) -> bool:
-        if self._core.rights.contact.is_away:
+        if self._ledger.rights.contact.is_away:
             return True
         if self._alone_since is not None and self._leases.whole_since != self._alone_since:
             self.report_all()
@@ -170,7 +187,7 @@ class SharedLocks:
                         self._asked[number] = key, claim.owner
                     reply = await self._ask(key, claim, number, waits=waits)
                 if reply.is_granted:
-                    await self._core.retry(self._check_latest, key.ino)
+                    await self._runner.retry(self._check_latest, key.ino)
                     if self._asked.pop(number, None) and reply.term == self._leases.term:
                         is_settled = self.own.rules.attempt(key, claim)
                         return is_settled
@@ -205,7 +222,7 @@ class SharedLocks:
         except (Denied, Unavailable) as error:
             if isinstance(error, Denied):
                 self._leases.session.doubt()
-            if not waits and not self._core.rights.contact.is_away:
+            if not waits and not self._ledger.rights.contact.is_away:
                 raise Unavailable(error.code, error.message) from None
             await trio.sleep(RETRY_S)
             return LockReply(term, is_waiting=True)
@@ -224,8 +241,8 @@ class SharedLocks:
             if error.code != Code.NOT_FOUND:
                 raise
         # The mount of a granted folder can lock only files that the metaserver knows. This one may be new.
-        await self._core.entered(self._core.holding.before(request.owner.ino))
-        await self._core.shipper.barrier()
+        await self._barriers.entered(self._ledger.holding.before(request.owner.ino))
+        await self._shipper.barrier()
         return await self._source.lock(request)
 
     def _check_latest(self, ino: int) -> None:
@@ -233,8 +250,8 @@ class SharedLocks:
 
         The last owner of the lock may have written them. To read the file is not enough: its holder goes on storing.
         """
-        self._core.fresh_row(ino)
-        units = self._core.units_of((ino,))
+        self._view.fresh_row(ino)
+        units = self._guard.units_of((ino,))
         if not all(self._leases.known.may_read(InodeId(unit)) for unit in units):
             raise NotHeld(units)
 
@@ -268,7 +285,7 @@ class SharedLocks:
 
     async def _report_done(self) -> None:
         """Wait until the metaserver knows all ended locks, or is away."""
-        while (self._unreported or self._is_sending) and not self._core.rights.contact.is_away:
+        while (self._unreported or self._is_sending) and not self._ledger.rights.contact.is_away:
             await self._reported.wait()
 
     async def run(self) -> None:

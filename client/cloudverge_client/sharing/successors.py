@@ -2,55 +2,31 @@
 
 That happens if two devices have made the same folder, or if one exists again after others have deleted it. Programs
 can have the old inode as their working directory. So the kernel goes on to use the old number for the new folder, for
-as long as it is mounted, or until a restore of the servers brings the old folder back. Until there is such a folder,
-calls are passed on as they are.
+as long as it is mounted, or until a restore of the servers brings the old folder back.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
-from types import SimpleNamespace
-from typing import Any, Final, cast
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Final
 
 from msgspec.structs import replace
 
 from cloudverge_client.journal.subscribers import Subscriber
-from cloudverge_client.operations.filesystem import FileSystem
 from cloudverge_client.sharing.recalls import KernelCaches
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode
 
 FOLDERS_MAX: Final = 100_000
-_FIRST: Final = (
-    "lookup", "getattr", "setattr", "mknod", "mkdir", "symlink", "unlink", "rmdir", "create", "tmpfile", "opendir",
-    "listdir", "getxattr", "setxattr", "listxattr", "removexattr", "access",
-)  # fmt: skip
-# The calls that take or return folders, with the positions of these arguments.
-_CALLS: Final[dict[str, tuple[int, ...]]] = {
-    **dict.fromkeys(_FIRST, (0,)), "link": (1,), "rename": (0, 2), "rename_with_whiteout": (0, 2), "readdir": (),
-}  # fmt: skip
 
 Names = list[tuple[int, bytes]]
-Call = Callable[..., Awaitable[object]]
 
 
 class Successors(Subscriber):
     """Translates between the numbers of the kernel and those of the space. It subscribes while the space is mounted."""
 
-    def __init__(self, files: FileSystem) -> None:
-        self._files = files
+    def __init__(self) -> None:
+        self.has_any = False
         self._new: dict[int, int] = {}
         self._old: dict[int, int] = {}
-
-    def for_kernel(self) -> FileSystem:
-        """The file system to mount."""
-        calls = {name: getattr(self._files, name) for name in vars(FileSystem) if not name.startswith("_")}
-        calls |= {name: self._translating(calls[name], positions) for name, positions in _CALLS.items()}
-        return cast("FileSystem", SimpleNamespace(**calls | {"forget": self._forget}))
-
-    def _translating(self, call: Call, positions: Sequence[int]) -> Call:
-        def translated(*arguments: object) -> Awaitable[object]:
-            return self._call(call, positions, *arguments) if self._new else call(*arguments)
-
-        return translated
 
     def succeeded(self, folders: Mapping[int, int]) -> None:
         """See ``Subscriber``."""
@@ -59,7 +35,7 @@ class Successors(Subscriber):
         self._translate({old: folders.get(new, new) for old, new in self._new.items()} | dict(folders))
 
     def _translate(self, folders: dict[int, int]) -> None:
-        self._new = folders
+        self._new, self.has_any = folders, bool(folders)
         self._old = {new: old for old, new in reversed(self._new.items())}
 
     def real(self, ino: int) -> int:
@@ -79,27 +55,11 @@ class Successors(Subscriber):
         """The inode with the number that the kernel uses."""
         return replace(inode, ino=InodeId(self._old[inode.ino])) if inode.ino in self._old else inode
 
-    def _found(self, inode: Inode) -> Inode:
+    def found(self, inode: Inode) -> Inode:
         """``shown`` for an inode that the space has now."""
         if inode.ino in self._new:
             self._translate({old: new for old, new in self._new.items() if old != inode.ino})
         return self.shown(inode)
-
-    async def _call(
-        self,
-        call: Call,
-        positions: Sequence[int],
-        *arguments: Any,  # noqa: ANN401
-    ) -> object:
-        found = await call(
-            *(self.real(each) if at in positions else each for at, each in enumerate(arguments))
-        )
-        if isinstance(found, list) and found and isinstance(found[0], tuple):
-            return [(name, self._found(inode), cookie) for name, inode, cookie in found]
-        return self._found(found) if isinstance(found, Inode) else found
-
-    async def _forget(self, pairs: Sequence[tuple[int, int]]) -> None:
-        await self._files.forget([(self.real(ino), count) for ino, count in pairs] if self._new else pairs)
 
 
 class TranslatedCaches(Subscriber):

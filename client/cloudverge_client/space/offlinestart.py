@@ -14,14 +14,15 @@ from collections.abc import Collection, Iterator
 
 from msgspec.structs import replace
 
+from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.journal.accept import Ledger, made
 from cloudverge_client.journal.outbox import entry_of, item_of
 from cloudverge_client.journal.records import ASIDE, ENTRY, HELD, WRITE, HeldRecord
+from cloudverge_client.journal.refused import Aside
 from cloudverge_client.journal.replay import Replay, torn_save
 from cloudverge_client.metadata.database import LISTED, Replica
-from cloudverge_client.metadata.databasewriter import ALL_OWN, UNBUILT
+from cloudverge_client.metadata.databasewriter import ALL_OWN, UNBUILT, ReplicaWriter
 from cloudverge_client.metadata.workingset import NotLoaded
-from cloudverge_client.operations.context import Core
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.errors import ChunkFault, Code, Refused, Unavailable
 from cloudverge_protocol.ids import InodeId
@@ -62,29 +63,31 @@ def skip_used_ids(ledger: Ledger, spare_ids: range) -> None:
             pass
 
 
-async def continue_rows(core: Core, replay: Replay, position: int) -> Touched | None:
+async def continue_rows(
+    ledger: Ledger, content: FileData, writer: ReplicaWriter, aside: Aside, replay: Replay, position: int
+) -> Touched | None:
     """Apply the operations after ``position``, but set aside those whose bytes are lost. Returns the hidden rows."""
-    ledger, replica = core.ledger, core.rows.replica
-    damaged = {ino: ChunkFault(Code.DAMAGED, why) for ino, why in core.content.finish_restore().items()}
+    ledger, replica = ledger, ledger.rows.replica
+    damaged = {ino: ChunkFault(Code.DAMAGED, why) for ino, why in content.finish_restore().items()}
     lost = {ino: (torn_save(ino), since) for ino, since in replay.torn.items()}
     lost |= {ino: (error, 0) for ino, error in damaged.items()}
-    waiting = [held for ino, (_, since) in lost.items() for held in core.holding.waiting_since(ino, since)]
-    doomed = core.aside.with_dependents(waiting)
+    waiting = [held for ino, (_, since) in lost.items() for held in ledger.holding.waiting_since(ino, since)]
+    doomed = aside.with_dependents(waiting)
     is_rebuilding = replica.state(UNBUILT) == ALL_OWN
     if is_rebuilding or any(found.kind == ASIDE for found in ledger.journal.scan(position)):
         wrong = _all_own(ledger, replay, position)
     else:
         wrong = _apply_later(ledger, position, {held.hold: held.op for held in doomed})
     for ino, (error, _) in lost.items():
-        await core.aside.held_unapplied([held for held in doomed if core.holding.holds(held)], error)
-        if not _has_ended(core, ino):
-            core.aside.lost(ino, error)
+        await aside.held_unapplied([held for held in doomed if ledger.holding.holds(held)], error)
+        if not _has_ended(ledger, ino):
+            aside.lost(ino, error)
     for ino in damaged:
         ledger.writes.forget_content(ino)
-    wrong.inodes.update(ino for ino in ledger.pendings if not _has_extents(core, ino))
+    wrong.inodes.update(ino for ino in ledger.pendings if not _has_extents(ledger, ino))
     earlier = hidden_in(replica)
     if wrong.inodes:
-        await _hide(core, wrong)
+        await _hide(ledger, writer, wrong)
     wrong.inodes.update(earlier)
     ledger.unbuilt = wrong if wrong.inodes else None
     return ledger.unbuilt
@@ -129,32 +132,32 @@ def _apply(ledger: Ledger, op: Operation, wrong: Collection[int]) -> bool:
     return True
 
 
-async def _hide(core: Core, wrong: Touched) -> None:
+async def _hide(ledger: Ledger, writer: ReplicaWriter, wrong: Touched) -> None:
     files = set(wrong.inodes)
     for ino in wrong.inodes:
-        node = core.rows.node(ino)
+        node = ledger.rows.node(ino)
         if node is not None and node.row is not None and node.row.is_dir:
             files.remove(ino)
             node.known &= ~LISTED
-            core.rows.put_inode(replace(node.row, entries=max(1, node.row.entries)))  # it may not be empty
-    await core.writer.forget(files, wrong.names)
+            ledger.rows.put_inode(replace(node.row, entries=max(1, node.row.entries)))  # it may not be empty
+    await writer.forget(files, wrong.names)
 
 
-def _has_extents(core: Core, ino: int) -> bool:
+def _has_extents(ledger: Ledger, ino: int) -> bool:
     try:
-        core.ledger.local.extents(InodeId(ino), 0)
+        ledger.local.extents(InodeId(ino), 0)
     except NotLoaded:
         return False
     return True
 
 
-def _has_ended(core: Core, ino: int) -> bool:
-    node = core.rows.node(ino)
-    return node is not None and (node.row is None or not node.row.nlink) and not core.holding.waits_for(ino)
+def _has_ended(ledger: Ledger, ino: int) -> bool:
+    node = ledger.rows.node(ino)
+    return node is not None and (node.row is None or not node.row.nlink) and not ledger.holding.waits_for(ino)
 
 
-def forget_ended(core: Core) -> None:
+def forget_ended(ledger: Ledger) -> None:
     """Drop the dirty bytes of files that are known to be deleted."""
-    for ino in list(core.pendings):
-        if _has_ended(core, ino):
-            core.ledger.writes.forget_content(InodeId(ino))
+    for ino in list(ledger.pendings):
+        if _has_ended(ledger, ino):
+            ledger.writes.forget_content(InodeId(ino))

@@ -59,16 +59,12 @@ class OnDevice:
     def __init__(
         self, vfs: Vfs, content: Content, store: KeptStore, folder: Path, limits: Mapping[str, int]
     ) -> None:
-        self._vfs, self._core, self._content, self._store, self._folder = (
-            vfs,
-            vfs.core,
-            content,
-            store,
-            folder,
+        self._vfs, self._content, self._store, self._folder = vfs, content, store, folder
+        self._keeper = Keeper(vfs.ledger, vfs.runner, vfs.walker, store, PinList(folder))
+        self._fetcher = Fetcher(vfs.ledger, vfs.runner, vfs.writer, vfs.walker, content, store, self._keeper)
+        self._states = FileStates(
+            vfs.ledger, vfs.content, vfs.gate, vfs.walker, content, store, self._keeper, self._fetcher
         )
-        self._keeper = Keeper(vfs.core, store, PinList(folder))
-        self._fetcher = Fetcher(vfs.core, content, store, self._keeper)
-        self._states = FileStates(vfs.core, content, store, self._keeper, self._fetcher)
         self._changing = trio.Lock()
         self._limits = self._stored_limits() | dict(limits)
         self._apply_limits()
@@ -123,7 +119,7 @@ class OnDevice:
     def troubles(self) -> list[str]:
         """Why pinned files are missing, for ``cv status``."""
         found, failure = [self._keeper.pins.trouble], self._fetcher.failure
-        if self._core.rights.contact.is_away:
+        if self._vfs.ledger.rights.contact.is_away:
             lacks = self._fetcher.left or self._keeper.trouble
             found += ["some pinned files are not on this device yet: cv pin lists them"] if lacks else []
         elif self._keeper.trouble:
@@ -143,11 +139,11 @@ class OnDevice:
 
     async def _find(self, request: Answer) -> tuple[Pin, Inode]:
         """The pin that the path of the request would get."""
-        row, folder, name = await self._core.retry(self._core.row, ROOT_INODE), ROOT_INODE, ""
+        row, folder, name = await self._vfs.runner.retry(self._vfs.view.row, ROOT_INODE), ROOT_INODE, ""
         for name in Path(request["path"]).parts:
             folder, found = (
                 row.ino,
-                await walking.at(self._core, row.ino, os.fsencode(name)) if row.is_dir else None,
+                await self._vfs.walker.at(row.ino, os.fsencode(name)) if row.is_dir else None,
             )
             if found is None:
                 hint = ": earlier states and the trash stay on the servers" if name.startswith(".") else ""
@@ -232,7 +228,7 @@ class OnDevice:
         }
 
     async def _state_of(self, pin: Pin) -> str:
-        node = self._core.rows.node(pin.ino)
+        node = self._vfs.ledger.rows.node(pin.ino)
         is_deleted = node is not None and (node.row is None or not node.row.nlink)
         return "deleted" if is_deleted else await self._states.of(pin.ino)
 
@@ -276,20 +272,20 @@ class OnDevice:
         if why := self._why_pinned(request, pin):
             raise Refused(Code.BUSY, why)
         extents = [extent async for extent in self._cached_below(row)]
-        unsent = self._core.ledger.writes.unsent_extents()  # a revocation would leave them only here
+        unsent = self._vfs.ledger.writes.unsent_extents()  # a revocation would leave them only here
         return {"freed_bytes": await self._content.evict(tuple(extents), unsent)}
 
     async def _cached_below(self, top: Inode) -> AsyncIterator[Extent]:
         """The extents with cached bytes. Only files whose rows are on this device can have been read."""
-        core, todo = self._core, [int(top.ino)]
+        todo = [int(top.ino)]
         while todo:
-            await core.gate.passed()
+            await self._vfs.gate.passed()
             ino, after = todo.pop(), 0
-            while page := core.rows.page(ino, after, walking.PAGE):
+            while page := self._vfs.ledger.rows.page(ino, after, walking.PAGE):
                 todo += [child for _, _, child, *_ in page]
                 after = page[-1][0]
             with contextlib.suppress(NotLoaded, Refused):
-                for extent in walking.stored_state(core, ino)[1]:
+                for extent in self._vfs.walker.stored_state(ino)[1]:
                     yield extent
             await trio.lowlevel.checkpoint()
 

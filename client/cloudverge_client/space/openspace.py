@@ -199,7 +199,9 @@ class OpenSpace:
         """Leave the session to the copy. That may have sent our changes, so they are saved instead."""
         recovery = self.folder.path / "recovery"
         error = Denied(Code.FENCED, "a copy of this folder was used by another mount")
-        is_saved = not has_unsent(self.folder.path) or try_salvage(self.vfs, self.content, recovery, error)[1]
+        is_saved = (
+            not has_unsent(self.folder.path) or try_salvage(self.vfs.ledger, self.content, recovery, error)[1]
+        )
         await self.content.aclose()
         self.vfs.abandon()
         with trio.move_on_after(CLOSE_WAIT_S), suppress(CloudVergeError):
@@ -373,7 +375,7 @@ class OpenSpace:
 
     async def _watch(self) -> None:
         """Look for faults that raise no error."""
-        ledger = self.vfs.core.ledger
+        ledger = self.vfs.ledger
         while not ledger.journal.is_deleted:
             waiting = len(ledger.outbox) + len(ledger.holding) + self.content.pending_files
             self.stalls.look(

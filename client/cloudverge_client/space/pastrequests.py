@@ -21,7 +21,6 @@ from cloudverge_client.journal.merging.programfiles import LOGS
 from cloudverge_client.metadata.momentnames import exact_time, just_before
 from cloudverge_client.metadata.virtualfolders import path_of, snapshots_in
 from cloudverge_client.operations.filesystem import Caller
-from cloudverge_client.operations.keeping import keep_state
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, ProtocolFault, Refused, make_error
@@ -58,9 +57,9 @@ class PastRequests:
     """``handlers`` has the function for each request."""
 
     def __init__(self, vfs: Vfs, meta: MetaClient) -> None:
-        self._vfs, self._meta, self._core = vfs, meta, vfs.core
-        self._space = vfs.core.rights.space
-        self._files = PastFiles(vfs.core, vfs.names, meta)
+        self._vfs, self._meta = vfs, meta
+        self._space = vfs.ledger.rights.space
+        self._files = PastFiles(vfs.ledger, vfs.runner, vfs.view, vfs.names, meta)
         self.handlers: dict[str, Callable[[Answer], Awaitable[Answer]]] = {
             "history": self._history,
             "restore": partial(self._holding, self._restore),
@@ -70,14 +69,14 @@ class PastRequests:
             "retention": self._retention,
             "purge": self._purge,
         }
-        if vfs.core.rights.confined:
-            own = () if vfs.core.rights.read_only else FOR_GUESTS
+        if vfs.ledger.rights.confined:
+            own = () if vfs.ledger.rights.read_only else FOR_GUESTS
             self.handlers |= {
                 name: partial(_for_a_guest, each) for name, each in self.handlers.items() if name not in own
             }
 
     def _restoring(self, manner: Manner = PLAIN) -> Restoring:
-        return Restoring(self._core, self._vfs.names, self._vfs.listing, manner)
+        return self._vfs.restoring(manner)
 
     async def _holding(self, action: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Run a restore or an undo on the past that the servers have now, and keep that until the end."""
@@ -92,7 +91,7 @@ class PastRequests:
 
     async def _keep_present(self, folder: int) -> None:
         """Make all that is committed a moment. This takes the lease of ``folder``."""
-        await self._core.change(keep_state, self._core, folder)
+        await self._vfs.runner.change(self._vfs.preserver.keep_state, folder)
         await self._vfs.sync()
 
     async def _sync_what_fits(self) -> NoRoom | None:
@@ -101,7 +100,7 @@ class PastRequests:
             await self._vfs.sync()
         except NoRoom as refusal:
             with suppress(NoRoom):
-                await self._core.shipper.barrier()
+                await self._vfs.shipper.barrier()
             return refusal
         return None
 
@@ -109,7 +108,7 @@ class PastRequests:
         """With ``keep``, the current version can be restored later, too, even if it lasts only for seconds."""
         await self._vfs.sync()
         path = _names(request["path"])
-        if request.get("keep") and not self._core.rights.read_only:
+        if request.get("keep") and not self._vfs.ledger.rights.read_only:
             now, folder = await self._files.now(path), await self._files.now(path[:-1])
             if now and folder and not moment_of(now.ino) and not await self._files.is_recorded(now):
                 await self._keep_present(folder.ino)
@@ -280,7 +279,7 @@ class PastRequests:
         there = await self._files.now(path)
         if there is None and is_needed:
             parent = await self._folder(restoring, path[:-1])
-            row = await self._core.retry(self._core.row, parent)
+            row = await self._vfs.runner.retry(self._vfs.view.row, parent)
             there = await self._vfs.names.mkdir(parent, path[-1], 0o755, Caller(row.uid, row.gid, 0, 0))
             restoring.note(parent, path[-1])
         return there is not None and there.is_dir
@@ -299,7 +298,7 @@ class PastRequests:
                 continue
             if past is not None:
                 past = await self._files.now((name,), past.ino)
-            elif 0 < moment < DELETED and not self._core.rights.confined:
+            elif 0 < moment < DELETED and not self._vfs.ledger.rights.confined:
                 past = await self._files.now(path[:depth], at_moment(ROOT_INODE, moment))
             past = past or await self._files.last(path[:depth])
             if past is None or not past.is_dir:
@@ -331,7 +330,17 @@ class PastRequests:
         if root is None and not any(each[:2] == top for each in changed.before):
             raise Refused(Code.NOT_FOUND, f"there is no file or folder {shown(path)}: name a folder above it")
         restoring = self._restoring()
-        undo = Undo(self._core, self._vfs.names, restoring, self._is_below(root), top)
+        undo = Undo(
+            self._vfs.ledger,
+            self._vfs.runner,
+            self._vfs.view,
+            self._vfs.guard,
+            self._vfs.content,
+            self._vfs.names,
+            restoring,
+            self._is_below(root),
+            top,
+        )
         steps = await undo.plan(changed)
         answer: Answer = {
             "moment_at": changed.at_s,
@@ -365,7 +374,7 @@ class PastRequests:
             while ino not in known:
                 above.append(ino)
                 try:
-                    ino = (await self._core.retry(self._core.row, ino)).parent
+                    ino = (await self._vfs.runner.retry(self._vfs.view.row, ino)).parent
                 except Refused:
                     ino = 0  # it was deleted
             known.update(dict.fromkeys(above, known[ino]))
@@ -387,8 +396,8 @@ class PastRequests:
         reply = await self._meta.snapshot(Snapshot(self._space, folder, name, remove=remove))
         folders = dict(reply.folders)
         if name and (now := await self._files.now(path)):  # the name may have meant another state
-            self._core.loader.virtual.outdated(snapshots_in(now.ino))
-            self._core.drop_in_kernel([snapshots_in(now.ino)], [(snapshots_in(now.ino), name)])
+            self._vfs.loader.virtual.outdated(snapshots_in(now.ino))
+            self._vfs.view.drop_in_kernel([snapshots_in(now.ino)], [(snapshots_in(now.ino), name)])
         return {
             "warning": reply.warning,
             "snapshots": [
@@ -432,7 +441,7 @@ class PastRequests:
             now = await self._files.now(path)
             found = {present(version.inode.ino) for version in await self._files.versions(path)}
             found |= {now.ino} if now is not None else set()
-            if refusal and (now is not None or is_unsent(self._core.ledger, found)):
+            if refusal and (now is not None or is_unsent(self._vfs.ledger, found)):
                 raise refusal  # unsent changes would add states after the purge
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no history of {shown(path)}")
@@ -445,7 +454,7 @@ class PastRequests:
     async def _purge_some(self, inos: tuple[InodeId, ...], *, snapshots: bool) -> None:
         """Fewer at once if the metaserver refuses them because very many files are below them."""
         try:
-            await self._meta.purge(Purge(self._space, self._core.rights.session, inos, snapshots))
+            await self._meta.purge(Purge(self._space, self._vfs.ledger.rights.session, inos, snapshots))
         except ProtocolFault:
             if len(inos) == 1:
                 raise

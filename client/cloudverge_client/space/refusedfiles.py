@@ -19,10 +19,11 @@ import trio
 from cloudverge_client.filedata.content import Content
 from cloudverge_client.filedata.interface import Spilled
 from cloudverge_client.filedata.ranges import Ranges
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.localdisk import ROOM_BYTES, sync_tree
+from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.metadata.workingset import LocalSet, NotLoaded
 from cloudverge_client.space.salvage import create_copy, uploaded_extents
-from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.extents import clip
 from cloudverge_protocol.ids import FILE_BYTES_MAX, NAME_MAX, InodeId
@@ -55,10 +56,10 @@ class _Plan(NamedTuple):
 
 
 async def save_files(
-    content: Content, vfs: Vfs, inodes: Collection[InodeId], folder: Path, refusal: CloudVergeError
+    content: Content, ledger: Ledger, inodes: Collection[InodeId], folder: Path, refusal: CloudVergeError
 ) -> None:
     """Durably copy these files. Raises OSError, or Unavailable if refused bytes cannot be read now."""
-    plans, paths = list(_plans(content, vfs, inodes)), vfs.known_paths(inodes)
+    plans, paths = list(_plans(content, ledger, inodes)), KnownPaths(ledger.rows, inodes)
     if not plans:
         return
     # The caller tries again every few seconds, and must not fill the disk each time.
@@ -78,14 +79,14 @@ async def save_files(
     sync_tree(folder)
 
 
-def _plans(content: Content, vfs: Vfs, inodes: Iterable[InodeId]) -> Iterator[_Plan]:
-    spilled, uploaded, left = vfs.spilled(), uploaded_extents(vfs), COMMITTED_BYTES_MAX
-    local = LocalSet(vfs.core.rows)
+def _plans(content: Content, ledger: Ledger, inodes: Iterable[InodeId]) -> Iterator[_Plan]:
+    spilled, uploaded, left = ledger.writes.spills.records(), uploaded_extents(ledger), COMMITTED_BYTES_MAX
+    local = LocalSet(ledger.rows)
     for ino in sorted(inodes):
         extents: Sequence[Extent] = uploaded.get(ino, ())
         size, is_whole, records = 0, False, spilled.get(ino, ())
         with suppress(NotLoaded):
-            now = vfs.core.pendings.get(ino) or local.inode(ino)
+            now = ledger.pendings.get(ino) or local.inode(ino)
             size = now.size if now else 0
             shown = tuple(each for at in sorted(local.regions(ino)) for each in local.extents(ino, at))
             more = sum(each.length for each in shown) - sum(each.length for each in extents)

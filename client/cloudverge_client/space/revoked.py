@@ -104,7 +104,7 @@ class Eviction:
             await self.life_ended.wait()  # it has files open that are closed below
         folder, is_saved = None, False
         if not self.is_signed_out:
-            folder, is_saved = try_salvage(vfs, content, cache / "recovery", error)
+            folder, is_saved = try_salvage(vfs.ledger, content, cache / "recovery", error)
         stays = not is_saved and await _keep_unsent(vfs, content)
         pinned, may_go = None, True
         if await self._has_last_copies(cache):
@@ -143,8 +143,8 @@ async def _keep_unsent(vfs: Vfs, content: Content) -> bool:
     for ino in content.dirty_inodes():
         content.save_locally(ino)
     with suppress(CloudVergeError):
-        await vfs.core.disk.sync()
-    return bool(any(vfs.unsent()) or vfs.spilled())
+        await vfs.disk.sync()
+    return bool(any(vfs.ledger.unsent()) or vfs.spilled())
 
 
 def _remove(paths: Iterable[Path]) -> None:

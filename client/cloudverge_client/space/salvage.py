@@ -19,9 +19,10 @@ import structlog
 
 from cloudverge_client.filedata.content import Content
 from cloudverge_client.filedata.interface import Spilled
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.recoveryfolder import write_changes
 from cloudverge_client.localdisk import sync_path, sync_tree
-from cloudverge_client.space.vfs import Vfs
+from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Extent
@@ -33,26 +34,26 @@ BEFORE_RESTORE: Final = "-pinned-before-restore"
 _log = structlog.get_logger()
 
 
-def salvage(vfs: Vfs, content: Content, recovery: Path, error: CloudVergeError) -> Path | None:
+def salvage(ledger: Ledger, content: Content, recovery: Path, error: CloudVergeError) -> Path | None:
     """Save all changes that were not sent. Returns their folder, or None if there were none."""
-    return try_salvage(vfs, content, recovery, error)[0]
+    return try_salvage(ledger, content, recovery, error)[0]
 
 
 def try_salvage(
-    vfs: Vfs, content: Content, recovery: Path, error: CloudVergeError
+    ledger: Ledger, content: Content, recovery: Path, error: CloudVergeError
 ) -> tuple[Path | None, bool]:
     """``salvage``, and whether all is on the disk. Only then may the journal and the spill be deleted."""
-    entries, held = vfs.unsent()
-    spilled, uploaded = vfs.spilled(), uploaded_extents(vfs)
+    entries, held = ledger.unsent()
+    spilled, uploaded = ledger.writes.spills.records(), uploaded_extents(ledger)
     unstored = list(dict.fromkeys((*content.dirty_inodes(), *spilled, *uploaded)))
     if not (entries or held or unstored):
         return None, True
     folder = recovery / f"{time.strftime('%Y%m%d-%H%M%S')}{NOT_SHIPPED}"
-    paths = vfs.known_paths(unstored)
+    paths = KnownPaths(ledger.rows, unstored)
     try:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         kept = [
-            keep(folder / "files", paths.of(ino), ino, _pieces(vfs, content, ino, spilled, uploaded))
+            keep(folder / "files", paths.of(ino), ino, _pieces(ledger, content, ino, spilled, uploaded))
             for ino in unstored
         ]
         write_changes(folder / "changes.jsonl", entries, held, error)
@@ -77,9 +78,9 @@ def saved_instead(cache: Path) -> list[str]:
     ]
 
 
-def uploaded_extents(vfs: Vfs) -> dict[InodeId, list[Extent]]:
+def uploaded_extents(ledger: Ledger) -> dict[InodeId, list[Extent]]:
     """The extents of all Writes that are not committed, oldest first."""
-    entries, held = vfs.unsent()
+    entries, held = ledger.unsent()
     found: dict[InodeId, list[Extent]] = {}
     for op in chain((entry.op for entry in entries), (each.op for each in held)):
         if isinstance(op, Write) and op.extents:
@@ -88,7 +89,7 @@ def uploaded_extents(vfs: Vfs) -> dict[InodeId, list[Extent]]:
 
 
 def _pieces(
-    vfs: Vfs,
+    ledger: Ledger,
     content: Content,
     ino: InodeId,
     spilled: Mapping[InodeId, list[Spilled]],
@@ -105,8 +106,8 @@ def _pieces(
             )
         )
         pieces = chain(pieces, cached, content.unstored_pieces(ino, ()))
-    node = vfs.core.rows.node(ino)
-    now = vfs.core.pendings.get(ino) or (node.row if node else None)
+    node = ledger.rows.node(ino)
+    now = ledger.pendings.get(ino) or (node.row if node else None)
     if now is None or not now.size:
         return pieces
     size = now.size  # an earlier save can be longer

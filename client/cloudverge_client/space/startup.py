@@ -5,66 +5,40 @@
 
 import contextlib
 import json
+import socket
 import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import Any
 
 from cloudverge_client.filedata.interface import FileData, Sink
 from cloudverge_client.journal import recovery
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.amend import uncommitted
-from cloudverge_client.journal.conflictlist import ConflictList
-from cloudverge_client.journal.rebuild import Gate, Rebase
 from cloudverge_client.journal.reconcile import Others
 from cloudverge_client.journal.records import FORMAT, HeaderRecord
-from cloudverge_client.journal.recovery import CatchUp, FeedSource
-from cloudverge_client.journal.refused import Aside
+from cloudverge_client.journal.recovery import CatchUp
 from cloudverge_client.journal.replay import Replay, Verdicts, read_journal, torn_save
 from cloudverge_client.journal.segments import Journal
-from cloudverge_client.journal.sender import BatchTarget, Shipper
+from cloudverge_client.localdisk import LocalDisk
 from cloudverge_client.metadata.cache import Rows
 from cloudverge_client.metadata.database import Replica
 from cloudverge_client.metadata.databasewriter import UNBUILT, ReplicaWriter
-from cloudverge_client.metadata.loader import Loader, TreeSource
 from cloudverge_client.metadata.workingset import NotLoaded
-from cloudverge_client.operations.contentport import ContentPort
-from cloudverge_client.operations.context import Behaviour, Core, OwnerPolicy
-from cloudverge_client.operations.nameless import freed
-from cloudverge_client.operations.openfiles import WAITED, Handles
-from cloudverge_client.servers.leases import LeaseHolder, Leases, LeaseSource
-from cloudverge_client.servers.sessioninfo import Rights, Standing
-from cloudverge_client.servers.soleuse import SoleUse
+from cloudverge_client.operations.context import Behaviour, OwnerPolicy
+from cloudverge_client.operations.openfiles import WAITED
+from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_client.sharing.conflictcopies import label_now
-from cloudverge_client.sharing.sharedlocks import LockSource
 from cloudverge_client.space import offlinestart
 from cloudverge_client.space.unsent import has_unsent
-from cloudverge_client.space.vfs import Vfs
+from cloudverge_client.space.vfs import Meta, SaveFiles, Setup, Sharing, Vfs
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE, EntryNumber, InodeId
-from cloudverge_protocol.messages import Purge
 from cloudverge_protocol.operations import ChunkDone, Reap
 from cloudverge_protocol.touched import Touched
 
 __all__ = ["Meta", "OwnerPolicy", "Sharing", "Vfs", "open_vfs"]
-
-
-class Meta(TreeSource, BatchTarget, FeedSource, Protocol):
-    """The part of the metaserver's client that ``Vfs`` needs."""
-
-    async def purge(self, request: Purge) -> object: ...
-
-
-class Sharing(NamedTuple):
-    """What a mount needs if other mounts can change the space, too."""
-
-    session: Standing
-    leases: LeaseSource
-    locks: LockSource
-
-
-SaveFiles = Callable[[Vfs, Collection[InodeId], Path, CloudVergeError], Awaitable[None]]
 
 
 async def open_vfs(
@@ -89,12 +63,12 @@ async def open_vfs(
     ``save_files`` saves the bytes of changes that are set aside. See ``Behaviour`` for the other options.
     With ``spare_ids``, the session was resumed with these ids instead, and the start needs no server.
     """
-    behaviour = Behaviour(device_name, is_strict, shows_past, is_resumable)
-    start = _Start(cache_dir, session, meta, behaviour, sharing, save_files)
+    behaviour = Behaviour(device_name or socket.gethostname(), is_strict, shows_past, is_resumable)
+    start = _Start(
+        Setup(cache_dir, meta, make_content, owners, behaviour, sharing, save_files), session, clock_ns
+    )
     try:
-        if spare_ids is not None:
-            return await start.resume(make_content, owners, clock_ns, spare_ids)
-        return await start.open(make_content, owners, clock_ns)
+        return await (start.open() if spare_ids is None else start.resume(spare_ids))
     except BaseException:
         start.close()
         raise
@@ -103,19 +77,9 @@ async def open_vfs(
 class _Start:
     """The steps of ``recovery`` over one cache folder."""
 
-    def __init__(
-        self,
-        cache_dir: Path,
-        rights: Rights,
-        meta: Meta,
-        behaviour: Behaviour,
-        sharing: Sharing | None,
-        save_files: SaveFiles | None,
-    ) -> None:
-        self._behaviour, self._sharing, self._save_files = behaviour, sharing, save_files
-        self._rights = rights
-        self._meta = meta
-        self._cache_dir = cache_dir
+    def __init__(self, setup: Setup, rights: Rights, clock_ns: Callable[[], int]) -> None:
+        self._setup, self._rights, self._clock_ns = setup, rights, clock_ns
+        self._cache_dir = cache_dir = setup.folder
         self._path = cache_dir / "replica.sqlite3"
         self._journal = Journal(cache_dir / "journal", self._header)
         self._verdicts = Verdicts({int(key): int(value) for key, value in rights.high_water.items()})
@@ -131,17 +95,14 @@ class _Start:
         if self._replica is not None:
             self._replica.close()
 
-    async def open(
-        self, make_content: Callable[[Sink], FileData], owners: OwnerPolicy, clock_ns: Callable[[], int]
-    ) -> Vfs:
+    async def open(self) -> Vfs:
         read_journal(self._journal, self._verdicts)
-        catch_up = CatchUp(self._rights, self._meta)
+        catch_up = CatchUp(self._rights, self._setup.meta)
         replica, others = await self._open_replica(catch_up)
         position = int(replica.state("position") or 0)
-        ledger = Ledger(Rows(replica), self._journal, self._rights)
-        vfs = self._assemble(ledger, catch_up, owners, clock_ns, self._seen)
-        ledger.writes.content = vfs.core.content = make_content(ContentPort(vfs.core))
-        replay = recovery.replay_into(ledger, vfs.core.content, self._verdicts, position)
+        vfs = self._build(replica, catch_up)
+        ledger = vfs.ledger
+        replay = recovery.replay_into(ledger, vfs.content, self._verdicts, position)
         replay.doubtful.inodes.update(offlinestart.hidden_in(replica))
         if not others.is_complete:
             await catch_up.compare(others, ledger, self._seen)
@@ -150,23 +111,17 @@ class _Start:
         await self._rebuild(vfs, others, replay, must_reconcile)
         if must_reconcile:
             await vfs.changes.begin(others)
-        self._note_high_water(vfs.core)
+        self._note_high_water(vfs)
         old = replay.incarnations | {int(incarnation) for incarnation in self._rights.high_water}
-        vfs.core.shipper.retire(old - {int(self._rights.incarnation)}, ())
-        await self._load_root(vfs.core)
+        vfs.shipper.retire(old - {int(self._rights.incarnation)}, ())
+        await self._load_root(vfs)
         with contextlib.suppress(CloudVergeError):  # a full disk; ``ReplicaWriter`` tries again
-            await vfs.core.writer.write()  # after a kill now, later changes must not look like conflicts
+            await vfs.writer.write()  # after a kill now, later changes must not look like conflicts
         recovery.drop_fallback(self._path)
         vfs.recovered()
         return vfs
 
-    async def resume(
-        self,
-        make_content: Callable[[Sink], FileData],
-        owners: OwnerPolicy,
-        clock_ns: Callable[[], int],
-        spare_ids: range,
-    ) -> Vfs:
+    async def resume(self, spare_ids: range) -> Vfs:
         """``open`` without the servers: the local database is taken as it is, and the journal continues it."""
         read_journal(self._journal, self._verdicts)
         replica = self._replica = recovery.open_replica(self._path)
@@ -176,24 +131,24 @@ class _Start:
         self._seen, known, spare = int(replica.state("seq") or 0), self._known(), self._rights.incarnation
         if spare_ids and any(number for each, number in known.items() if each > spare):
             raise self._needs_servers("was last used by an earlier version of CloudVerge")
-        catch_up, position = CatchUp(self._rights, self._meta), int(replica.state("position"))
+        catch_up, position = CatchUp(self._rights, self._setup.meta), int(replica.state("position"))
         catch_up.resume(known)
-        ledger = Ledger(Rows(replica), self._journal, self._rights)
+        vfs = self._build(replica, catch_up)
+        ledger = vfs.ledger
         ledger.entries.number = known.get(spare, 0)
-        vfs = self._assemble(ledger, catch_up, owners, clock_ns, self._seen)
-        core = vfs.core
-        ledger.writes.content = core.content = make_content(ContentPort(core))
-        replay = recovery.replay_into(ledger, core.content, self._verdicts, position)
+        replay = recovery.replay_into(ledger, vfs.content, self._verdicts, position)
         recovery.forget_clean(ledger)
         offlinestart.skip_used_ids(ledger, spare_ids)
-        self._hidden = await offlinestart.continue_rows(core, replay, position)
-        if core.rows.node(ROOT_INODE) is None:
+        self._hidden = await offlinestart.continue_rows(
+            vfs.ledger, vfs.content, vfs.writer, vfs.aside, replay, position
+        )
+        if vfs.ledger.rows.node(ROOT_INODE) is None:
             raise self._needs_servers("has no usable list of your files")
-        self._drop_orphans(core)
-        offlinestart.forget_ended(core)
-        core.contact_changed(is_away=True)
+        self._drop_orphans(vfs)
+        offlinestart.forget_ended(vfs.ledger)
+        vfs.guard.contact_changed(is_away=True)
         with contextlib.suppress(CloudVergeError):  # a full disk; ``Vfs`` tries again
-            await core.writer.write()
+            await vfs.writer.write()
             ledger.writes.retry()
         ledger.drop_dead_spill()
         vfs.recovered()
@@ -212,7 +167,7 @@ class _Start:
         if recovery.belongs(
             replica, self._rights, self._journal, any_history=self._verdicts.may_have_unsent()
         ):
-            if self._behaviour.is_resumable and has_unsent(self._cache_dir):
+            if self._setup.behaviour.is_resumable and has_unsent(self._cache_dir):
                 recovery.keep_fallback(replica)
             self._numbers = {int(k): v for k, v in json.loads(replica.state("numbers") or "{}").items()}
             self._seen = int(replica.state("seq") or 0)
@@ -255,70 +210,37 @@ class _Start:
             for key in self._numbers.keys() | in_journal.keys()
         }
 
-    def _assemble(
-        self,
-        ledger: Ledger,
-        catch_up: CatchUp,
-        owners: OwnerPolicy,
-        clock_ns: Callable[[], int],
-        seq: int,
-    ) -> Vfs:
-        """Lower parts call upper ones through functions that name ``vfs``, which exists before any call."""
-
-        def holder() -> LeaseHolder:
-            assert vfs.recalls is not None
-            return vfs.recalls
-
-        def purge(inos: tuple[InodeId, ...]) -> Awaitable[object]:
-            return self._meta.purge(Purge(self._rights.space, self._rights.session, inos))
-
-        gate, handles, sharing = Gate(), Handles(), self._sharing
-        sync = (lambda: self._sync_journal(vfs.core)) if self._behaviour.is_resumable else None
-        writer = ReplicaWriter(ledger.rows, lambda: self._state(ledger, vfs), ledger.trim, sync)
-        loader = Loader(ledger.rows, self._meta, self._rights.space, writer.relief, (owners.uid, owners.gid))
-        rebase = Rebase(ledger, loader, writer)
-        save = self._save_files
-        save_files = None if save is None else lambda *each: save(vfs, *each)
-        aside = Aside(ledger, rebase, gate, self._cache_dir / "recovery", save_files, handles.fail)
-        shipper = Shipper(ledger, self._meta, aside.entry, lambda: vfs.secure())
-        shared = (Leases(sharing.session, sharing.leases, holder), sharing.locks) if sharing else None
-        leases = shared[0] if shared else SoleUse()
-        core = Core(
-            ledger, loader, writer, shipper, aside, gate, handles, leases, owners, self._behaviour, clock_ns
+    def _build(self, replica: Replica, catch_up: CatchUp) -> Vfs:
+        journal = self._journal
+        ledger = Ledger(Rows(replica), journal, self._rights, self._clock_ns)
+        ledger.seq = self._seen
+        disk = LocalDisk(
+            (lambda: ledger.writes.content.spill_files(), journal.files), lambda: journal.sync_fault
         )
-        vfs: Vfs = Vfs(core, rebase, catch_up, ConflictList(self._cache_dir), seq, shared, purge)
-        self._connect(vfs)
-        return vfs
+        sync = partial(self._sync_journal, ledger, disk) if self._setup.behaviour.is_resumable else None
+        writer = ReplicaWriter(ledger.rows, partial(self._state, ledger), ledger.trim, sync)
+        return Vfs(self._setup, ledger, writer, disk, catch_up)
 
-    def _connect(self, vfs: Vfs) -> None:
-        """Connect the callbacks to parts that are created later than their callers."""
-        ledger, shipper = vfs.core.ledger, vfs.core.shipper
-        ledger.outbox.on_push = shipper.wake
-        ledger.writes.on_freed = partial(freed, vfs.core)
-        self._rights.on_claim(ledger.quota.claims)
-        self._rights.on_reopened(vfs.reopened)
-        self._rights.on_seq(vfs.seq_is)
-
-    async def _sync_journal(self, core: Core) -> None:
+    async def _sync_journal(self, ledger: Ledger, disk: LocalDisk) -> None:
         """With the spill, so that the database has no rename of a file whose bytes a power cut takes."""
         end = self._journal.end
         if end != self._synced:
             with contextlib.suppress(CloudVergeError):  # cv status shows it
-                await core.disk.sync()
+                await disk.sync()
                 self._synced = end
-                if core.rights.contact.is_away:
-                    await core.ledger.writes.free_covered(core.disk.sync)
+                if self._rights.contact.is_away:
+                    await ledger.writes.free_covered(disk.sync)
 
-    def _state(self, ledger: Ledger, vfs: Vfs) -> dict[str, Any]:
+    def _state(self, ledger: Ledger) -> dict[str, Any]:
         """The state of the mount that the local database contains."""
-        rights, self._seen = self._rights, vfs.changes.seq
+        rights, self._seen = self._rights, ledger.seq
         numbers = {**self._known(), int(ledger.entries.incarnation): ledger.entries.number}
         return {
             "cluster": rights.cluster,
             "history": rights.history,
             "space": int(rights.space),
             "position": ledger.journal.end,
-            "seq": vfs.changes.seq,
+            "seq": ledger.seq,
             "numbers": json.dumps(dict(sorted(numbers.items())[-16:])),
             UNBUILT: offlinestart.stored_form(ledger.unbuilt, self._hidden),
         }
@@ -338,28 +260,28 @@ class _Start:
 
         If others have changed the space, too, it stays as this mount knew it until ``RemoteChanges`` has reconciled.
         """
-        core, ledger = vfs.core, vfs.core.ledger
+        ledger = vfs.ledger
         if must_reconcile:
             await vfs.changes.reconciling.restore_view(others, replay.doubtful)
         else:
             others.touched.include(*replay.doubtful)
             if not others.is_complete:
-                others.touched.include(*core.rows.everything())
+                others.touched.include(*vfs.ledger.rows.everything())
             kept = await vfs.copies.restore(others)
-            await vfs.changes.fit_own(others, label_now(core.clock_ns()), {}, kept)
-        core.doubt()
-        if not core.cover.is_doubtful and not must_reconcile:
-            vfs.changes.seq = others.seq
-        self._drop_orphans(core)
+            await vfs.changes.fit_own(others, label_now(vfs.ledger.clock_ns()), {}, kept)
+        vfs.guard.doubt()
+        if not vfs.ledger.cover.is_doubtful and not must_reconcile:
+            ledger.seq = others.seq
+        self._drop_orphans(vfs)
         for ino in list(ledger.pendings):
-            if not await vfs.rebase.load_whole(ino) or self._has_ended(core, ino):
+            if not await vfs.rebase.load_whole(ino) or self._has_ended(vfs, ino):
                 ledger.writes.forget_content(InodeId(ino))
-        for ino, why in core.content.finish_restore().items():
-            await self._set_lost_aside(core, ino, ChunkFault(Code.DAMAGED, why))
+        for ino, why in vfs.content.finish_restore().items():
+            await self._set_lost_aside(vfs, ino, ChunkFault(Code.DAMAGED, why))
             ledger.writes.forget_content(ino)
         for ino, number in replay.torn.items():
-            if await vfs.rebase.load_whole(ino) and not self._has_ended(core, ino):
-                await self._set_lost_aside(core, ino, torn_save(ino), number)
+            if await vfs.rebase.load_whole(ino) and not self._has_ended(vfs, ino):
+                await self._set_lost_aside(vfs, ino, torn_save(ino), number)
         for ino, said in replay.last.items():
             if await vfs.rebase.load_whole(ino):
                 ledger.show_last(ino, said)
@@ -367,41 +289,41 @@ class _Start:
             ledger.writes.retry()
         ledger.drop_dead_spill()
 
-    def _drop_orphans(self, core: Core) -> None:
+    def _drop_orphans(self, vfs: Vfs) -> None:
         """Drop orphans, because no file is open at a start. The metaserver deletes those of old incarnations."""
-        for ino in list(core.rows.orphans):
-            if core.holding.waits_for(ino):
-                core.handles.pin(ino, WAITED)
+        for ino in list(vfs.ledger.rows.orphans):
+            if vfs.ledger.holding.waits_for(ino):
+                vfs.handles.pin(ino, WAITED)
             else:
-                core.rows.drop_inode(ino)
-                core.rows.drop_orphan(ino)
+                vfs.ledger.rows.drop_inode(ino)
+                vfs.ledger.rows.drop_orphan(ino)
 
-    def _has_ended(self, core: Core, ino: int) -> bool:
+    def _has_ended(self, vfs: Vfs, ino: int) -> bool:
         """Whether this file has no name. A new local database does not list it as an orphan."""
-        node = core.rows.node(ino)
+        node = vfs.ledger.rows.node(ino)
         return (
             node is not None
             and node.row is not None
             and not node.row.nlink
-            and not core.holding.waits_for(ino)
+            and not vfs.ledger.holding.waits_for(ino)
         )
 
-    async def _set_lost_aside(self, core: Core, ino: InodeId, error: CloudVergeError, since: int = 0) -> None:
+    async def _set_lost_aside(self, vfs: Vfs, ino: InodeId, error: CloudVergeError, since: int = 0) -> None:
         """Set aside the operations that wait for lost bytes of this file, from spill number ``since`` on."""
-        await core.aside.held(core.holding.waiting_since(ino, since), error)
-        core.aside.lost(ino, error)
+        await vfs.aside.held(vfs.ledger.holding.waiting_since(ino, since), error)
+        vfs.aside.lost(ino, error)
 
-    def _note_high_water(self, core: Core) -> None:
+    def _note_high_water(self, vfs: Vfs) -> None:
         """Record the committed entries of each incarnation, which the metaserver forgets when it is closed."""
         for incarnation, number in self._rights.high_water.items():
             # After a power cut, the journal can end before the last entry that was sent.
             if last := min(number, self._verdicts.last_number.get(incarnation, 0)):
-                core.shipper.record_acked(incarnation, EntryNumber(last))
+                vfs.shipper.record_acked(incarnation, EntryNumber(last))
 
-    async def _load_root(self, core: Core) -> None:
+    async def _load_root(self, vfs: Vfs) -> None:
         while True:
             try:
-                core.ledger.local.inode(ROOT_INODE)
+                vfs.ledger.local.inode(ROOT_INODE)
                 return
             except NotLoaded as missing:
-                await core.loader.load(missing)
+                await vfs.loader.load(missing)

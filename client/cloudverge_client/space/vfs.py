@@ -1,43 +1,70 @@
-"""The class that implements ``filesystem.FileSystem``, with its background tasks."""
+"""Builds the parts of the engine, and offers their calls as one ``filesystem.FileSystem``."""
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple, Protocol
 
 import structlog
 import trio
 
-from cloudverge_client.filedata.interface import Spilled
+from cloudverge_client.filedata.interface import FileData, Sink, Spilled
+from cloudverge_client.history.restore import PLAIN, Manner, Restoring
 from cloudverge_client.history.trashfolder import TrashFolder
+from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.conflictlist import ConflictList
-from cloudverge_client.journal.order import Held
-from cloudverge_client.journal.outbox import entry_of
-from cloudverge_client.journal.rebuild import Rebase
-from cloudverge_client.journal.recovery import CatchUp
+from cloudverge_client.journal.rebuild import Gate, Rebase
+from cloudverge_client.journal.recovery import CatchUp, FeedSource
+from cloudverge_client.journal.refused import Aside
+from cloudverge_client.journal.sender import BatchTarget, Shipper
 from cloudverge_client.journal.subscribers import Subscriber
+from cloudverge_client.localdisk import LocalDisk
+from cloudverge_client.metadata.databasewriter import ReplicaWriter
+from cloudverge_client.metadata.folderpages import FolderPages
 from cloudverge_client.metadata.knownpaths import KnownPaths
+from cloudverge_client.metadata.loader import Loader, TreeSource
+from cloudverge_client.operations.aclupdates import AccessLists
+from cloudverge_client.operations.appends import Appends
 from cloudverge_client.operations.attributes import Attributes
-from cloudverge_client.operations.context import Core
+from cloudverge_client.operations.barriers import Barriers
+from cloudverge_client.operations.contentport import ContentPort, Fragments
+from cloudverge_client.operations.context import Behaviour, OwnerPolicy
 from cloudverge_client.operations.copyrange import Copying
 from cloudverge_client.operations.defragment import Defragment
 from cloudverge_client.operations.files import Files
+from cloudverge_client.operations.filesystem import FileSystem
 from cloudverge_client.operations.holes import Holes
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.keeping import Preserver
+from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.locking import Locking
 from cloudverge_client.operations.locktable import MountLocks
+from cloudverge_client.operations.nameless import Orphans
 from cloudverge_client.operations.names import Names
+from cloudverge_client.operations.openfiles import Handles
+from cloudverge_client.operations.runner import Runner
 from cloudverge_client.operations.xattrs import Xattrs
 from cloudverge_client.pins.listings import Listings
-from cloudverge_client.servers.leases import Leases
+from cloudverge_client.pins.walking import Walker
+from cloudverge_client.servers.leases import Leases, LeaseSource
+from cloudverge_client.servers.sessioninfo import Standing
+from cloudverge_client.servers.soleuse import SoleUse
 from cloudverge_client.sharing.conflictcopies import ConflictCopies
+from cloudverge_client.sharing.foreignchanges import ForeignChanges
+from cloudverge_client.sharing.kernelfiles import KernelFiles
+from cloudverge_client.sharing.mergefacts import MergeFacts
 from cloudverge_client.sharing.recalls import KernelCaches, Recalls
+from cloudverge_client.sharing.reconciling import Reconciling
 from cloudverge_client.sharing.remotechanges import RemoteChanges
-from cloudverge_client.sharing.securing import secure
+from cloudverge_client.sharing.securing import Securing
 from cloudverge_client.sharing.sharedlocks import LockSource, SharedLocks
 from cloudverge_client.sharing.successors import Successors, TranslatedCaches
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
-from cloudverge_protocol.operations import Entry
+from cloudverge_protocol.lockrules import Key
+from cloudverge_protocol.messages import Purge
 
 RETRY_EVERY_S: Final = 1.0
 ROOT_NAMES_MAX: Final = 10_000
@@ -46,43 +73,280 @@ OUTDATED: Final = "files may be outdated: the changes of other devices are being
 _log = structlog.get_logger()
 
 
-class Vfs:
-    """The file system. Each call is a method of the class for its family. ``open_vfs`` creates it.
+class Meta(TreeSource, BatchTarget, FeedSource, Protocol):
+    """The part of the metaserver's client that ``Vfs`` needs."""
 
-    ``shared`` is None if no other mount can change the space. ``purge`` removes inodes from the history.
-    """
+    async def purge(self, request: Purge) -> object: ...
+
+
+class Sharing(NamedTuple):
+    """What a mount needs if other mounts can change the space, too."""
+
+    session: Standing
+    leases: LeaseSource
+    locks: LockSource
+
+
+SaveFiles = Callable[[Ledger, Collection[InodeId], Path, CloudVergeError], Awaitable[None]]
+
+
+class Setup(NamedTuple):
+    """The arguments of ``open_vfs``."""
+
+    folder: Path
+    meta: Meta
+    make_content: Callable[[Sink], FileData]
+    owners: OwnerPolicy
+    behaviour: Behaviour
+    sharing: Sharing | None
+    save_files: SaveFiles | None
+
+
+class Vfs:
+    """The file system. Each call is a method of the class for its family. No part knows this object."""
 
     def __init__(
-        self,
-        core: Core,
-        rebase: Rebase,
-        catch_up: CatchUp,
-        conflicts: ConflictList,
-        seq: int,
-        shared: tuple[Leases, LockSource] | None,
-        purge: Callable[[tuple[InodeId, ...]], Awaitable[object]],
+        self, setup: Setup, ledger: Ledger, writer: ReplicaWriter, disk: LocalDisk, catch_up: CatchUp
     ) -> None:
-        self.core, self.rebase = core, rebase
-        self.leases = shared[0] if shared else None
-        self._locks = shared and SharedLocks(core, *shared, lambda key, owner: self.locking.lost(key, owner))
-        self.locking: Locking = Locking(core, self._locks or MountLocks())
-        self.names = names = Names(core)
-        self.listing = listing = Listing(core)
-        self._defragment = Defragment(core)
-        attributes, files = Attributes(core), Files(core, names, self.locking, self._defragment)
-        trash = TrashFolder(core, names, attributes, files, listing, purge) if core.shows_past else None
-        self._offer_names(names, attributes, listing, trash)
-        self._offer_files(files, trash)
-        self.copies = ConflictCopies(core, files)
-        self.changes = RemoteChanges(core, rebase, catch_up, self.copies, conflicts, seq, self.locking.expose)
+        self.ledger, self.writer, self.disk, self.behaviour = ledger, writer, disk, setup.behaviour
+        self._build_engine(setup)
+        self._build_operations(setup)
+        self._build_sharing(setup, catch_up)
+        trash = self._trash_folder(setup.meta) if self.behaviour.shows_past else None
+        self._offer_names(self.names, self.attributes, self.listing, trash)
+        self._offer_files(self.files, trash)
+        self.subscribe(self.changes)
+        self.subscribe(self.listings)
+        ledger.rights.contact.on_change(lambda is_away: self.locking.expose())
+        ledger.rights.on_claim(ledger.quota.claims)
+        ledger.rights.on_reopened(self.reopened)
+        ledger.rights.on_seq(self.seq_is)
+
+    def _build_engine(self, setup: Setup) -> None:
+        ledger, owners, sharing = self.ledger, setup.owners, setup.sharing
+        self.gate, self.handles, self.appends = Gate(), Handles(), Appends()
+        self.fragments: Fragments = {}
+        self.pages = FolderPages(ledger.rows)
+        self.loader = Loader(
+            ledger.rows, setup.meta, ledger.rights.space, self.writer.relief, (owners.uid, owners.gid)
+        )
+        self.rebase = Rebase(ledger, self.loader, self.writer)
+        save = None if setup.save_files is None else partial(setup.save_files, ledger)
+        self.aside = Aside(ledger, self.rebase, self.gate, setup.folder / "recovery", save, self.handles.fail)
+        self.shipper = Shipper(ledger, setup.meta, self.aside.entry)
+        self.leases = Leases(sharing.session, sharing.leases) if sharing else SoleUse()
+        self.runner = Runner(self.ledger, self.leases, self.loader, self.writer, self.shipper, self.gate)
+        self.content = ledger.writes.content = setup.make_content(
+            ContentPort(self.ledger, self.runner, self.gate, self.fragments)
+        )
+        self.view = InodeView(self.ledger, self.content, self.loader, owners)
+        self.guard = LeaseGuard(self.ledger, self.view, self.leases)
+        self.barriers = Barriers(
+            self.ledger, self.content, self.shipper, self.aside, self.gate, self.disk, self.behaviour
+        )
+
+    def _build_operations(self, setup: Setup) -> None:
+        self.orphans = Orphans(self.ledger, self.handles)
+        self.acls = AccessLists(self.ledger, self.view)
+        self.preserver = Preserver(self.ledger, self.view, self.guard, self.content)
+        self.attributes = Attributes(
+            self.ledger, self.runner, self.view, self.guard, self.content, self.handles, self.aside, self.acls
+        )
+        self.names = Names(
+            self.ledger,
+            self.runner,
+            self.view,
+            self.guard,
+            self.content,
+            self.handles,
+            self.leases,
+            self.shipper,
+            self.aside,
+            self.gate,
+            self.pages,
+            self.orphans,
+            self.acls,
+            self.preserver,
+            self.behaviour,
+        )
+        self.listing = Listing(
+            self.ledger,
+            self.runner,
+            self.view,
+            self.guard,
+            self.barriers,
+            self.handles,
+            self.loader,
+            self.pages,
+            self.orphans,
+        )
+        self.copying = Copying(
+            self.ledger, self.runner, self.view, self.guard, self.content, self.handles, self.aside
+        )
+        self._defragment = Defragment(
+            self.ledger, self.runner, self.guard, self.content, self.gate, self.fragments
+        )
+        self._locks: SharedLocks | None = None
+        if setup.sharing and isinstance(self.leases, Leases):
+            self._locks = SharedLocks(
+                self.ledger,
+                self.runner,
+                self.view,
+                self.guard,
+                self.barriers,
+                self.shipper,
+                self.leases,
+                setup.sharing.locks,
+                self._lock_lost,
+            )
+        self.locking = Locking(self.handles, self._locks or MountLocks())
+        self.files = Files(
+            self.ledger,
+            self.runner,
+            self.view,
+            self.guard,
+            self.barriers,
+            self.content,
+            self.handles,
+            self.leases,
+            self.loader,
+            self.aside,
+            self.disk,
+            self.appends,
+            self.fragments,
+            self.orphans,
+            self.attributes,
+            self.names,
+            self.locking,
+            self._defragment,
+        )
+
+    def _lock_lost(self, key: Key, owner: int) -> None:
+        self.locking.lost(key, owner)
+
+    def _build_sharing(self, setup: Setup, catch_up: CatchUp) -> None:
+        conflicts = ConflictList(setup.folder)
+        self.copies = ConflictCopies(
+            self.ledger,
+            self.runner,
+            self.view,
+            self.guard,
+            self.content,
+            self.handles,
+            self.loader,
+            self.disk,
+            self.pages,
+            self.attributes,
+            self.behaviour,
+            self.files,
+        )
+        reconciling = Reconciling(
+            self.ledger,
+            self.guard,
+            self.handles,
+            self.loader,
+            self.shipper,
+            self.gate,
+            self.orphans,
+            self.rebase,
+            self.copies,
+            conflicts,
+            partial(
+                MergeFacts,
+                self.ledger,
+                self.runner,
+                self.view,
+                self.content,
+                self.handles,
+                self.loader,
+                self.writer,
+                self.behaviour,
+            ),
+        )
+        self.changes = RemoteChanges(
+            self.ledger,
+            self.view,
+            self.guard,
+            self.handles,
+            self.leases,
+            self.loader,
+            self.writer,
+            self.shipper,
+            self.aside,
+            self.gate,
+            self.orphans,
+            self.behaviour,
+            self.rebase,
+            catch_up,
+            self.copies,
+            conflicts,
+            reconciling,
+            self.locking.expose,
+        )
+        self.ledger.cover.secure = Securing(
+            self.ledger, self.guard, self.leases, self.changes, self._locks
+        ).secure
         self.recalls: Recalls | None = None
-        if self.leases is not None and self._locks is not None:
-            self.recalls = Recalls(core, self.leases, self._locks, self.changes, self.cached_by_kernel)
-        self.successors = Successors(self)
-        self.listings = Listings(core)
-        core.subscribers.add(self.changes)
-        core.subscribers.add(self.listings)
-        core.rights.contact.on_change(lambda is_away: self.locking.expose())
+        if isinstance(self.leases, Leases) and self._locks is not None:
+            self.recalls = Recalls(
+                self.ledger,
+                self.guard,
+                self.barriers,
+                self.content,
+                self.handles,
+                self.shipper,
+                self.appends,
+                self.leases,
+                self._locks,
+                self.changes,
+                self.cached_by_kernel,
+            )
+        self.successors = Successors()
+        self.walker = Walker(self.ledger, self.runner, self.view, self.loader)
+        self.listings = Listings(self.ledger, self.loader, self.walker)
+
+    def _trash_folder(self, meta: Meta) -> TrashFolder:
+        def purge(inos: tuple[InodeId, ...]) -> Awaitable[object]:
+            return meta.purge(Purge(self.ledger.rights.space, self.ledger.rights.session, inos))
+
+        return TrashFolder(
+            self.ledger,
+            self.view,
+            self.barriers,
+            self.handles,
+            self.loader,
+            self.shipper,
+            self.names,
+            self.attributes,
+            self.files,
+            self.listing,
+            purge,
+            self.restoring,
+        )
+
+    def restoring(self, manner: Manner = PLAIN) -> Restoring:
+        """A new restore."""
+        return Restoring(
+            self.ledger,
+            self.runner,
+            self.view,
+            self.guard,
+            self.barriers,
+            self.content,
+            self.handles,
+            self.leases,
+            self.loader,
+            self.attributes,
+            self.preserver,
+            self.copying,
+            self.names,
+            self.listing,
+            manner,
+        )
+
+    def foreign_changes(self) -> ForeignChanges:
+        """A new observer of what other devices do. It must be subscribed."""
+        return ForeignChanges(self.ledger, self.runner, self.view, self.guard, self.loader)
 
     def _offer_names(
         self, names: Names, attributes: Attributes, listing: Listing, trash: TrashFolder | None
@@ -95,7 +359,9 @@ class Vfs:
         self.readlink, self.access, self.statfs = attributes.readlink, attributes.access, attributes.statfs
         self.opendir, self.releasedir, self.fsyncdir = listing.opendir, listing.releasedir, listing.fsyncdir
         self.readdir, self.listdir = listing.readdir, listing.listdir
-        self.xattrs = xattrs = Xattrs(self.core)
+        self.xattrs = xattrs = Xattrs(
+            self.ledger, self.runner, self.view, self.guard, self.shipper, self.acls
+        )
         self.getxattr, self.listxattr = xattrs.getxattr, xattrs.listxattr
         self.setxattr, self.removexattr = xattrs.setxattr, xattrs.removexattr
 
@@ -105,32 +371,33 @@ class Vfs:
         self.read, self.views, self.write = files.read, files.views, files.write
         self.flush, self.fsync = files.flush, files.fsync
         self.getlk, self.setlk = self.locking.getlk, self.locking.setlk
-        holes = Holes(self.core)
+        holes = Holes(
+            self.ledger, self.runner, self.view, self.guard, self.content, self.handles, self.attributes
+        )
         self.lseek, self.fallocate = holes.lseek, holes.fallocate
-        self.copy_file_range = Copying(self.core).copy_file_range
+        self.copy_file_range = self.copying.copy_file_range
 
     def recovered(self) -> None:
         """The state in the cache folder is restored. From now on, operations need leases."""
-        core = self.core
-        core.recovered()
-        if self.leases is not None and self._locks is not None:
-            core.rights.on_reopened(self.leases.reset)
-            core.rights.on_reopened(self._locks.report_all)
-            core.rights.contact.on_change(core.contact_changed)
-
-    async def secure(self) -> None:
-        """Get the leases for all uncommitted operations. Raises Unavailable if that is not possible now."""
-        await secure(self.core, self.changes, self._locks)
+        if isinstance(self.leases, Leases) and self.recalls is not None:
+            self.leases.begin(self.recalls)
+            self.ledger.rights.on_reopened(self.leases.reset)
+            self.ledger.rights.on_reopened(self.recalls.locks.report_all)
+            self.ledger.rights.contact.on_change(self.guard.contact_changed)
 
     def subscribe(self, subscriber: Subscriber) -> None:
         """Tell it of all changes from now on."""
-        self.core.subscribers.add(subscriber)
+        self.ledger.subscribers.add(subscriber)
+
+    def for_kernel(self) -> FileSystem:
+        """The file system to mount."""
+        return KernelFiles(self, self.successors)
 
     @contextmanager
     def mounted(self, kernel: KernelCaches, *, has_acls: bool) -> Iterator[None]:
-        """A kernel with these caches uses ``successors.for_kernel()`` within this block."""
+        """A kernel with these caches uses ``for_kernel()`` within this block."""
         caches = TranslatedCaches(kernel, self.successors)
-        self.core.mounted(has_acls=has_acls)
+        self.acls.is_enforced, self.orphans.kernel_forgets = has_acls, True
         self.subscribe(self.successors)
         self.subscribe(caches)
         if self.recalls is not None:
@@ -138,7 +405,7 @@ class Vfs:
         try:
             yield
         finally:
-            self.core.subscribers.remove(caches)
+            self.ledger.subscribers.remove(caches)
             if self.recalls is not None:
                 self.recalls.use_kernel(None)
 
@@ -147,13 +414,13 @@ class Vfs:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Send changes, write the local database, and read changes by others; runs until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.core.shipper.run)
-            nursery.start_soon(self.core.writer.run)
-            nursery.start_soon(self.core.loader.run_ahead)
+            nursery.start_soon(self.shipper.run)
+            nursery.start_soon(self.writer.run)
+            nursery.start_soon(self.loader.run_ahead)
             nursery.start_soon(self._keep_trying)
             nursery.start_soon(self.changes.follow)
             nursery.start_soon(self._defragment.run)
-            if self.leases is not None and self.recalls is not None:
+            if isinstance(self.leases, Leases) and self.recalls is not None:
                 nursery.start_soon(self.leases.run)
                 nursery.start_soon(self.recalls.run)
                 nursery.start_soon(self.recalls.locks.run)
@@ -163,54 +430,55 @@ class Vfs:
         """Repeat failed writes to the journal."""
         while True:
             await trio.sleep(RETRY_EVERY_S)
-            if self.core.shipper.old:
-                self.core.shipper.wake()
-            if self.core.ledger.unbuilt is not None:
+            if self.shipper.old:
+                self.shipper.wake()
+            if self.ledger.unbuilt is not None:
                 self.changes.rebuild()
-            elif self.core.gate.closed is None:
-                for ino in [ino for ino in self.core.pendings if self.core.rows.node(ino) is None]:
+            elif self.gate.closed is None:
+                for ino in [ino for ino in self.ledger.pendings if self.ledger.rows.node(ino) is None]:
                     with suppress(CloudVergeError):  # the network went while rows were rebuilt
-                        await self.core.retry(self.core.row, ino)
+                        await self.runner.retry(self.view.row, ino)
                 try:
-                    self.core.ledger.writes.retry()
+                    self.ledger.writes.retry()
                 except CloudVergeError as error:
                     _log.warning("the journal still cannot be written", reason=error.message)
 
     def reopened(self) -> None:
         """The session has been opened again, with a new incarnation."""
-        old = self.core.ledger.entries.incarnation
-        self.core.ledger.entries.renumber()
-        ended = {old, *self.core.rights.high_water} - {self.core.rights.incarnation}
-        self.core.shipper.retire(ended, self.core.rows.orphans)
-        self.core.shipper.wake()
-        self.core.doubt()
+        old = self.ledger.entries.incarnation
+        self.ledger.entries.renumber()
+        ended = {old, *self.ledger.rights.high_water} - {self.ledger.rights.incarnation}
+        self.shipper.retire(ended, self.ledger.rows.orphans)
+        self.shipper.wake()
+        self.guard.doubt()
         self.changes.reopened()
 
     def seq_is(self, seq: int) -> None:
         """A renewal says that the space is at ``seq``. Only the mounts of readers learn of changes in this way."""
-        if self.core.rights.read_only:
+        if self.ledger.rights.read_only:
             self.changes.seq_is(seq)
 
     # --- for the process ---------------------------------------------------------------------------------
 
     async def sync(self) -> None:
         """Wait until all changes so far are durable and committed."""
-        await self.core.sync()
+        await self.barriers.sync()
 
     def status(self) -> dict[str, Any]:
         """pending_entries, journal_bytes, open_handles, set_aside, degraded (list of reasons)."""
-        core = self.core
-        degraded = core.aside.open_reasons()
-        shipping = "" if core.rights.contact.is_away else core.shipper.trouble  # that is the cause then
-        troubles = shipping, core.writer.trouble, core.ledger.journal.trouble.reason
+        degraded = self.aside.open_reasons()
+        shipping = (
+            "" if self.ledger.rights.contact.is_away else self.shipper.trouble
+        )  # that is the cause then
+        troubles = shipping, self.writer.trouble, self.ledger.journal.trouble.reason
         degraded += [trouble for trouble in troubles if trouble]
         degraded += [OUTDATED] if self.changes.is_outdated else []
-        sharing = {} if self.leases is None else self.leases.status()
+        sharing = self.leases.status() if isinstance(self.leases, Leases) else {}
         return sharing | {
-            "pending_entries": len(core.ledger.outbox) + len(core.holding),
-            "journal_bytes": core.ledger.journal.size_bytes,
-            "open_handles": len(core.handles),
-            "set_aside": core.aside.count,
+            "pending_entries": len(self.ledger.outbox) + len(self.ledger.holding),
+            "journal_bytes": self.ledger.journal.size_bytes,
+            "open_handles": len(self.handles),
+            "set_aside": self.aside.count,
             "conflicts": [conflict.in_words() for conflict in self.changes.conflicts.read()],
             "degraded": degraded,
         }
@@ -220,41 +488,35 @@ class Vfs:
 
         Background tasks add entries until they end. A ``ChunkDone`` follows when a full chunk has been sealed.
         """
-        core = self.core
-        while len(core.ledger.outbox):
-            await core.shipper.ship_once()
-        return not len(core.holding) and not core.ledger.pendings and core.shipper.has_recorded_all()
+        while len(self.ledger.outbox):
+            await self.shipper.ship_once()
+        return not len(self.ledger.holding) and not self.ledger.pendings and self.shipper.has_recorded_all()
 
     async def aclose(self) -> None:
         """Write all rows in memory to the local database, and close the files. Call it after ``run`` has ended."""
         try:
-            await self.core.writer.write()
+            await self.writer.write()
         finally:
             self.abandon()
 
     # --- after the right to the space is lost ------------------------------------------------------------
 
-    def unsent(self) -> tuple[list[Entry], list[Held]]:
-        """The journal entries that the metaserver does not have, and the operations that wait to become one."""
-        core = self.core
-        return [entry_of(item) for item in core.ledger.outbox], list(core.holding.held.values())
-
     def spilled(self) -> dict[InodeId, list[Spilled]]:
         """The records of closed bytes that may not be committed, by inode."""
-        return self.core.ledger.writes.spills.records()
+        return self.ledger.writes.spills.records()
 
     def known_paths(self, inos: Iterable[InodeId]) -> KnownPaths:
         """The paths of these inodes, without asking the metaserver."""
-        return KnownPaths(self.core.rows, inos)
+        return KnownPaths(self.ledger.rows, inos)
 
     def cached_by_kernel(self) -> tuple[list[int], list[tuple[int, bytes]]]:
         """The inodes and names that the kernel must forget, so that no file of the space stays reachable."""
-        rows = self.core.rows
+        rows = self.ledger.rows
         names = {name for name, entry in rows.changed_names(ROOT_INODE).items() if entry is not None}
         names.update(listed[1] for listed in rows.replica.page(ROOT_INODE, 0, ROOT_NAMES_MAX))
-        return [ROOT_INODE, *self.core.handles.inodes()], [(int(ROOT_INODE), name) for name in names]
+        return [ROOT_INODE, *self.handles.inodes()], [(int(ROOT_INODE), name) for name in names]
 
     def abandon(self) -> None:
         """Close the files as they are, without writing to them."""
-        self.core.ledger.journal.close()
-        self.core.rows.replica.close()
+        self.ledger.journal.close()
+        self.ledger.rows.replica.close()

@@ -21,7 +21,6 @@ from typing import Any, Final
 import structlog
 import trio
 
-from cloudverge_client.sharing.foreignchanges import ForeignChanges
 from cloudverge_client.sharing.foreignevents import Event
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_mount.kernel.mount import KernelMount
@@ -51,7 +50,7 @@ class InotifyReplay:
         is_off = config.options.noinotify or config.options.read_only  # the kernel refuses the calls then
         self._answers = None if is_off else kernel.replay
         self._vfs = vfs
-        self._changes = ForeignChanges(vfs.core)
+        self._changes = vfs.foreign_changes()
         self._folders = WorkingFolders(config.mountpoint, vfs)
         self._numbers = itertools.count(SIMULATED)
         self._life = trio.CancelScope()

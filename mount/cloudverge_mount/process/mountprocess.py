@@ -100,7 +100,7 @@ class MountProcess:
         await nursery.start(self._control_at(self._record.socket).run)
         config, own = self._config, self._own
         options = fuse_options(config.options, own.entry.space_name, os.getuid() or os.geteuid())
-        files = own.space.vfs.successors.for_kernel()
+        files = own.space.vfs.for_kernel()
         self._kernel, reason = bindings.attach(files, config.mountpoint, config.options, options)
         _log.info("mounted", binding=self._kernel.binding, reason=reason)
         try:

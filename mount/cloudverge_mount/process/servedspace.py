@@ -201,12 +201,12 @@ class ServedSpace:
         ]  # which may quote the same refusal
         saved = [] if reason else saved_instead(space.folder.path)
         place = "" if self._config.cache_folder else unsafe_place(space.folder.path)
-        silent = [space.vfs.core.disk.trouble, space.stalls.reason, *self._unreadable()] if not reason else []
+        silent = [space.vfs.disk.trouble, space.stalls.reason, *self._unreadable()] if not reason else []
         if space.on_device is not None and not reason:
             status |= space.on_device.status()
             silent += space.on_device.troubles()
         status["degraded"] = list(filter(None, [*space.failures, *others, *silent, *saved, place, reason]))
-        status["not_sent"] = [*space.vfs.core.aside.open_reasons(), *saved]
+        status["not_sent"] = [*space.vfs.aside.open_reasons(), *saved]
         return status
 
     def _unreadable(self) -> list[str]:

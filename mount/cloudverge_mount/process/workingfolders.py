@@ -16,7 +16,6 @@ import structlog
 import trio
 
 from cloudverge_client.journal.subscribers import Subscriber
-from cloudverge_client.sharing.foreignchanges import ForeignChanges
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.inodes import Dentry
@@ -49,7 +48,7 @@ class WorkingFolders(Subscriber):
 
     def __init__(self, mountpoint: Path, vfs: Vfs) -> None:
         self._mountpoint, self._vfs = os.fsencode(mountpoint), vfs
-        self._ways = ForeignChanges(vfs.core)
+        self._ways = vfs.foreign_changes()
         self._noted: set[tuple[int, bytes]] = set()  # folders, with names that they may have lost
         self._due: set[tuple[int, bytes]] = set()
         self._is_ready = trio.Event()
@@ -57,7 +56,7 @@ class WorkingFolders(Subscriber):
     def note(self, touched: Touched) -> None:
         """These rows are about to change."""
         for place in touched.names:
-            entry = self._vfs.core.rows.name(*place)
+            entry = self._vfs.ledger.rows.name(*place)
             if (
                 type(entry) is Dentry
                 and stat.S_ISDIR(entry.kind)

@@ -98,7 +98,7 @@ async def test_discarded_bytes_leave_the_disk_and_the_next_start_does_not_miss_t
 async def test_offline_old_bytes_are_freed_after_a_sync_and_a_restart_has_the_new_ones(mounts, root, how):
     vfs = await mounts.start()
     ino, fh = await opened(mounts)
-    mounts.meta.dead = vfs.core.content.fail_upload = True
+    mounts.meta.dead = vfs.content.fail_upload = True
     mounts.rights.contact.lapsed(LOST)
     for offset, data in ((0, b"first "), (6, b"second")):
         await vfs.write(fh, offset, data)
@@ -111,9 +111,9 @@ async def test_offline_old_bytes_are_freed_after_a_sync_and_a_restart_has_the_ne
     async def sync():
         synced.append(set(mounts.disk.spill.values()))
 
-    assert not await vfs.core.ledger.writes.free_covered(sync, least=1), "the new bytes are not spilled yet"
+    assert not await vfs.ledger.writes.free_covered(sync, least=1), "the new bytes are not spilled yet"
     await vfs.flush(fh)
-    assert await vfs.core.ledger.writes.free_covered(sync, least=1)
+    assert await vfs.ledger.writes.free_covered(sync, least=1)
     assert [b"second" in each for each in synced] == [True]
     assert b"second" not in mounts.disk.spill.values()
     assert (b"first " in mounts.disk.spill.values()) == (how != "emptied")

@@ -31,7 +31,7 @@ async def test_the_last_change_is_sent_after_a_restart_although_earlier_ones_wer
     await vfs.setattr(refused, SetattrRequest(mode=0o711), root)
     for number in range(8):
         await vfs.mkdir(other, b"b%d" % number, 0o755, root)
-    await vfs.core.shipper.ship_once()
+    await vfs.shipper.ship_once()
     vfs = await mounts.again()
     await mounts.settle()
     assert len(mounts.server.refused) == 1
@@ -48,7 +48,7 @@ async def test_a_change_that_was_fitted_to_another_device_is_sent_in_this_form_a
     mounts.kill()
     mounts.server.commit(Entry(77, 1, Create(1, b"d9", 5000, 5001, 0o100600, 1, 1, 5)), session=99)
     vfs = await mounts.start()
-    await vfs.core.writer.write()
+    await vfs.writer.write()
     vfs = await mounts.again()
     await mounts.settle()
     assert not mounts.server.refused
@@ -60,7 +60,7 @@ async def test_the_quota_counts_a_long_backlog_once_when_it_is_committed(mounts)
     vfs = await mounts.start()
     for number in range(12):
         await mounts.file(1, b"f%d" % number, b"bytes")
-    quota = vfs.core.ledger.quota
+    quota = vfs.ledger.quota
     assert (quota.used_bytes, quota.used_inodes) == (60, 13)
     await mounts.settle()
     assert (quota.used_bytes, quota.used_inodes) == (60, 13)
@@ -80,10 +80,10 @@ async def test_a_long_backlog_is_sent_from_the_journal_file(mounts, monkeypatch)
     vfs = await mounts.start()
     for number in range(300):
         await mounts.file(1, b"f%d" % number)
-    assert len(vfs.core.ledger.outbox) == 300
-    assert len(vfs.core.ledger.outbox._items) == 50
+    assert len(vfs.ledger.outbox) == 300
+    assert len(vfs.ledger.outbox._items) == 50
     vfs = await mounts.again()
-    assert len(vfs.core.ledger.outbox) == 300
+    assert len(vfs.ledger.outbox) == 300
     refused = (1, 200)
     mounts.server.refuse = lambda entry: (
         (Code.STALE, "no") if (entry.incarnation, entry.number) == refused else None

@@ -39,7 +39,7 @@ async def test_refused_changes_are_never_set_aside_and_are_sent_when_there_is_ro
     disk = Disk(mounts.server)
     await vfs.mkdir(1, b"waiting", 0o755, root)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(vfs.core.shipper.run)
+        nursery.start_soon(vfs.shipper.run)
         await trio.sleep(2 * 3600)
         assert "stay on this device" in vfs.status()["degraded"][0]
         with pytest.raises(NoRoom):
@@ -67,7 +67,7 @@ async def test_a_deletion_gets_through_behind_several_batches_also_after_a_start
     with pytest.raises(Unavailable):
         await mounts.ship()
     assert mounts.server.rows.inode(old) is None
-    assert len(vfs.core.ledger.outbox) == 1
+    assert len(vfs.ledger.outbox) == 1
 
 
 async def test_the_deletion_of_a_temporary_file_does_not_use_the_reserve(mounts, monkeypatch):

@@ -18,7 +18,7 @@ class Killed(BaseException):
 
 def kill_after(mounts, records: int) -> None:
     """Simulate a kill when the mount has written this number of journal records and begins the next one."""
-    journal, written = mounts.vfs.core.ledger.journal, []
+    journal, written = mounts.vfs.ledger.journal, []
     append = journal.append
 
     def dying(kind: int, payload: bytes) -> int:
@@ -77,7 +77,7 @@ async def test_the_size_of_a_closed_file_survives_a_kill_after_its_bytes_are_in_
     await vfs.setattr(row.ino, SetattrRequest(size=8), root)
     await vfs.flush(fh)
     await vfs.write(fh, 6, b"c")
-    vfs.core.content.store(row.ino, 2)
+    vfs.content.store(row.ino, 2)
     if ships:
         await mounts.ship()
         assert mounts.server.rows.inode(row.ino).size == 6, "bytes beyond this size are not durable"
@@ -86,7 +86,7 @@ async def test_the_size_of_a_closed_file_survives_a_kill_after_its_bytes_are_in_
     await mounts.settle()
     await assert_same(vfs, mounts.server, mounts.disk)
     await mounts.again()
-    assert not mounts.vfs.core.ledger.outbox, "an operation was not sent"
+    assert not mounts.vfs.ledger.outbox, "an operation was not sent"
     assert await content_of(mounts.vfs, row.ino) == b"ab" + bytes(6)
 
 
@@ -114,7 +114,7 @@ async def test_a_write_that_overtook_a_link_keeps_its_times_after_a_kill(mounts,
     await vfs.flush(fh)
     kill_after(mounts, records)
     with suppress(Killed):
-        vfs.core.content.store(ino)
+        vfs.content.store(ino)
     await again_and_settled(mounts, ino)
 
 
@@ -130,8 +130,8 @@ async def test_a_write_that_overtook_waiting_operations_keeps_its_times_after_a_
     await vfs.setattr(ino, SetattrRequest(mtime_ns=5, mode=0o4755), root)
     fh = (await vfs.open(ino, os.O_RDWR, user)).fh
     await vfs.write(fh, 0, b"BYTES")
-    vfs.core.content.store(ino)
-    assert len(vfs.core.holding) == 3
+    vfs.content.store(ino)
+    assert len(vfs.ledger.holding) == 3
     assert (await vfs.getattr(ino)).mode & 0o7777 == 0o755
     await again_and_settled(mounts, ino)
 
@@ -147,6 +147,6 @@ async def test_a_held_write_that_overtook_a_rename_keeps_its_times_after_a_kill(
     await vfs.write(fh, 0, b"bytes")
     await vfs.rename(1, b"f", 1, b"h", 0)
     await vfs.write(fh, 0, b"BYTES")
-    vfs.core.content.store(ino)
-    assert len(vfs.core.holding) == 4
+    vfs.content.store(ino)
+    assert len(vfs.ledger.holding) == 4
     await again_and_settled(mounts, ino)

@@ -25,7 +25,7 @@ async def test_a_start_with_a_local_database_requests_only_the_oplog(mounts, roo
     folder = await vfs.mkdir(1, b"d", 0o755, root)
     row = await mounts.file(folder.ino, b"f", b"bytes")
     await mounts.settle()
-    await vfs.core.writer.write()
+    await vfs.writer.write()
     await mounts.again()
     assert (mounts.meta.trees, mounts.meta.loads) == (0, 0)
     assert (await mounts.vfs.lookup(folder.ino, b"f")).ino == row.ino
@@ -39,7 +39,7 @@ async def test_changes_of_another_device_are_visible_after_a_start(mounts, root)
     kept = await mounts.file(folder.ino, b"kept")
     gone = await mounts.file(folder.ino, b"gone")
     await mounts.settle()
-    await vfs.core.writer.write()
+    await vfs.writer.write()
     mounts.kill()
     by_another(mounts, Create(folder.ino, b"new", 5000, 5001, 0o100600, 1, 1, 5))
     by_another(mounts, Unlink(folder.ino, b"gone", gone.ino, False, 6))
@@ -56,7 +56,7 @@ async def test_new_attributes_of_a_file_that_was_deleted_elsewhere_are_dropped(m
     other = await vfs.mkdir(1, b"e", 0o755, root)
     row = await mounts.file(folder.ino, b"f")
     await mounts.settle()
-    await vfs.core.writer.write()
+    await vfs.writer.write()
     await vfs.setattr(row.ino, SetattrRequest(mode=0o600), root)
     await mounts.file(other.ino, b"mine", b"bytes")
     mounts.kill()
@@ -77,13 +77,13 @@ async def test_a_renamed_file_with_new_bytes_survives_its_deletion_elsewhere(mou
     await vfs.write(fh, 0, b"BYTES")
     await vfs.flush(fh)
     await vfs.rename(folder.ino, b"f", folder.ino, b"g", 0)
-    await vfs.core.writer.write()
+    await vfs.writer.write()
     mounts.kill()
     by_another(mounts, Unlink(folder.ino, b"f", row.ino, False, 6))
     vfs = await mounts.start()
     await mounts.settle()
     await mounts.settle()
-    assert not len(vfs.core.holding)
+    assert not len(vfs.ledger.holding)
     assert await mounts.names(folder.ino) == [b".", b"..", b"g"]
     assert not mounts.server.refused
     await assert_same(vfs, mounts.server, mounts.disk)
@@ -102,7 +102,7 @@ async def test_waiting_operations_keep_their_order_when_one_gets_another_name(mo
     vfs = await mounts.start()
     assert len(await mounts.names(1)) == 4
     await vfs.setattr(ino, SetattrRequest(mode=0o600), root)
-    assert len(vfs.core.holding) == 3
+    assert len(vfs.ledger.holding) == 3
     committed = []
     mounts.server.on_commit = lambda entry: committed.append(type(entry.op))
     await mounts.settle()
@@ -115,10 +115,10 @@ async def test_an_unusable_local_database_is_replaced_and_the_journal_is_kept(mo
     vfs = await mounts.start()
     folder = await vfs.mkdir(1, b"d", 0o755, root)
     await mounts.settle()
-    await vfs.core.writer.write()
+    await vfs.writer.write()
     await mounts.file(folder.ino, b"unshipped", b"bytes")
     if how == "older than the journal":
-        await vfs.core.writer.write()
+        await vfs.writer.write()
     mounts.kill()
     path = mounts.folder / "replica.sqlite3"
     if how == "garbage":
@@ -157,8 +157,8 @@ async def test_a_new_local_database_ignores_bytes_of_files_that_were_unlinked_wh
     mounts.kill()
     (mounts.folder / "replica.sqlite3").unlink()
     vfs = await mounts.start()
-    assert not vfs.core.content.is_dirty(row.ino)
-    await vfs.core.shipper.ship_once()
+    assert not vfs.content.is_dirty(row.ino)
+    await vfs.shipper.ship_once()
     await mounts.settle()
     assert mounts.server.closed == [1]
     assert (mounts.server.refused, vfs.status()["degraded"]) == ([], [])
@@ -187,8 +187,8 @@ async def test_a_rename_of_a_file_with_lost_bytes_is_set_aside_and_the_rest_is_s
 async def test_a_journal_that_a_power_cut_has_shortened_sends_no_committed_change_again(mounts, root) -> None:
     vfs = await mounts.start()
     await vfs.setattr(1, SetattrRequest(mode=0o700), root)
-    await vfs.core.disk.sync()
-    folder, old = mounts.folder / "journal", vfs.core.rights.incarnation
+    await vfs.disk.sync()
+    folder, old = mounts.folder / "journal", vfs.ledger.rights.incarnation
     synced = {path: path.read_bytes() for path in folder.iterdir()}
     await vfs.mkdir(1, b"sent", 0o755, root)
     await mounts.settle()
@@ -230,8 +230,8 @@ async def test_a_refused_change_is_still_saved_after_a_power_cut(mounts, root, c
     await mounts.settle()
     await vfs.mkdir(folder.ino, b"refused", 0o755, root)
     await vfs.mkdir(1, b"sent", 0o755, root)
-    await vfs.core.disk.sync()
-    await vfs.core.writer.write()
+    await vfs.disk.sync()
+    await vfs.writer.write()
     mounts.server.refuse = lambda entry: (Code.QUOTA, "full") if entry.op.name == b"refused" else None
     await mounts.settle()
     cut_power()
@@ -244,7 +244,7 @@ async def test_a_refused_change_is_still_saved_after_a_power_cut(mounts, root, c
 async def test_a_change_keeps_its_conflict_name_after_a_power_cut(mounts, root, cut_power) -> None:
     vfs = await mounts.start()
     await mounts.file(1, b"f", b"mine")
-    await vfs.core.disk.sync()
+    await vfs.disk.sync()
     mounts.kill()
     by_another(mounts, Create(1, b"f", 5000, 5001, 0o100600, 1, 1, 5))
     await mounts.start()
@@ -260,7 +260,7 @@ async def test_changes_of_a_closed_incarnation_are_not_sent_again_after_a_power_
 ) -> None:
     vfs = await mounts.start()
     await vfs.setattr(1, SetattrRequest(mode=0o700), root)
-    await vfs.core.disk.sync()
+    await vfs.disk.sync()
     await mounts.again()
     await mounts.settle()
     assert mounts.server.closed == [1]
@@ -283,4 +283,4 @@ async def test_after_a_failed_sync_of_the_journal_changes_are_sent_and_the_disk_
         await vfs.ship_rest()
     assert mounts.server.applied == [(1, 1)]
     with pytest.raises(CloudVergeError, match="cannot be synced"):
-        await vfs.core.disk.sync()
+        await vfs.disk.sync()

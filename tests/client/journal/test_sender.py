@@ -15,12 +15,12 @@ async def test_an_old_incarnation_is_closed_after_its_entries_were_committed(mou
     vfs = await mounts.start()
     await vfs.mkdir(1, b"d", 0o755, root)
     vfs = await mounts.again()
-    assert [item.incarnation for item in vfs.core.ledger.outbox] == [1]
+    assert [item.incarnation for item in vfs.ledger.outbox] == [1]
     mounts.meta.faults = ["before"]
     with pytest.raises(CloudVergeError):
-        await vfs.core.shipper.ship_once()
+        await vfs.shipper.ship_once()
     assert mounts.server.closed == []
-    await vfs.core.shipper.ship_once()
+    await vfs.shipper.ship_once()
     assert mounts.server.applied == [(1, 1)]
     assert mounts.server.closed == [1]
 
@@ -33,7 +33,7 @@ async def test_an_incarnation_with_unsent_entries_is_not_closed_together_with_an
     await vfs.mkdir(1, b"a", 0o755, root)
     await vfs.mkdir(1, b"b", 0o755, root)
     mounts.rights.reopen()
-    await vfs.core.shipper.ship_once()
+    await vfs.shipper.ship_once()
     await vfs.mkdir(1, b"c", 0o755, root)
     mounts.rights.reopen()
     await mounts.ship()
@@ -46,20 +46,20 @@ async def test_an_incarnation_with_held_writes_is_not_closed(mounts, root) -> No
     await mounts.file(1, b"a", b"first")
     await vfs.rename(1, b"a", 1, b"b", 0)
     row = await mounts.file(1, b"c", b"second")
-    vfs.core.content.store(row.ino)
-    assert vfs.core.ledger.outbox.pushed == 1
+    vfs.content.store(row.ino)
+    assert vfs.ledger.outbox.pushed == 1
     vfs = await mounts.again()
-    await vfs.core.shipper.ship_once()
+    await vfs.shipper.ship_once()
     assert mounts.server.closed == []
     await mounts.settle()
-    await vfs.core.shipper.ship_once()
+    await vfs.shipper.ship_once()
     assert mounts.server.closed == [1]
     await assert_same(vfs, mounts.server, mounts.disk)
 
 
 async def test_a_chunk_done_of_a_closed_incarnation_does_not_block_later_operations(mounts, root) -> None:
     vfs = await mounts.start()
-    vfs.core.ledger.entries.chunk_done(ChunkId(5))
+    vfs.ledger.entries.chunk_done(ChunkId(5))
     mounts.server.close_incarnation(1)
     vfs = await mounts.again()
     await vfs.mkdir(1, b"later", 0o755, root)
@@ -103,7 +103,7 @@ async def test_operations_added_by_background_work_at_the_end_are_sent_too(mount
     vfs = await mounts.start()
     await vfs.mkdir(1, b"d", 0o755, root)
     await mounts.settle()
-    vfs.core.ledger.entries.chunk_done(ChunkId(5))
+    vfs.ledger.entries.chunk_done(ChunkId(5))
     assert await vfs.ship_rest()
     assert mounts.server.done_chunks == {5}
 
@@ -121,7 +121,7 @@ async def test_an_incarnation_is_closed_only_after_the_journal_has_recorded_its_
     vfs = await mounts.start()
     await vfs.mkdir(1, b"d", 0o755, root)
     vfs = await mounts.again()
-    journal = vfs.core.ledger.journal
+    journal = vfs.ledger.journal
 
     def full_disk(kind, payload):
         raise NoRoom(Code.NO_SPACE, "the disk is full")
@@ -129,10 +129,10 @@ async def test_an_incarnation_is_closed_only_after_the_journal_has_recorded_its_
     with monkeypatch.context() as disk:
         disk.setattr(journal, "append", full_disk)
         assert not await vfs.ship_rest()
-        await vfs.core.shipper.ship_once()
+        await vfs.shipper.ship_once()
     assert (mounts.server.applied, mounts.server.closed) == ([(1, 1)], [])
     assert await vfs.ship_rest()
-    await vfs.core.shipper.ship_once()
+    await vfs.shipper.ship_once()
     assert mounts.server.closed == [1]
 
 
@@ -143,12 +143,12 @@ async def test_the_journal_is_trimmed_when_its_entries_are_committed_and_saved_l
     vfs = await mounts.start()
     for number in range(60):
         await mounts.file(1, b"f%d" % number, b"bytes")
-    journal = vfs.core.ledger.journal
-    await vfs.core.writer.write()
+    journal = vfs.ledger.journal
+    await vfs.writer.write()
     assert journal.first_segment == 1
     await mounts.settle()
     assert journal.first_segment == 1
-    await vfs.core.writer.write()
+    await vfs.writer.write()
     assert journal.segment > 3
     assert journal.first_segment == journal.segment
     await mounts.again()

@@ -45,7 +45,7 @@ async def test_new_files_and_their_bytes_survive_a_network_failure_after_a_refus
         for _ in range(5):
             await trio.sleep(2)
             with suppress(CloudVergeError):
-                await vfs.core.content.upload_all()
+                await vfs.content.upload_all()
         nursery.cancel_scope.cancel()
     assert contents_of(mounts.server, mounts.disk, ino) == b"bytes"
     assert await mounts.names(folder) == [b".", b"..", b"new"]

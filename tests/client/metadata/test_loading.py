@@ -110,7 +110,7 @@ async def test_local_changes_win_over_loaded_rows(mounts, root) -> None:
     await vfs.rename(folder.ino, b"f251", folder.ino, b"g", 0)
     row = await vfs.lookup(folder.ino, b"f252")
     await vfs.setattr(row.ino, SetattrRequest(mode=0o600), root)
-    await vfs.core.writer.write()
+    await vfs.writer.write()
     await mounts.file(folder.ino, b"new")
     names = await mounts.names(folder.ino)
     assert b"f250" not in names
@@ -137,7 +137,7 @@ async def test_names_removed_while_pages_are_fetched_stay_removed(mounts, root) 
             await vfs.unlink(folder.ino, b"f%d" % number)
             await mounts.ship()
             if number % 5 == 0:
-                await vfs.core.writer.write()
+                await vfs.writer.write()
             await trio.lowlevel.checkpoint()
 
     async with trio.open_nursery() as nursery:
@@ -164,8 +164,8 @@ async def test_extents_and_attributes_that_are_not_in_listings_are_loaded_separa
     fh, row = await vfs.create(1, b"f", 0o644, os.O_RDWR, root)
     for number in range(40):
         await vfs.write(fh, number * 10, b"%2d" % number)
-        await vfs.core.content.upload(row.ino)
-        vfs.core.content.new_chunk()
+        await vfs.content.upload(row.ino)
+        vfs.content.new_chunk()
     await vfs.setxattr(row.ino, b"user.a", b"1", 0)
     vfs = await cold(mounts)
     assert await vfs.getxattr(row.ino, b"user.a") == b"1"

@@ -55,7 +55,7 @@ async def test_requests_that_arrive_together_keep_their_order_though_the_first_o
 ) -> None:
     vfs = await mounts.start()
     ino, fh = await opened(mounts, b"0", flags=os.O_WRONLY | os.O_APPEND)
-    store, has_room = vfs.core.content.write, trio.Event()
+    store, has_room = vfs.content.write, trio.Event()
 
     async def slowly(ino, offset, data, check):
         if data == b"1":
@@ -67,7 +67,7 @@ async def test_requests_that_arrive_together_keep_their_order_though_the_first_o
         has_room.set()
         await vfs.write(fh, 2, b"2")
 
-    monkeypatch.setattr(vfs.core.content, "write", slowly)
+    monkeypatch.setattr(vfs.content, "write", slowly)
     async with trio.open_nursery() as nursery:
         await vfs.write(fh, 1, b"1")
     assert await vfs.read((await vfs.open(ino, os.O_RDONLY, ROOT)).fh, 0, 10) == b"012"

@@ -43,7 +43,7 @@ async def come_back(mounts, is_killed: bool) -> None:
         mounts.rights.reopen()
     await mounts.settle()
     await mounts.settle()
-    assert not mounts.vfs.core.cover.is_doubtful
+    assert not mounts.vfs.ledger.cover.is_doubtful
     assert not mounts.server.refused
     assert not mounts.vfs.status()["set_aside"]
     await assert_same(mounts.vfs, mounts.server, mounts.disk)
@@ -54,7 +54,7 @@ async def contents(mounts, folder: int = 1) -> dict[bytes, bytes]:
     found = {}
     for name in (await mounts.names(folder))[2:]:
         row = await mounts.vfs.lookup(folder, name)
-        data = b"/" if row.is_dir else await mounts.vfs.core.content.read(row.ino, 0, row.size)
+        data = b"/" if row.is_dir else await mounts.vfs.content.read(row.ino, 0, row.size)
         found[COPY.sub(b"*", name)] = data
     return found
 
@@ -68,7 +68,7 @@ async def test_the_end_of_a_log_is_kept_with_what_was_before_it(mounts, root, ki
     log = await mounts.file(1, b"log", b"lines ")
     text = await mounts.file(1, b"text", b"old")
     await mounts.settle()
-    await mounts.vfs.core.writer.write()
+    await mounts.vfs.writer.write()
     await write(mounts, log.ino, b"by me", 6, root)
     await mounts.file(1, b"text.new", b"mine")
     await mounts.vfs.rename(1, b"text.new", 1, b"text", 0)
@@ -89,7 +89,7 @@ async def test_a_conflict_copy_has_what_a_program_writes_while_it_is_made(mounts
     await mounts.settle()
     await write(mounts, log.ino, b"by me", 6, root)
     by_another(mounts, Truncate(log.ino, 2, NOW))
-    read = mounts.vfs.core.content.views
+    read = mounts.vfs.content.views
 
     async def views(*place):
         monkeypatch.undo()
@@ -97,7 +97,7 @@ async def test_a_conflict_copy_has_what_a_program_writes_while_it_is_made(mounts
         await write(mounts, log.ino, b" and me", 11, root)
         return data
 
-    monkeypatch.setattr(mounts.vfs.core.content, "views", views)
+    monkeypatch.setattr(mounts.vfs.content, "views", views)
     mounts.rights.reopen()
     with pytest.raises(Unavailable, match="has written to a file"):
         await mounts.settle()
@@ -118,7 +118,7 @@ async def test_a_write_without_a_lease_is_kept_while_the_changes_of_another_devi
     async def the_servers_go_away(request):
         monkeypatch.undo()
         reply = await load(request)
-        vfs.core.contact_changed(is_away=True)
+        vfs.guard.contact_changed(is_away=True)
         await write(mounts, log.ino, b"by me", 6, root)
         return reply
 
@@ -136,7 +136,7 @@ async def test_a_conflict_copy_has_the_own_bytes_if_the_old_ones_beside_them_are
     await mounts.start()
     text = await mounts.file(1, b"text", b"old words")
     await mounts.settle()
-    content = mounts.vfs.core.content
+    content = mounts.vfs.content
     read, old = content.views, content.chunk
     content.new_chunk()
     await write(mounts, text.ino, b"NEW", 4, root)
@@ -271,10 +271,10 @@ async def test_a_lost_reply_is_not_a_conflict(mounts, root, killed) -> None:
     await mounts.settle()
     await write(mounts, text.ino, b"new", 0, root)
     await mounts.file(1, b"new", b"mine")
-    await mounts.vfs.core.content.upload_all()
+    await mounts.vfs.content.upload_all()
     mounts.meta.faults = ["after"]
     with pytest.raises(Unavailable):
-        await mounts.vfs.core.shipper.ship_once()
+        await mounts.vfs.shipper.ship_once()
     by_another(mounts, create(1, b"other", 5000))
     by_another(mounts, Truncate(text.ino, 2, NOW))
     await come_back(mounts, killed)
@@ -300,7 +300,7 @@ async def test_a_copy_that_was_made_offline_has_the_bytes_of_that_time(mounts, r
     await mounts.start()
     text = await mounts.file(1, b"text", b"old")
     await mounts.settle()
-    await mounts.vfs.core.writer.write()
+    await mounts.vfs.writer.write()
     fh, _ = await mounts.vfs.create(1, b"copy", 0o644, os.O_RDWR, root)
     source = (await mounts.vfs.open(text.ino, os.O_RDONLY, root)).fh
     assert await mounts.vfs.copy_file_range(source, 0, fh, 0, 3) == 3
@@ -331,7 +331,7 @@ async def test_contents_are_compared_by_version_if_the_oplog_is_too_short(mounts
     same = await mounts.file(1, b"same", b"old")
     gone = await mounts.file(1, b"gone", b"old")
     await mounts.settle()
-    await mounts.vfs.core.writer.write()
+    await mounts.vfs.writer.write()
     for row in (text, same, gone):
         await write(mounts, row.ino, b"new", 0, root)
     by_another(mounts, Truncate(text.ino, 1, NOW))

@@ -29,7 +29,7 @@ async def scattered(mounts, monkeypatch):
     choose.shuffle(places)
     for at in places:
         await vfs.write(fh, at, choose.randbytes(4))
-        await vfs.core.content.upload(ino)
+        await vfs.content.upload(ino)
     await mounts.settle()
     assert extents(mounts, ino) > 60
     return ino, fh, await content_of(vfs, ino)
@@ -45,7 +45,7 @@ async def idle(vfs, monkeypatch, *, within_s=5.0):
     monkeypatch.setattr(defragment, "LOOK_EVERY_S", 0.01)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(vfs._defragment.run)
-        await until(lambda: not vfs.core.fragments, within_s)
+        await until(lambda: not vfs.fragments, within_s)
         await trio.sleep(0.1)
         nursery.cancel_scope.cancel()
 
@@ -78,15 +78,15 @@ async def delete(vfs, ino, fh):
 async def test_what_a_program_does_meanwhile_counts(mounts, scattered, monkeypatch, change):
     ino, fh, data = scattered
     vfs = mounts.vfs
-    read = vfs.core.content.views
+    read = vfs.content.views
 
     async def views(*arguments):
         found = await read(*arguments)
-        monkeypatch.setattr(vfs.core.content, "views", read)
+        monkeypatch.setattr(vfs.content, "views", read)
         await change(vfs, ino, fh)
         return found
 
-    monkeypatch.setattr(vfs.core.content, "views", views)
+    monkeypatch.setattr(vfs.content, "views", views)
     monkeypatch.setattr(defragment, "PIECE_BYTES", 64)
     await idle(vfs, monkeypatch)
     await mounts.settle()
@@ -97,7 +97,7 @@ async def test_what_a_program_does_meanwhile_counts(mounts, scattered, monkeypat
 
 async def test_nothing_is_rewritten_on_a_slow_line(mounts, scattered, monkeypatch):
     ino, _, _ = scattered
-    monkeypatch.setattr(mounts.vfs.core.content, "upload_bytes_per_s", 1e6)
+    monkeypatch.setattr(mounts.vfs.content, "upload_bytes_per_s", 1e6)
     with pytest.RaisesGroup(trio.TooSlowError):
         await idle(mounts.vfs, monkeypatch, within_s=0.3)
     await mounts.settle()
@@ -113,7 +113,7 @@ async def test_a_region_never_gets_more_extents_than_the_metaserver_allows(mount
         at = choose.randrange(SIZE)
         await vfs.write(fh, at, b"x")
         data[at : at + 1] = b"x"
-        await vfs.core.content.upload(ino)
+        await vfs.content.upload(ino)
         await mounts.ship()
         counts.append(extents(mounts, ino))
     assert max(counts) <= 73
@@ -138,7 +138,7 @@ async def test_a_program_can_write_although_its_region_cannot_be_rewritten(
         raise Unavailable(Code.UNREACHABLE, "the chunkserver is away")
 
     with monkeypatch.context() as patch:
-        patch.setattr(mounts.vfs.core.content, "views", views)
+        patch.setattr(mounts.vfs.content, "views", views)
         await mounts.vfs.write(fh, 0, b"new")
         await mounts.vfs.write(fh, 3, b"er")
     assert len(tried) == 1, "each attempt can take many seconds"

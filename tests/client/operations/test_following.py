@@ -27,12 +27,12 @@ async def test_a_folder_that_is_first_listed_while_its_change_is_taken_in_has_th
     by_another(mounts, create(1, b"folder", 5000, 0o40700))
     vfs = await mounts.start()
     by_another(mounts, create(5000, b"new", 5002))
-    drop = vfs.core.writer.drop
+    drop = vfs.writer.drop
 
     async def listed_first(*arguments):
         await mounts.names(5000)
         await drop(*arguments)
 
-    monkeypatch.setattr(vfs.core.writer, "drop", listed_first)
+    monkeypatch.setattr(vfs.writer, "drop", listed_first)
     await vfs.changes.until(mounts.server.seq)
     assert (await mounts.names(5000))[2:] == [b"new"]

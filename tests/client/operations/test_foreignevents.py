@@ -6,7 +6,7 @@ import pytest
 import trio.testing
 from msgspec.structs import replace
 
-from cloudverge_client.sharing.foreignchanges import PAGE, ForeignChanges
+from cloudverge_client.sharing.foreignchanges import PAGE
 from cloudverge_client.sharing.foreignevents import Event, Kind, Place, difference, events_between
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.touched import Touched
@@ -96,11 +96,11 @@ async def test_the_way_to_a_folder_is_found_among_many_others(mounts) -> None:
     """Names that were deleted just now make a page of the listing shorter, but do not end it."""
     vfs = await mounts.start()
     made = [(await vfs.mkdir(1, b"%d" % number, 0o755, ROOT)).ino for number in range(PAGE + 10)]
-    await vfs.core.writer.write()
+    await vfs.writer.write()
     await vfs.mkdir(made[0], b"later", 0o755, ROOT)
-    await vfs.core.writer.write()  # the names are not in memory any more
+    await vfs.writer.write()  # the names are not in memory any more
     await vfs.rmdir(1, b"1")
-    way = await ForeignChanges(vfs.core).way_to(made[-1])
+    way = await vfs.foreign_changes().way_to(made[-1])
     assert way is not None
     assert [place.name for place, _ in way] == [b"%d" % (PAGE + 9)]
 
@@ -109,7 +109,7 @@ async def test_the_way_to_a_folder_is_found_among_many_others(mounts) -> None:
 async def test_a_change_is_not_compared_before_its_rows_have_arrived(mounts):
     vfs = await mounts.start()
     await vfs.mkdir(1, b"other", 0o755, ROOT)
-    changes, told = ForeignChanges(vfs.core), []
+    changes, told = vfs.foreign_changes(), []
     changes.note(Touched({1}, {A}))
     changes.taken_in()
     changes.note(Touched({1}, {B}))
@@ -130,7 +130,7 @@ async def test_a_change_is_not_compared_before_its_rows_have_arrived(mounts):
 async def test_a_change_during_the_search_for_watchers_waits_for_the_next_search(mounts):
     vfs = await mounts.start()
     await vfs.mkdir(1, b"other", 0o755, ROOT)
-    changes = ForeignChanges(vfs.core)
+    changes = vfs.foreign_changes()
     for place in (A, B):
         changes.looking()
         changes.note(Touched({1}, {place}))

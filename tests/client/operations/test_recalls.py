@@ -62,7 +62,7 @@ class BusyMetaserver:
 async def shared(mounts, meta, *, confined=False):
     """Start the mount again with leases. What it has made so far is committed."""
     await mounts.settle()
-    await mounts.vfs.core.writer.write()
+    await mounts.vfs.writer.write()
     mounts.kill()
 
     def share(rights):
@@ -114,7 +114,7 @@ async def test_a_mount_that_returns_needs_no_leases_for_files_that_it_has_delete
         await vfs.unlink(folder, name)
     contact.answered()
     with trio.move_on_after(1):
-        await vfs.secure()
+        await vfs.ledger.cover.secure()
     assert asked == {1, folder}
 
 
@@ -166,7 +166,8 @@ async def test_recalls_are_answered_in_their_order(mounts, clock) -> None:
 
     meta.events = events
     holder = SimpleNamespace(answer=answer, restore_locks=trio.lowlevel.checkpoint, opened=tuple)
-    leases = Leases(Standing(mounts.rights), meta, lambda: holder)
+    leases = Leases(Standing(mounts.rights), meta)
+    leases.begin(holder)
     with trio.move_on_after(2):
         await leases.run()
     assert answered == [2, 3, 4, 5]
@@ -196,7 +197,7 @@ async def test_a_folder_is_returned_although_its_changes_wait_for_a_file_in_anot
     await vfs.rename(mine, b"new", mine, b"renamed", 0)  # waits for the text
     await vfs.rename(mine, b"moved", wanted, b"moved", 0)  # waits for the other rename
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(vfs.core.shipper.run)
+        nursery.start_soon(vfs.shipper.run)
         await vfs.recalls.answer(Recall(2, GIVE_UP, (wanted,)))
         nursery.cancel_scope.cancel()
     assert wanted in meta.released[-1].units

@@ -22,7 +22,7 @@ ACL = b"system.posix_acl_access"
 
 async def leave(mounts) -> None:
     await mounts.settle()
-    await mounts.vfs.core.writer.write()
+    await mounts.vfs.writer.write()
 
 
 @killed
@@ -48,7 +48,7 @@ async def test_a_conflict_copy_has_the_owner_the_mode_and_all_extended_attribute
     vfs = await mounts.start()
     text = await mounts.file(1, b"text", b"old")
     await vfs.setattr(text.ino, SetattrRequest(mode=0o660, uid=12, gid=34), root)
-    vfs.core.ledger.accept(Setxattr(text.ino, ACL, b"a list", 0, NOW))
+    vfs.ledger.accept(Setxattr(text.ino, ACL, b"a list", 0, NOW))
     await leave(mounts)
     await write(mounts, text.ino, b"new", 0, root)
     await vfs.setxattr(text.ino, b"user.tag", b"red", 0)
@@ -238,14 +238,14 @@ async def test_a_copy_that_lacks_bytes_is_listed_so_and_does_not_get_the_name(mo
     laptop, desktop, inos = await devices(mounts, {b"text": b"old"})
     await laptop.write(1, b"text", b" more", appends=True)
     await desktop.unlink(1, b"text")
-    read = mounts.vfs.core.content.views
+    read = mounts.vfs.content.views
 
     async def views(ino, offset, length):
         if ino == inos[b"text"] and offset < 3:
             raise ChunkFault(Code.MOVED, "these bytes were removed")
         return await read(ino, offset, length)
 
-    monkeypatch.setattr(mounts.vfs.core.content, "views", views)
+    monkeypatch.setattr(mounts.vfs.content, "views", views)
     assert await result(mounts) == {b"text*": bytes(3) + b" more"}
     (line,) = mounts.vfs.status()["conflicts"]
     assert "3 of its bytes could not be read" in line
@@ -275,7 +275,7 @@ async def test_own_files_stay_readable_if_the_network_fails_during_reconciling(m
     with suppress(Unavailable):
         await mounts.vfs.changes.until(mounts.server.seq)
     assert (await mounts.vfs.lookup(1, b"own")).size == 8
-    assert await mounts.vfs.core.content.read(inos[b"own"], 0, 8) == b"old mine"
+    assert await mounts.vfs.content.read(inos[b"own"], 0, 8) == b"old mine"
     mounts.meta.faults = []
     assert await result(mounts) == {b"both": b"theirs", b"both*": b"old mine", b"own": b"old mine"}
 

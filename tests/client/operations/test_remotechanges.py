@@ -20,7 +20,7 @@ async def known_file(mounts) -> tuple[int, Entry]:
     folder = (await mounts.vfs.mkdir(1, b"docs", 0o755, ROOT)).ino
     file = await mounts.file(folder, b"a")
     await mounts.settle()
-    await mounts.vfs.core.writer.write()
+    await mounts.vfs.writer.write()
     await mounts.vfs.lookup(folder, b"a")
     rename = Rename(folder, b"a", folder, b"b", file.ino, 0, 0, False, mounts.server.take_ids(1), 0, NOW_NS)
     return folder, Entry(99, 1, rename)
@@ -29,7 +29,7 @@ async def known_file(mounts) -> tuple[int, Entry]:
 async def test_an_old_name_is_forgotten_although_the_row_of_its_folder_is_unknown(mounts) -> None:
     vfs = await mounts.start()
     folder, renaming = await known_file(mounts)
-    await vfs.core.writer.drop({folder}, set())
+    await vfs.writer.drop({folder}, set())
     await vfs.changes.until(mounts.server.commit(renaming, session=99))
     with refused(Code.NOT_FOUND):
         await vfs.lookup(folder, b"a")
@@ -61,7 +61,7 @@ async def test_many_files_changed_by_others_are_listed_with_few_requests(
     files = [await mounts.file(1, b"%d" % number) for number in range(1100)]
     await mounts.settle()
     await mounts.names(1)
-    await vfs.core.writer.write()
+    await vfs.writer.write()
     if is_started_again:
         mounts.kill()
     for file in files:
@@ -105,11 +105,11 @@ async def test_a_commit_whose_reply_was_lost_is_no_conflict_when_everything_is_r
     await mounts.file(1, b"saved", b"old")
     await mounts.settle()
     new = await mounts.file(1, b"scratch", b"newer")
-    await vfs.core.content.upload(new.ino)
+    await vfs.content.upload(new.ino)
     await vfs.rename(1, b"scratch", 1, b"saved", 0)
     mounts.meta.faults = ["after"]
     with refused(Code.TIMEOUT):
-        await vfs.core.shipper.ship_once()
+        await vfs.shipper.ship_once()
     seq = mounts.server.commit(renaming, session=99)
 
     async def forgotten(request):
@@ -143,7 +143,7 @@ async def test_files_with_large_attributes_can_be_used_after_others_have_changed
     if is_doubtful:
         for file in files:
             await vfs.setxattr(file.ino, b"user.own", b"1", 0)
-        vfs.core.doubt()
+        vfs.guard.doubt()
     for file in files:
         seq = mounts.server.commit(Entry(99, 1, Setattr(file.ino, NOW_NS, 0o600)), session=99)
     await vfs.changes.until(seq)
@@ -159,7 +159,7 @@ async def test_a_file_can_be_read_although_its_extents_do_not_fit_one_reply(moun
     for region in range(5):
         for at in range(16, -1, -4):
             await vfs.write(fh, region * REGION_BYTES + at, b"text")
-            await vfs.core.content.upload(ino)
+            await vfs.content.upload(ino)
     await mounts.settle()
 
     async def load_limited(request):
@@ -183,7 +183,7 @@ async def test_a_file_that_two_devices_change_in_turn_has_no_conflict_after_a_ki
     vfs = await mounts.start()
     file = await mounts.file(1, b"notes", b"old")
     await mounts.settle()
-    await vfs.core.writer.write()
+    await vfs.writer.write()
     seq = mounts.server.commit(Entry(99, 1, Truncate(file.ino, 1, 10**18)), session=99)
     await vfs.changes.until(seq)
     for _ in range(starts):

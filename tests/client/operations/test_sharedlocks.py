@@ -99,13 +99,13 @@ def locks(metaserver, contact, nursery) -> SharedLocks:
     async def retry(attempt, *arguments):
         return attempt(*arguments)
 
-    core = MagicMock(rights=SimpleNamespace(contact=contact), retry=retry, entered=AsyncMock())
-    core.units_of.return_value = set()
+    parts = MagicMock(rights=SimpleNamespace(contact=contact), retry=retry, entered=AsyncMock())
+    parts.units_of.return_value = set()
     ref = SimpleNamespace(session=HERE, incarnation=1, lease_epoch=1)
     session = SimpleNamespace(ref=lambda: ref, doubt=lambda: None)
     known, acquire = HeldLeases(), AsyncMock()
     leases = SimpleNamespace(term=1, session=session, whole_since=None, known=known, acquire=acquire)
-    made = SharedLocks(core, leases, metaserver, lambda key, owner: None)
+    made = SharedLocks(*[parts] * 6, leases, metaserver, lambda key, owner: None)
     nursery.start_soon(made.run)
     return made
 
@@ -267,7 +267,7 @@ async def test_a_guest_commits_a_new_file_before_it_is_locked(locks, metaserver,
     async def commit() -> None:
         metaserver.lock = answer
 
-    metaserver.lock, locks._core.shipper.barrier = refuse, commit
+    metaserver.lock, locks._shipper.barrier = refuse, commit
     assert await locks.attempt(FILE, exclusive(1))
 
 
@@ -294,7 +294,7 @@ async def test_a_lock_that_was_granted_just_before_a_new_term_is_asked_for_again
         await locks.restore()
         is_current.set()
 
-    metaserver.lock, metaserver.locks, locks._core.retry = lock, report, wait_for_the_changes_of_others
+    metaserver.lock, metaserver.locks, locks._runner.retry = lock, report, wait_for_the_changes_of_others
     async with trio.open_nursery() as nursery:
         nursery.start_soon(restart)
         assert not await locks.attempt(FILE, exclusive(1))

@@ -26,7 +26,7 @@ BOB = format_acl(acl("u7 U1000:6 g5 m7 o0"))
 
 async def heeding(mounts, owners: OwnerPolicy | None = None):
     vfs = await mounts.start(owners)
-    vfs.core.has_acls = True
+    vfs.acls.is_enforced = True
     return vfs
 
 
@@ -66,9 +66,9 @@ async def test_chmod_changes_the_list_on_mounts_too_that_do_not_enforce_it(mount
     ino = (await mounts.file(1, b"f")).ino
     await vfs.setxattr(ino, ACCESS, BOB, 0)
     for enforced, mode, mask in ((True, 0o640, 4), (False, 0o600, 0)):
-        vfs.core.has_acls = enforced
+        vfs.acls.is_enforced = enforced
         await vfs.setattr(ino, SetattrRequest(mode=mode), root)
-        vfs.core.has_acls = True
+        vfs.acls.is_enforced = True
         assert parse_acl(await vfs.getxattr(ino, ACCESS)) == acl(f"u6 U1000:6 g5 m{mask} o0")
 
 
@@ -76,7 +76,7 @@ async def test_a_chmod_of_a_device_that_did_not_know_the_list_limits_it(mounts, 
     vfs = await heeding(mounts)
     ino = (await mounts.file(1, b"f")).ino
     await vfs.setxattr(ino, ACCESS, BOB, 0)
-    vfs.core.ledger.accept(Setattr(ino, vfs.core.clock_ns(), 0o640))
+    vfs.ledger.accept(Setattr(ino, vfs.ledger.clock_ns(), 0o640))
     assert parse_acl(await vfs.getxattr(ino, ACCESS)) == acl("u6 U1000:6 g5 m4 o0")
 
 
@@ -86,7 +86,7 @@ async def test_a_mount_that_does_not_enforce_lists_refuses_and_hides_them(mounts
     stored = {ACCESS: BOB, DEFAULT: BOB}
     for name in stored:
         await vfs.setxattr(ino, name, BOB, 0)
-    vfs.core.has_acls = False
+    vfs.acls.is_enforced = False
     await vfs.setxattr(ino, b"user.colour", b"blue", 0)
     assert await vfs.listxattr(ino) == [b"user.colour"]
     for name in stored:
@@ -95,7 +95,7 @@ async def test_a_mount_that_does_not_enforce_lists_refuses_and_hides_them(mounts
                 await call
     child = await vfs.mkdir(ino, b"c", 0o700, root)
     assert stat.S_IMODE(child.mode) == 0o700
-    vfs.core.has_acls = True
+    vfs.acls.is_enforced = True
     assert await lists(vfs, ino) == stored | {b"user.colour": b"blue"}
     assert await lists(vfs, child.ino) == {}
 
@@ -104,7 +104,7 @@ async def test_an_invalid_stored_list_changes_nothing(mounts, root) -> None:
     vfs = await heeding(mounts)
     ino = (await vfs.mkdir(1, b"d", 0o755, root)).ino
     for name in (DEFAULT, ACCESS):
-        vfs.core.ledger.accept(Setxattr(ino, name, b"anything", 0, 1))
+        vfs.ledger.accept(Setxattr(ino, name, b"anything", 0, 1))
     assert stat.S_IMODE((await vfs.mkdir(ino, b"c", 0o777, root)).mode) == 0o755
     await vfs.setattr(ino, SetattrRequest(mode=0o711), root)
     assert await vfs.getxattr(ino, ACCESS) == b"anything"
@@ -164,14 +164,14 @@ async def test_making_files_asks_the_server_nothing_about_lists(mounts, root) ->
         await vfs.lookup(1, name)
     trips = []
     for folder in (b"d", b"d", b"e", b"e", b"e"):
-        before = vfs.core.loader.round_trips
+        before = vfs.loader.round_trips
         ino = (await vfs.lookup(1, folder)).ino
         await vfs.create(ino, b"%d" % len(trips), 0o666, os.O_RDWR, root)
-        trips.append(vfs.core.loader.round_trips - before)
+        trips.append(vfs.loader.round_trips - before)
     assert trips[1:] == [0, 1, 0, 0]  # the list of e, once
-    ops = len(vfs.core.ledger.outbox)
+    ops = len(vfs.ledger.outbox)
     await vfs.create((await vfs.lookup(1, b"d")).ino, b"more", 0o666, os.O_RDWR, root)
-    assert len(vfs.core.ledger.outbox) == ops + 1
+    assert len(vfs.ledger.outbox) == ops + 1
 
 
 # --- in between ------------------------------------------------------------------------------------------
@@ -195,13 +195,13 @@ async def test_no_intermediate_state_gives_additional_permissions(mounts, root) 
     """Each operation is applied to a copy of the rows as a crash, or another mount, would leave them."""
     vfs = await heeding(mounts)
     choices, made = random.Random(3), []
-    accept = vfs.core.ledger.accept
+    accept = vfs.ledger.accept
 
     def watched(op, *arguments, **named):
         made.append(op)
         return accept(op, *arguments, **named)
 
-    vfs.core.ledger.accept = watched
+    vfs.ledger.accept = watched
     folder = (await vfs.mkdir(1, b"d", 0o777, root)).ino
     for turn in range(150):
         value = valid_list(choices)

@@ -35,7 +35,7 @@ async def test_a_copy_refers_to_the_same_chunk_bytes_and_uploads_none(mounts) ->
     assert {chunk: len(data) for chunk, data in mounts.disk.chunks.items()} == stored
     assert contents_of(mounts.server, mounts.disk, other) == b"abcd34567" + bytes(11) + b"89"
     assert mounts.server.rows.used_bytes == 10 + 4 + 5 + 2
-    quota = vfs.core.ledger.quota
+    quota = vfs.ledger.quota
     assert (quota.entered_bytes, quota.dirty_bytes) == (0, 0)
     await assert_same(vfs, mounts.server, mounts.disk)
 
@@ -152,7 +152,7 @@ async def test_a_copy_interrupted_during_the_upload_has_changed_nothing(
     other, into = await opened(mounts, b"abcd", b"g")
     await vfs.write(fh, 0, b"dirty")
     await vfs.rename(1, b"f", 1, b"h", 0)
-    entries = vfs.core.ledger.entries.number
+    entries = vfs.ledger.entries.number
 
     async def never(_):
         await trio.sleep_forever()
@@ -164,11 +164,11 @@ async def test_a_copy_interrupted_during_the_upload_has_changed_nothing(
             await vfs.fallocate(fh, PUNCH | KEEP, 0, 5)
 
     with monkeypatch.context() as patch:
-        patch.setattr(vfs.core.content, "upload", never)
+        patch.setattr(vfs.content, "upload", never)
         with trio.move_on_after(1) as scope:
             await attempt()
     assert scope.cancelled_caught
-    assert vfs.core.ledger.entries.number == entries
+    assert vfs.ledger.entries.number == entries
     assert (await content_of(vfs, ino), await content_of(vfs, other)) == (b"dirty", b"abcd")
     await attempt()
     await mounts.settle()

@@ -33,11 +33,11 @@ async def test_a_reader_of_some_bytes_gets_their_whole_extent(mounts) -> None:
     ino, fh = await opened(mounts, bytes(5000))
     await vfs.write(fh, 9000, bytes(1000))
     await mounts.settle()
-    told = await vfs.core.content.sink.file_extents(ino, 100, 10)
+    told = await vfs.content.sink.file_extents(ino, 100, 10)
     assert [(extent.offset, extent.length) for extent in told] == [(0, 5000)]
-    told = await vfs.core.content.sink.file_extents(ino, 4999, 4500)
+    told = await vfs.content.sink.file_extents(ino, 4999, 4500)
     assert [(extent.offset, extent.length) for extent in told] == [(0, 5000), (9000, 1000)]
-    assert await vfs.core.content.sink.file_extents(ino, 5000, 4000) == ()
+    assert await vfs.content.sink.file_extents(ino, 5000, 4000) == ()
 
 
 async def test_append_lands_at_the_end_as_it_is_here(mounts, root) -> None:
@@ -101,7 +101,7 @@ async def test_truncation_of_stored_and_dirty_bytes_comes_out_right(
     if closed:
         await mounts.again()
         vfs = mounts.vfs
-        assert await vfs.core.content.read(ino, 0, size + 3) == expected + bytes(3)
+        assert await vfs.content.read(ino, 0, size + 3) == expected + bytes(3)
     await mounts.settle()
     await assert_same(vfs, mounts.server, mounts.disk)
     assert contents_of(mounts.server, mounts.disk, ino) == expected + bytes(3)
@@ -121,7 +121,7 @@ async def test_a_truncation_that_the_journal_cannot_store_leaves_no_trace(
         raise NoRoom(Code.NO_SPACE, "the cache disk is full")
 
     with monkeypatch.context() as patch:
-        patch.setattr(vfs.core.ledger.journal, "append", full)
+        patch.setattr(vfs.ledger.journal, "append", full)
         with refused(Code.NO_SPACE):
             await vfs.setattr(ino, SetattrRequest(size=size), root)
     assert await vfs.getattr(ino) == before
@@ -141,11 +141,11 @@ async def test_a_write_that_is_interrupted_while_it_waits_for_room_leaves_nothin
         await trio.sleep_forever()
 
     with monkeypatch.context() as patch:
-        patch.setattr(vfs.core.content, "write", never)
+        patch.setattr(vfs.content, "write", never)
         with trio.move_on_after(1) as scope:
             await vfs.write(fh, 0, b"interrupted")
     assert scope.cancelled_caught
-    assert not vfs.core.pendings
+    assert not vfs.ledger.pendings
     assert await vfs.read(fh, 0, 100) == b"bytes"
     await vfs.write(fh, 5, b"!")
     await mounts.settle()
@@ -156,35 +156,35 @@ async def test_a_write_can_wait_while_its_file_becomes_clean(mounts, root, monke
     vfs = await mounts.start()
     _, fh = await opened(mounts, b"bytes")
     await vfs.write(fh, 5, b" dirty")
-    write = vfs.core.content.write
+    write = vfs.content.write
 
     async def late(*arguments):
         await mounts.settle()
-        vfs.core.ledger.writes.retry()
+        vfs.ledger.writes.retry()
         await write(*arguments)
 
-    monkeypatch.setattr(vfs.core.content, "write", late)
+    monkeypatch.setattr(vfs.content, "write", late)
     await vfs.write(fh, 11, b" late")
     assert await vfs.read(fh, 0, 100) == b"bytes dirty late"
     await mounts.settle()
-    assert not vfs.core.pendings
-    assert vfs.core.ledger.quota.used_bytes == 16
+    assert not vfs.ledger.pendings
+    assert vfs.ledger.quota.used_bytes == 16
     await assert_same(vfs, mounts.server, mounts.disk)
 
 
 async def test_a_write_fails_if_its_file_is_lost_while_it_waits(mounts, root, monkeypatch) -> None:
     vfs = await mounts.start()
     ino, fh = await opened(mounts, b"bytes")
-    write = vfs.core.content.write
+    write = vfs.content.write
 
     async def late(*arguments):
-        vfs.core.ledger.writes.forget_content(ino)
+        vfs.ledger.writes.forget_content(ino)
         await write(*arguments)
 
-    monkeypatch.setattr(vfs.core.content, "write", late)
+    monkeypatch.setattr(vfs.content, "write", late)
     with refused(Code.NOT_FOUND):
         await vfs.write(fh, 0, b"late")
-    assert not vfs.core.content.is_dirty(ino)
+    assert not vfs.content.is_dirty(ino)
 
 
 async def test_a_rename_waits_for_the_size_the_file_had_too(mounts, root) -> None:
@@ -194,8 +194,8 @@ async def test_a_rename_waits_for_the_size_the_file_had_too(mounts, root) -> Non
     await vfs.setattr(ino, SetattrRequest(size=8), root)
     await vfs.rename(1, b"f", 1, b"g", 0)
     await vfs.write(fh, 6, b"c")
-    vfs.core.content.store(ino, 2)
-    assert len(vfs.core.holding) == 1
+    vfs.content.store(ino, 2)
+    assert len(vfs.ledger.holding) == 1
     await mounts.settle()
     assert mounts.server.rows.dentry(1, b"g") is not None
     await assert_same(vfs, mounts.server, mounts.disk)
@@ -206,9 +206,9 @@ async def test_truncating_a_file_that_a_rename_waits_for_stores_its_bytes_first(
     ino, fh = await opened(mounts)
     await vfs.write(fh, 0, b"bytes")
     await vfs.rename(1, b"f", 1, b"g", 0)
-    assert len(vfs.core.holding) == 1
+    assert len(vfs.ledger.holding) == 1
     await vfs.setattr(ino, SetattrRequest(size=0), root)
-    assert len(vfs.core.holding) == 0
+    assert len(vfs.ledger.holding) == 0
     sizes = []
     mounts.server.on_commit = lambda entry: sizes.append(
         getattr(mounts.server.rows.inode(ino), "size", None) if type(entry.op).__name__ == "Rename" else None
@@ -250,8 +250,8 @@ async def test_fsync_commits_the_file_but_not_unrelated_changes(mounts, root, cl
         await nursery.start(_run, vfs)
         await vfs.fsync(fh, False)
         assert contents_of(mounts.server, mounts.disk, ino) == b"bytes"
-        assert len(vfs.core.holding) == 1
-        assert vfs.core.content.is_dirty(other.ino)
+        assert len(vfs.ledger.holding) == 1
+        assert vfs.content.is_dirty(other.ino)
         await vfs.sync()
         assert mounts.server.rows.dentry(folder.ino, b"held") is not None
         nursery.cancel_scope.cancel()
@@ -276,12 +276,12 @@ async def test_fsync_fails_while_nothing_can_be_stored_and_succeeds_later(mounts
     vfs = await mounts.start()
     ino, fh = await opened(mounts)
     await vfs.write(fh, 0, b"bytes")
-    vfs.core.content.fail_upload = True
+    vfs.content.fail_upload = True
     async with trio.open_nursery() as nursery:
         await nursery.start(_run, vfs)
         with refused(Code.UNREACHABLE):
             await vfs.fsync(fh, False)
-        vfs.core.content.fail_upload = False
+        vfs.content.fail_upload = False
         mounts.meta.dead = True
         began = trio.current_time()
         with refused(Code.TIMEOUT):
@@ -305,12 +305,12 @@ async def test_a_full_quota_of_bytes_fails_writes_at_once_but_not_overwrites(mou
     await vfs.write(fh, 0, b"abcdefgh")
     await vfs.write(fh, 8, b"90")
     await mounts.settle()
-    assert vfs.core.ledger.quota.used_bytes == mounts.server.rows.used_bytes == 10
+    assert vfs.ledger.quota.used_bytes == mounts.server.rows.used_bytes == 10
     await vfs.setattr(ino, SetattrRequest(size=4), ROOT)
     await mounts.settle()
     await vfs.write(fh, 4, b"123456")
     await mounts.settle()
-    quota = vfs.core.ledger.quota
+    quota = vfs.ledger.quota
     assert (quota.entered_bytes, quota.dirty_bytes, quota.entered_inodes) == (0, 0, 0)
 
 
@@ -346,4 +346,4 @@ async def test_the_kernel_drops_its_pages_at_the_next_open_after_a_direct_write(
     await vfs.write(buffered, 0, b"bytes")
     kept = [(await vfs.open(ino, os.O_RDONLY, ROOT)).keep_cache for _ in range(2)]
     assert kept == [False, True]
-    assert (await vfs.open(vfs.core.handles.file(buffered).ino, os.O_RDONLY, ROOT)).keep_cache
+    assert (await vfs.open(vfs.handles.file(buffered).ino, os.O_RDONLY, ROOT)).keep_cache

@@ -64,7 +64,7 @@ async def test_a_hole_frees_its_bytes_and_drops_dirty_ones_without_an_upload(mou
     await vfs.write(fh, 4, b"dirty")
     await vfs.flush(fh)
     await vfs.fallocate(fh, PUNCH | KEEP, 2, 6)
-    assert vfs.core.content.dirty_ranges(ino, 0, 100) == [(8, 9)]
+    assert vfs.content.dirty_ranges(ino, 0, 100) == [(8, 9)]
     await vfs.write(fh, 3, b"x")
     await mounts.settle()
     assert contents_of(mounts.server, mounts.disk, ino) == b"01" + b"\0x\0\0\0\0" + b"y9"
@@ -78,7 +78,7 @@ async def test_a_hole_in_all_that_is_dirty_leaves_the_size_that_was_written(moun
     await vfs.write(fh, 3, b"dirty")
     await vfs.flush(fh)
     await vfs.fallocate(fh, PUNCH | KEEP, 0, 100)
-    assert not vfs.core.content.is_dirty(ino)
+    assert not vfs.content.is_dirty(ino)
     await mounts.again()
     assert await content_of(mounts.vfs, ino) == bytes(8)
     await mounts.settle()
@@ -112,7 +112,7 @@ async def test_a_hole_that_the_journal_cannot_store_leaves_no_trace(mounts, monk
         raise NoRoom(Code.NO_SPACE, "the cache disk is full")
 
     with monkeypatch.context() as patch:
-        patch.setattr(vfs.core.ledger.journal, "append", full)
+        patch.setattr(vfs.ledger.journal, "append", full)
         with refused(Code.NO_SPACE):
             await vfs.fallocate(fh, PUNCH | KEEP, 0, 3)
     assert (await vfs.getattr(ino), await content_of(vfs, ino)) == (before, b"bytes")

@@ -26,7 +26,7 @@ async def test_a_listing_gives_each_name_once_while_others_come_and_go(mounts, r
             await mounts.file(1, b"new%d" % turn)
             await vfs.unlink(1, b"old%d" % (turn * 3))
             if turn % 7 == 0:
-                await vfs.core.writer.write()
+                await vfs.writer.write()
     assert len(seen) == len(set(seen))
     staying = {b"old%d" % number for number in range(1000)} - {b"old%d" % (turn * 3) for turn in range(1, 60)}
     assert staying <= set(seen)
@@ -116,4 +116,4 @@ async def test_abandoned_listings_do_not_keep_memory_for_ever(mounts, root) -> N
         folder = (await vfs.mkdir(1, b"d%d" % number, 0o755, root)).ino
         await mounts.file(folder, b"f")
         assert len(await vfs.listdir(folder, 0, 3)) == 3
-    assert len(vfs.core.pages) == PAGES_MAX
+    assert len(vfs.pages) == PAGES_MAX

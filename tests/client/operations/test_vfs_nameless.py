@@ -22,7 +22,7 @@ async def made(mounts, root, content: bytes = b"", flags: int = os.O_RDWR):
 async def closed_all(mounts) -> None:
     """All is shipped and old incarnations are closed."""
     await mounts.settle()
-    await mounts.vfs.core.shipper.ship_once()
+    await mounts.vfs.shipper.ship_once()
 
 
 def wipe(mounts) -> None:
@@ -58,7 +58,7 @@ async def test_closed_without_a_name_it_is_gone(mounts, root, stored) -> None:
     assert mounts.server.rows.used_bytes == 0
     with refused(Code.NOT_FOUND):
         await vfs.getattr(ino)
-    quota = vfs.core.ledger.quota
+    quota = vfs.ledger.quota
     assert (quota.entered_bytes, quota.dirty_bytes, quota.entered_inodes) == (0, 0, 0)
 
 
@@ -106,13 +106,13 @@ async def test_a_link_that_waits_for_bytes_outlives_a_kill_and_its_file_too(
         await mounts.settle()
     await vfs.write(fh, 0, b"bytes")
     await vfs.link(ino, 1, b"named")
-    assert len(vfs.core.holding) == 1
+    assert len(vfs.ledger.holding) == 1
     mounts.kill()
     if wiped:
         wipe(mounts)
     await mounts.start()
     await mounts.ship()
-    await mounts.vfs.core.shipper.ship_once()
+    await mounts.vfs.shipper.ship_once()
     assert (await mounts.vfs.lookup(1, b"named")).nlink == 1
     assert ino in mounts.server.rows.inodes
     await closed_all(mounts)
@@ -142,7 +142,7 @@ async def test_it_can_still_be_linked_when_the_session_was_opened_again(mounts, 
     ino, fh = await made(mounts, root, b"bytes")
     await mounts.settle()
     mounts.rights.reopen()
-    await vfs.core.shipper.ship_once()
+    await vfs.shipper.ship_once()
     await vfs.write(fh, 5, b"!")
     await vfs.link(ino, 1, b"named")
     await closed_all(mounts)
@@ -208,8 +208,8 @@ async def test_a_deleted_file_whose_last_write_waits_frees_its_quota_once(mounts
     await vfs.rename(1, b"renamed", 1, b"renamed again", 0)
     await vfs.unlink(1, b"renamed again")
     await vfs.release(fh)
-    await vfs.core.content.upload(ino)
-    quota = vfs.core.ledger.quota
+    await vfs.content.upload(ino)
+    quota = vfs.ledger.quota
     assert quota.dirty_bytes == 4
     await mounts.settle()
     assert (quota.entered_bytes, quota.dirty_bytes, quota.entered_inodes) == (0, 0, 0)

@@ -50,7 +50,7 @@ async def test_every_kind_of_inode_can_be_made(mounts, root) -> None:
 
 async def test_an_unlinked_inode_can_be_used_until_the_kernel_forgets_it(mounts, root) -> None:
     vfs = await mounts.start()
-    vfs.core.kernel_forgets = True
+    vfs.orphans.kernel_forgets = True
     fifo, replaced = [(await vfs.mknod(1, name, stat.S_IFIFO | 0o600, 0, root)).ino for name in (b"a", b"b")]
     removed_folder, replaced_folder = [(await vfs.mkdir(1, name, 0o700, root)).ino for name in (b"c", b"d")]
     file = (await mounts.file(1, b"file", b"content")).ino
@@ -124,7 +124,7 @@ async def test_orphans_of_a_killed_mount_end_with_its_incarnation(mounts, root) 
     await vfs.unlink(1, b"f")
     await mounts.settle()
     await mounts.again()
-    await mounts.vfs.core.shipper.ship_once()
+    await mounts.vfs.shipper.ship_once()
     assert mounts.server.closed == [1]
     assert not mounts.server.rows.orphans
 

@@ -20,7 +20,7 @@ LOST = Unavailable(Code.UNREACHABLE, "no route to host")
 
 def leave(mounts) -> None:
     """The network is gone, and the mount knows it."""
-    mounts.meta.dead = mounts.vfs.core.content.fail_upload = True
+    mounts.meta.dead = mounts.vfs.content.fail_upload = True
     mounts.rights.contact.lapsed(LOST)
 
 
@@ -67,9 +67,9 @@ async def test_a_program_that_waits_for_a_lease_goes_on_if_the_servers_go_away(m
         mounts.rights.contact.lapsed(LOST)
         raise LOST
 
-    monkeypatch.setattr(vfs.core.leases, "is_free", lambda: mounts.rights.contact.is_away)
-    monkeypatch.setattr(vfs.core.leases, "may_change", lambda unit: False)
-    monkeypatch.setattr(vfs.core.leases, "acquire", acquire)
+    monkeypatch.setattr(vfs.leases, "is_free", lambda: mounts.rights.contact.is_away)
+    monkeypatch.setattr(vfs.leases, "may_change", lambda unit: False)
+    monkeypatch.setattr(vfs.leases, "acquire", acquire)
     assert await vfs.write(fh, 0, b"written on a train") == 18
 
 
@@ -107,7 +107,7 @@ async def test_fsync_of_a_strict_mount_fails_without_servers(mounts) -> None:
     for _ in range(2):
         with pytest.raises(Unavailable, match="no route to host"):
             await vfs.fsync(fh, datasync=False)
-    mounts.meta.dead = vfs.core.content.fail_upload = False
+    mounts.meta.dead = vfs.content.fail_upload = False
     mounts.rights.contact.answered()
     await vfs.fsync(fh, datasync=False)
     assert contents_of(mounts.server, mounts.disk, ino) == b"bytes"
@@ -131,7 +131,7 @@ async def test_an_fsync_without_servers_fails_when_the_local_disk_is_full(mounts
     await vfs.write(fh, 0, b"bytes")
     leave(mounts)
     with monkeypatch.context() as patch:
-        patch.setattr(vfs.core.ledger.journal, "append", full)
+        patch.setattr(vfs.ledger.journal, "append", full)
         with refused(Code.NO_SPACE):
             await vfs.fsync(fh, datasync=False)
     await vfs.fsync(fh, datasync=False)
@@ -171,7 +171,7 @@ async def test_without_servers_changes_beyond_the_local_limits_fail_at_once_and_
     leave(mounts)
     if limit == "holding":
         monkeypatch.setattr("cloudverge_client.journal.accept.HELD_MAX", 3)
-        monkeypatch.setattr("cloudverge_client.operations.context.HELD_MAX", 3)
+        monkeypatch.setattr("cloudverge_client.operations.runner.HELD_MAX", 3)
     elif limit == "journal":
         monkeypatch.setattr("cloudverge_client.journal.segments.SEGMENT_BYTES", 100)
         monkeypatch.setattr("cloudverge_client.journal.segments.SEGMENTS_MAX", 10)
@@ -191,7 +191,7 @@ async def test_closing_a_file_tells_when_its_bytes_cannot_be_kept_without_server
     _, fh = await opened(mounts)
     await vfs.write(fh, 0, b"bytes")
     leave(mounts)
-    monkeypatch.setattr(vfs.core.content, "save_locally", lambda _: None)
+    monkeypatch.setattr(vfs.content, "save_locally", lambda _: None)
     with refused(Code.NO_SPACE):
         await vfs.flush(fh)
 
@@ -237,8 +237,8 @@ async def test_contents_wait_for_a_storage_server_that_is_away_for_minutes(
     ino, fh = await opened(mounts)
     await mounts.settle()
     await mounts.vfs.write(fh, 0, b"on one of two servers")
-    await mounts.vfs.core.content.upload_all()
-    (item,), commit, tries = list(mounts.vfs.core.ledger.outbox), mounts.meta.batch, []
+    await mounts.vfs.content.upload_all()
+    (item,), commit, tries = list(mounts.vfs.ledger.outbox), mounts.meta.batch, []
 
     async def batch(request):
         tries.append(request)
@@ -248,9 +248,9 @@ async def test_contents_wait_for_a_storage_server_that_is_away_for_minutes(
         return BatchReply((), mounts.server.seq, item.incarnation, item.number, *refusal)
 
     monkeypatch.setattr(mounts.meta, "batch", batch)
-    while len(mounts.vfs.core.ledger.outbox):
+    while len(mounts.vfs.ledger.outbox):
         with contextlib.suppress(Unavailable):
-            await mounts.vfs.core.shipper.ship_once()
+            await mounts.vfs.shipper.ship_once()
     assert len(tries) == 101
     assert mounts.vfs.status()["set_aside"] == 0
     assert contents_of(mounts.server, mounts.disk, ino) == b"on one of two servers"
@@ -262,9 +262,9 @@ async def test_a_full_disk_does_not_end_the_work_when_rows_must_be_forgotten(mou
     def full(*_):
         raise sqlite3.OperationalError("database or disk is full")
 
-    monkeypatch.setattr(vfs.core.rows.replica, "forget", full)
+    monkeypatch.setattr(vfs.ledger.rows.replica, "forget", full)
     with pytest.raises(Unavailable):
-        await vfs.core.writer.drop({5}, set())
+        await vfs.writer.drop({5}, set())
 
 
 async def test_each_program_with_an_open_file_learns_once_that_its_bytes_were_refused(mounts, root) -> None:
@@ -289,7 +289,7 @@ async def test_a_file_that_was_opened_for_writing_can_be_written_when_the_networ
     await mounts.settle()
     vfs = await mounts.again()
     await vfs.lookup(1, b"log")
-    vfs.core.rows.node(ino).known &= ~EXTENTS  # as after a crash, or a change by another device
+    vfs.ledger.rows.node(ino).known &= ~EXTENTS  # as after a crash, or a change by another device
     fh = (await vfs.open(ino, os.O_WRONLY, ROOT)).fh
     leave(mounts)
     assert await vfs.write(fh, 5, b" second") == 7

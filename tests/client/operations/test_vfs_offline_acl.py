@@ -18,7 +18,7 @@ async def test_a_file_is_saved_offline_as_private_if_the_list_of_its_folder_is_u
     await mounts.settle()
     mounts.kill()
     vfs = await mounts.start(folder=tmp_path)
-    vfs.core.has_acls = True
+    vfs.acls.is_enforced = True
     for folder in (1, marked, plain):
         await mounts.names(folder)
     await mounts.rights.ensure_ids(10)

@@ -213,7 +213,7 @@ async def test_bytes_are_in_the_spill_before_the_lock_is_given_up(mounts) -> Non
 
     async def next_one() -> None:
         await vfs.setlk(ino, second, lock(8), wait=True)
-        spilled.append(vfs.core.content.is_spilled(ino))
+        spilled.append(vfs.content.is_spilled(ino))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(next_one)

@@ -18,7 +18,8 @@ FOLDER = 7
 def leases_with(source, holder):
     ref = SessionRef(1, 1, 1)
     session = Mock(contact=Contact(), confined=False, valid_until=math.inf, ref=lambda: ref)
-    leases = Leases(session, source, lambda: holder)
+    leases = Leases(session, source)
+    leases.begin(holder)
     leases.begin_term(1)
     return leases
 

@@ -49,7 +49,9 @@ def named(vfs, ino, *way):
     parent = 1
     for depth, name in enumerate(way):
         leads_to = ino if depth == len(way) - 1 else ino * 100 + depth
-        vfs.core.rows.put_name(Dentry(InodeId(parent), name, InodeId(leads_to), FILE, DentryId(leads_to + 1)))
+        vfs.ledger.rows.put_name(
+            Dentry(InodeId(parent), name, InodeId(leads_to), FILE, DentryId(leads_to + 1))
+        )
         parent = leads_to
 
 
@@ -119,7 +121,7 @@ async def test_no_name_can_escape_from_the_recovery_folder(mounts, tmp_path, way
 
 async def test_unknown_names_and_cycles_are_replaced_by_inode_numbers(mounts):
     vfs = await mounts.start()
-    rows = vfs.core.rows
+    rows = vfs.ledger.rows
     rows.put_name(Dentry(InodeId(7000), b"leaf", InodeId(5000), FILE, DentryId(1)))
     rows.put_name(Dentry(InodeId(8001), b"a", InodeId(8000), FILE, DentryId(2)))
     rows.put_name(Dentry(InodeId(8000), b"b", InodeId(8001), FILE, DentryId(3)))
@@ -138,8 +140,8 @@ async def test_names_are_found_in_the_local_database_too(mounts, root):
     folder = await vfs.mkdir(1, b"d", 0o755, root)
     file = await mounts.file(folder.ino, b"f", b"bytes")
     await mounts.settle()
-    await vfs.core.writer.write()
-    assert KnownPaths(vfs.core.rows, [file.ino]).of(file.ino) == Path("d/f")
+    await vfs.writer.write()
+    assert KnownPaths(vfs.ledger.rows, [file.ino]).of(file.ino) == Path("d/f")
 
 
 async def test_a_file_with_an_impossible_path_is_saved_under_its_number(mounts, tmp_path):

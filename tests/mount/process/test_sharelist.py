@@ -3,6 +3,7 @@
 import os
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -93,9 +94,9 @@ class Space:
         self.eviction = SimpleNamespace(reason="")
         self.content = SimpleNamespace(pending_files=unsent, notes=[])
         ledger = SimpleNamespace(outbox=type("Outbox", (list,), {"pushed": 0})(), journal=self.journal)
-        core = SimpleNamespace(ledger=ledger, holding=(), disk=SimpleNamespace(sync=self._step("disk")))
-        files = SimpleNamespace(unlink=self._step("unlink"))
-        self.vfs = SimpleNamespace(core=core, successors=SimpleNamespace(for_kernel=lambda: files))
+        ledger.holding, disk = (), SimpleNamespace(sync=self._step("disk"))
+        files = Mock(unlink=self._step("unlink"))
+        self.vfs = SimpleNamespace(ledger=ledger, disk=disk, for_kernel=lambda: files)
         self.sync = self._step("servers")
 
     def _step(self, name):

@@ -218,7 +218,7 @@ class MemoryFiles:
     async def releasedir(self, fh: int) -> None:
         await self.release(fh)
 
-    async def fsyncdir(self, fh: int) -> None:
+    async def fsyncdir(self, fh: int, ino: int = 0) -> None:
         pass
 
     async def statfs(self) -> Statfs:

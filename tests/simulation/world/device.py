@@ -1,4 +1,4 @@
-"""A real client, with system calls by path in place of a kernel. They raise OSError, and have the mount's time limits."""
+"""A real client, with system calls by path in place of a kernel. They raise OSError, and can time out."""
 
 import contextvars
 import errno

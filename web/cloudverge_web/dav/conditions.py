@@ -85,7 +85,7 @@ class Guard:
         self._decide()
 
     def check(self) -> None:
-        """The same as a part of the attempt that makes the change (see ``Core.change``)."""
+        """The same as a part of the attempt that makes the change (see ``Runner.change``)."""
         for path, (files, folder, name) in self._changed.items():
             row = files.held(folder, name)
             self._states[path] = None if row is None else State(files.tag(row), row.mtime_ns // 10**9)

@@ -8,13 +8,12 @@ import itertools
 import os
 import stat
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from types import SimpleNamespace
-from typing import Any, Final, NoReturn, cast
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import Any, Final, NoReturn, ParamSpec, TypeVar
 
 from msgspec.structs import replace
 
-from cloudverge_client.operations.filesystem import Caller, FileSystem
+from cloudverge_client.operations.filesystem import Caller, FileSystem, Layer
 from cloudverge_mount.process.shares.siblingfolder import SHARED
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
@@ -25,8 +24,10 @@ NAME: Final = os.fsencode(SHARED)
 START: Final = int(at_moment(3 << 42, VIRTUAL))  # above the numbers of ``metadata/virtualfolders``
 LAST: Final = (1 << 63) - 1  # the cookie after ``Shared``, which ends the listing of the root
 _ROOT: Final = int(ROOT_INODE)
+_OWN: Final = range(START, 1 << 64)
 
-Call = Callable[..., Awaitable[Any]]
+P = ParamSpec("P")
+T = TypeVar("T")
 Names = Sequence[tuple[bytes, Inode, int]]
 
 
@@ -70,24 +71,21 @@ class LinkFolder:
 
     def for_kernel(self) -> FileSystem:
         """The file system with the folder. Calls on open files reach the space as directly as before."""
-        calls = {name: getattr(self._files, name) for name in vars(FileSystem) if not name.startswith("_")}
-        own: dict[str, Call] = {
-            "getattr": self._getattr,
-            "readlink": self._readlink,
-            "unlink": self._unlink,
-            "access": self._access,
-            "getxattr": _no_attribute,
-            "listxattr": _no_attributes,
-            **dict.fromkeys(("setattr", "setxattr", "removexattr"), _refuse),
-        }
-        calls |= {name: _by_number(call, calls[name]) for name, call in own.items()}
-        calls |= {
-            "lookup": _by_name(self._lookup, calls["lookup"]),
-            "rmdir": _by_name(self._rmdir, calls["rmdir"]),
-            "rename": _by_name(self._rename, calls["rename"]),
-            "listdir": self._listdir,
-        }
-        return cast("FileSystem", SimpleNamespace(**calls))
+        files, layer = self._files, Layer(self._files)
+        layer.getattr = _by_number(files.getattr, self._getattr)
+        layer.readlink = _by_number(files.readlink, self._readlink)
+        layer.unlink = _by_number(files.unlink, self._unlink)
+        layer.access = _by_number(files.access, self._access)
+        layer.getxattr = _by_number(files.getxattr, _no_attribute)
+        layer.listxattr = _by_number(files.listxattr, _no_attributes)
+        layer.setattr = _by_number(files.setattr, _refuse)
+        layer.setxattr = _by_number(files.setxattr, _refuse)
+        layer.removexattr = _by_number(files.removexattr, _refuse)
+        layer.lookup = _by_name(files.lookup, self._lookup)
+        layer.rmdir = _by_name(files.rmdir, self._rmdir)
+        layer.rename = _by_name(files.rename, self._rename)
+        layer.listdir = self._listdir
+        return layer
 
     async def _is_in_root(self) -> bool:
         if not self._is_shown:
@@ -122,7 +120,7 @@ class LinkFolder:
     async def _access(self, ino: int, mode: int, ctx: Caller) -> bool:
         return True
 
-    def _listdir(self, ino: int, after: int, budget: int) -> Awaitable[Names]:
+    def _listdir(self, ino: int, after: int, budget: int) -> Coroutine[Any, Any, Names]:
         if ino == _ROOT:
             return self._list_root(after, budget)
         return self._list_links(after, budget) if ino >= START else self._files.listdir(ino, after, budget)
@@ -159,18 +157,17 @@ class LinkFolder:
         await self._files.rename(parent, name, new_parent, new_name, flags)
 
 
-def _by_number(own: Call, other: Call) -> Call:
-    def call(ino: int, *rest: object) -> Awaitable[object]:
-        return own(ino, *rest) if ino >= START else other(ino, *rest)
+def _by_number(other: Callable[P, T], own: Callable[..., T]) -> Callable[P, T]:
+    def call(*arguments: P.args, **options: P.kwargs) -> T:
+        return (own if arguments[0] in _OWN else other)(*arguments, **options)
 
     return call
 
 
-def _by_name(own: Call, other: Call) -> Call:
-    def call(parent: int, name: bytes, *rest: object) -> Awaitable[object]:
-        if parent >= START or (parent == _ROOT and name == NAME):
-            return own(parent, name, *rest)
-        return other(parent, name, *rest)
+def _by_name(other: Callable[P, T], own: Callable[P, T]) -> Callable[P, T]:
+    def call(*arguments: P.args, **options: P.kwargs) -> T:
+        is_own = arguments[0] in _OWN or arguments[:2] == (_ROOT, NAME)
+        return (own if is_own else other)(*arguments, **options)
 
     return call
 

@@ -4,11 +4,10 @@ Between two mounts, mv(1) copies, and deletes its source without an fsync. The d
 the copy is only in the page cache of this machine. So an unlink first makes the changes of all other spaces durable.
 """
 
-from collections.abc import Awaitable
-from types import SimpleNamespace
-from typing import cast
+from collections.abc import Coroutine
+from typing import Any
 
-from cloudverge_client.operations.filesystem import FileSystem
+from cloudverge_client.operations.filesystem import FileSystem, Layer
 from cloudverge_client.space.openspace import OpenSpace
 from cloudverge_protocol.errors import CloudVergeError
 
@@ -22,18 +21,20 @@ class Moves:
     def join(self, space: OpenSpace) -> FileSystem:
         """Returns the file system of the space for the kernel."""
         self._synced[space] = None
-        files = space.vfs.successors.for_kernel()
+        files = space.vfs.for_kernel()
 
         async def unlink_later(others: list[OpenSpace], parent: int, name: bytes) -> None:
             for other in others:
                 await self.secure(other)
             await files.unlink(parent, name)
 
-        def unlink(parent: int, name: bytes) -> Awaitable[None]:
+        def unlink(parent: int, name: bytes) -> Coroutine[Any, Any, None]:
             others = [each for each in self._synced if each is not space and self._is_exposed(each)]
             return unlink_later(others, parent, name) if others else files.unlink(parent, name)
 
-        return cast("FileSystem", SimpleNamespace(**vars(files) | {"unlink": unlink}))
+        layer = Layer(files)
+        layer.unlink = unlink
+        return layer
 
     def leave(self, space: OpenSpace) -> None:
         """No program can write to the space any more."""
@@ -41,10 +42,8 @@ class Moves:
 
     def _is_exposed(self, space: OpenSpace) -> bool:
         """Whether a power cut could lose closed files of this space."""
-        core, content = space.vfs.core, space.content
-        if space.eviction.reason or not (
-            content.pending_files or len(core.ledger.outbox) or len(core.holding)
-        ):
+        ledger, content = space.vfs.ledger, space.content
+        if space.eviction.reason or not (content.pending_files or len(ledger.outbox) or len(ledger.holding)):
             return False
         return self._synced[space] != _journal_end(space) or bool(content.notes)
 
@@ -58,7 +57,7 @@ class Moves:
                 if not content.is_spilled(ino):
                     content.keep(ino)
             end = _journal_end(space)
-            await space.vfs.core.disk.sync()
+            await space.vfs.disk.sync()
         except CloudVergeError:
             return await space.sync()
         if space in self._synced:
@@ -67,5 +66,5 @@ class Moves:
 
 def _journal_end(space: OpenSpace) -> tuple[int, int]:
     """Changes with each operation and each spilled file."""
-    ledger = space.vfs.core.ledger
+    ledger = space.vfs.ledger
     return ledger.outbox.pushed, ledger.journal.size_bytes

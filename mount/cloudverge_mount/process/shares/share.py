@@ -148,7 +148,7 @@ class Share:
 
     def _give_way(self) -> None:
         """For a mount of this space alone, which needs the folder."""
-        if self.served is not None and len(self.served.space.vfs.core.handles) and not self.is_ending:
+        if self.served is not None and len(self.served.space.vfs.handles) and not self.is_ending:
             raise Refused(Code.BUSY, f"programs have files open in {self.config.mountpoint}")
         self.end()
 

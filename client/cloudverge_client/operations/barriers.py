@@ -1,0 +1,126 @@
+"""Waits for changes to be stored.
+
+``fsync`` and ``sync`` are barriers: they wait until changes are safe (invariant I2). With servers, a barrier ends when
+its changes are durable on R chunkservers and committed. While the servers are away, an fsync makes the same changes
+durable on the local disk instead, and a sync of the whole mount fails.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from typing import Final
+
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.order import Held, with_earlier
+from cloudverge_client.journal.rebuild import Gate
+from cloudverge_client.journal.refused import Aside
+from cloudverge_client.journal.sender import Shipper
+from cloudverge_client.localdisk import LocalDisk
+from cloudverge_client.operations.context import Behaviour
+from cloudverge_protocol.errors import Code, NoRoom, Unavailable
+from cloudverge_protocol.ids import InodeId
+
+ROUNDS_MAX: Final = 20
+SYNC_GRACE_S: Final = 1.5  # the servers may be returning, because a user connects the network and then syncs
+
+
+class Barriers:
+    """All methods raise CloudVergeError."""
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        content: FileData,
+        shipper: Shipper,
+        aside: Aside,
+        gate: Gate,
+        disk: LocalDisk,
+        behaviour: Behaviour,
+    ) -> None:
+        self._ledger, self._content, self._shipper, self._aside = ledger, content, shipper, aside
+        self._gate, self._disk, self._behaviour = gate, disk, behaviour
+
+    async def fsync(self, ino: int) -> None:
+        """Wait until all changes of this inode are durable and committed, but not for unrelated changes.
+
+        While the servers are away, make them durable on the local disk instead (I2).
+        """
+        self._raise_failure(ino)
+        if not await self._on_servers(partial(self._store, ino)):
+            awaited = {source for held in self._ledger.holding.before(ino) for source in held.sources}
+            await self._keep_here({ino, *awaited})
+        self._raise_failure(ino)
+
+    async def fsync_folder(self) -> None:
+        """The same for all changes."""
+        if not await self._on_servers(self.store_all):
+            await self._keep_here(self._ledger.holding.waiting_for())
+
+    async def sync(self) -> None:
+        """Wait until all changes so far are durable and committed. Fails soon while the servers are away."""
+        with self._ledger.rights.contact.limited(SYNC_GRACE_S):
+            return await self.store_all()
+        raise self._ledger.rights.contact.error()
+
+    async def _store(self, ino: int) -> None:
+        self._shipper.barriers_coming += 1
+        try:
+            await self._content.upload(InodeId(ino))
+            await self.entered(self._ledger.holding.before(ino))
+        finally:
+            self._shipper.barriers_coming -= 1
+        await self._shipper.barrier()
+
+    async def store_all(self) -> None:
+        """Make all changes so far durable, and commit them. Raises CloudVergeError."""
+        told = self._aside.reasons
+        await self._content.upload_all()
+        await self.entered(list(self._ledger.holding.held.values()))
+        await self._shipper.barrier()
+        if self._aside.reasons is not told:
+            raise Unavailable(Code.INTERNAL, self._aside.reasons[-1])
+
+    async def _on_servers(self, store: Callable[[], Awaitable[None]]) -> bool:
+        """Run ``store``. Returns False if the servers are away, so that the local disk must be used."""
+        contact = self._ledger.rights.contact
+        if contact.is_away and not self._behaviour.is_strict:
+            return False
+        with contact.limited(0):
+            try:
+                await store()
+                return True
+            except Unavailable:
+                if not contact.is_away:
+                    raise
+        if self._behaviour.is_strict:
+            raise contact.error()
+        return False
+
+    async def _keep_here(self, inos: Iterable[int]) -> None:
+        """Wait until the bytes of these files and the whole journal are on the local disk."""
+        await self._gate.passed()
+        try:
+            for ino in inos:
+                self._content.keep(InodeId(ino))
+            self._ledger.writes.retry()
+            await self._disk.sync()
+        except NoRoom as error:
+            self._ledger.rights.contact.shortage = error.message
+            raise
+
+    async def entered(self, held: Sequence[Held]) -> None:
+        """Upload the bytes that these operations wait for, until all of them are entries or were set aside."""
+        for _ in range(ROUNDS_MAX):
+            waiting = [one for one in held if self._ledger.holding.holds(one)]
+            if not waiting:
+                return
+            for ino in sorted({ino for one in with_earlier(waiting) for ino in one.sources}):
+                await self._content.upload(InodeId(ino))
+            await self._gate.passed()
+            self._ledger.writes.retry()
+        raise Unavailable(Code.TIMEOUT, "a rename waits for files that programs keep writing")
+
+    def _raise_failure(self, ino: int) -> None:
+        failure = self._aside.take_failure(ino)
+        if failure is not None:
+            raise failure

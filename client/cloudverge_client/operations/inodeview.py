@@ -1,0 +1,124 @@
+"""The inodes as programs see them: with the attributes of unsent writes, and the owner that the user has chosen."""
+
+from collections.abc import Collection
+from typing import Final
+
+import trio
+
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.metadata.loader import Loader
+from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.context import NotFresh, OwnerPolicy
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.extents import bytes_within
+from cloudverge_protocol.ids import region_of
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.moments import DELETED, VIRTUAL_START, moment_of
+
+PIECES_COMPARED: Final = 50  # dirty pieces of a file that are compared with its stored bytes
+
+
+class InodeView:
+    """A method that needs an unknown row raises NotLoaded, so it is a part of an attempt (see ``runner``)."""
+
+    def __init__(self, ledger: Ledger, content: FileData, loader: Loader, owners: OwnerPolicy) -> None:
+        self._ledger, self._content, self._loader = ledger, content, loader
+        self.owners = owners
+        self._dropping: dict[int, trio.Event] = {}  # inodes that the kernel is about to forget
+
+    def row(self, ino: int) -> Inode:
+        """The inode without the future attributes of a dirty file."""
+        node = self._ledger.rows.node(ino)
+        if node is None:
+            raise NotLoaded(inode=ino)
+        if node.row is None:
+            raise Refused(Code.NOT_FOUND, f"inode {ino} does not exist any more")
+        return node.row
+
+    def above(self, row: Inode) -> Inode:
+        """The row of ".." in a folder. In a deleted one, it is the folder itself.
+
+        The folder above it may still exist. Then it is not in the trash, and the cache would remember that.
+        """
+        return row if not row.parent or moment_of(row.parent) == DELETED else self.row(row.parent)
+
+    def fresh_row(self, ino: int) -> Inode:
+        """``row`` for a reply with attributes. Raises NotFresh while the kernel has outdated pages of the file."""
+        if ino >= VIRTUAL_START and not self._loader.virtual.is_fresh(ino):
+            raise NotLoaded(inode=ino)
+        if self._dropping and ino in self._dropping:
+            raise NotFresh(self._dropping[ino])
+        return self.row(ino)
+
+    def shown(self, row: Inode) -> Inode:
+        """The inode as programs see it: with its future attributes, and the owner by the ``OwnerPolicy``."""
+        pending = self._ledger.pendings.get(row.ino)
+        if pending is not None:
+            row = pending.over(row, self._hole_bytes(row, pending.size))
+        owners = self.owners
+        if owners.preserve or (row.uid == owners.uid and row.gid == owners.gid):
+            return row
+        return Inode(
+            row.ino,
+            row.mode,
+            owners.uid,
+            owners.gid,
+            row.nlink,
+            row.size,
+            row.atime_ns,
+            row.mtime_ns,
+            row.ctime_ns,
+            row.btime_ns,
+            row.rdev,
+            row.parent,
+            row.entries,
+            row.target,
+            row.version,
+            row.hole_bytes,
+        )
+
+    def _hole_bytes(self, row: Inode, size: int) -> int:
+        """The number of bytes below ``size`` that are neither stored nor dirty.
+
+        Dirty bytes over stored bytes must not count twice, because the kernel caches the result. But programs can ask
+        after every write, so files with many dirty pieces are not compared.
+        """
+        if size == row.size and not row.hole_bytes:
+            return 0
+        stored = row.size - row.hole_bytes
+        dirty, pieces = self._content.dirty_size(row.ino)
+        if stored and pieces <= PIECES_COMPARED:
+            over = self._content.dirty_ranges(row.ino, 0, row.size)
+            dirty -= sum(self._stored_bytes(row, start, end) for start, end in over)
+        return max(0, size - stored - dirty)
+
+    def _stored_bytes(self, row: Inode, start: int, end: int) -> int:
+        """The number of bytes in a range of a dirty file that extents contain."""
+        if not row.hole_bytes:
+            return max(0, min(end, row.size) - start)
+        regions = range(region_of(start), region_of(end - 1) + 1)
+        return sum(bytes_within(self._ledger.rows.extents(row.ino, region), start, end) for region in regions)
+
+    def drop_in_kernel(self, inodes: Collection[int], names: Collection[tuple[int, bytes]]) -> None:
+        """Make the kernel forget what others have changed. Until it has, ``fresh_row`` waits."""
+        event = trio.Event()
+        self._dropping.update(dict.fromkeys(inodes, event))
+
+        def done() -> None:
+            for ino in inodes:
+                if self._dropping.get(ino) is event:
+                    del self._dropping[ino]
+            event.set()
+
+        self._ledger.subscribers.outdated(list(inodes), list(names), done)
+
+    async def settled(self, ino: int) -> None:
+        """Wait until the kernel has no outdated pages of the file."""
+        while ino in self._dropping:
+            await self._dropping[ino].wait()
+
+    def with_folder(self, ino: int) -> tuple[int, ...]:
+        """An inode and, if it is a folder, the one above, in which other mounts look up its attributes."""
+        row = self.row(ino)
+        return (ino, row.parent) if row.is_dir else (ino,)

@@ -1,0 +1,120 @@
+"""Finds the units that an operation needs, and checks that this mount may use them."""
+
+from collections.abc import Iterable
+
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.outbox import entry_of
+from cloudverge_client.journal.unsavedattributes import Pending
+from cloudverge_client.metadata.database import EXTENTS
+from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.context import NotHeld, past_is_fixed
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.servers.soleuse import SoleUse
+from cloudverge_protocol.errors import Code, Denied, Refused
+from cloudverge_protocol.messages import UNITS_MAX, WHOLE_SPACE
+from cloudverge_protocol.moments import PRESENT_END
+from cloudverge_protocol.touched import inodes_met
+
+
+class LeaseGuard:
+    """The checks are parts of attempts (see ``runner``)."""
+
+    def __init__(self, ledger: Ledger, view: InodeView, leases: SoleUse) -> None:
+        self._ledger, self._view, self._leases = ledger, view, leases
+        self.moved_until = 0  # the number of entries up to the last move of a folder to another one
+
+    def check_writable(self, *inos: int) -> None:
+        """Every attempt to change something calls this, before it reads their rows, with all inodes that it meets.
+
+        Raises NotHeld if another mount may be using one of them.
+        """
+        for ino in inos:
+            if ino >= PRESENT_END:
+                raise past_is_fixed()
+        self.check_permitted()
+        if not self._leases.is_free() and not self.holds(*inos):
+            raise NotHeld(self.units_of(inos))
+
+    def check_permitted(self) -> None:
+        """Refuse changes in a read-only space, and while the journal is full and the servers are away."""
+        if self._ledger.rights.read_only:
+            raise Denied(Code.READ_ONLY, "this space is read-only for you")
+        if self._ledger.journal.is_long and self._ledger.rights.contact.is_away:
+            raise self._ledger.rights.contact.out_of("changes")
+
+    def check_readable(self, ino: int) -> None:
+        """Raise NotHeld if another mount may be changing this folder or file."""
+        if not self._leases.is_free() and ino < PRESENT_END:
+            units = self.units_of((ino,))
+            if not all(map(self._leases.may_read, units)):
+                raise NotHeld(read=units)
+
+    def begin_dirty(self, ino: int) -> Pending:
+        """The future attributes of a file that will be dirty. Loads its extents first."""
+        self.check_writable(ino)
+        pending = self._ledger.pendings.get(ino)
+        if pending is None:
+            row = self._view.row(ino)
+            node = self._ledger.rows.node(ino)
+            if row.size and node is not None and not node.known & EXTENTS:
+                raise NotLoaded(extents=ino)
+            pending = self._ledger.pendings[ino] = Pending(row.size)
+        return pending
+
+    def may_keep_reading(self, ino: int) -> bool:
+        """Whether another mount must recall something before it can change this inode."""
+        return self._leases.is_free() or all(map(self._leases.may_read, self.unit_known(ino)))
+
+    def holds(self, *inos: int) -> bool:
+        """Whether this mount may change all of these inodes now."""
+        return self._leases.is_free() or all(map(self._leases.may_change, self.units_of(inos)))
+
+    def units_of(self, inos: Iterable[int]) -> set[int]:
+        """The units whose leases cover these inodes. A file without a name belongs to none, nor does the past.
+
+        A file has a lease of its own if a mount kept it when it released the folder.
+        """
+        units, known = set(), self._leases.known
+        for ino in inos:
+            if ino >= PRESENT_END:
+                continue
+            if ino in known.held or ino in known.foreign:
+                units.add(ino)
+                continue
+            row = self._view.row(ino)
+            if row.is_dir or not row.parent:
+                units.add(ino)
+            elif row.nlink:
+                units.add(row.parent)
+        return units
+
+    def unit_known(self, ino: int) -> set[int]:
+        """``units_of`` one inode, as far as its row is known. A mount has no uncommitted changes of unknown rows."""
+        try:
+            return self.units_of((ino,))
+        except (NotLoaded, Refused):
+            return set()
+
+    def units_uncommitted(self) -> set[int]:
+        """The units that uncommitted operations and dirty files meet."""
+        inos = set(self._ledger.pendings)
+        for item in self._ledger.outbox:
+            inos.update(inodes_met(entry_of(item).op))
+        for held in self._ledger.holding.held.values():
+            inos.update(held.met)
+        units = {unit for ino in inos for unit in self.unit_known(ino)}
+        return units if len(units) <= UNITS_MAX else {WHOLE_SPACE}
+
+    def has_moved_folders(self) -> bool:
+        """Whether a folder was moved to another one, and that is not committed."""
+        return self.moved_until > self._ledger.outbox.settled
+
+    def doubt(self) -> None:
+        """Operations may have been accepted without leases. Other mounts may have changed the same rows."""
+        if len(self._ledger.outbox) or len(self._ledger.holding) or self._ledger.pendings:
+            self._ledger.cover.lose()
+
+    def contact_changed(self, is_away: bool) -> None:
+        """While the servers are away, operations need no leases. So they must not be sent before ``secure``."""
+        self._ledger.cover.follow_contact(is_away)
+        self.doubt()

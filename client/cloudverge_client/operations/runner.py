@@ -1,0 +1,175 @@
+"""Runs an operation, and again after it was missing something.
+
+Each operation is a synchronous attempt that either does everything or raises. After ``NotLoaded`` the missing rows
+are loaded, after ``NotHeld`` another device returns the space, after ``OutOfIds`` more ids are fetched, and after
+``NotStored`` dirty bytes are uploaded. Then the operation runs again, and reads everything anew. Usually the first
+attempt succeeds, and nothing suspends.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
+from typing import Final, TypeVar
+
+import trio
+
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.order import HELD_MAX
+from cloudverge_client.journal.quota import Spent
+from cloudverge_client.journal.rebuild import Gate
+from cloudverge_client.journal.sender import Shipper
+from cloudverge_client.metadata.cache import CROWDED
+from cloudverge_client.metadata.databasewriter import ReplicaWriter
+from cloudverge_client.metadata.loader import Loader
+from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.context import NotFresh, NotHeld, NotStored, OutOfIds
+from cloudverge_client.servers.soleuse import SoleUse
+from cloudverge_protocol.errors import Code, NoRoom, Unavailable
+from cloudverge_protocol.ids import InodeId
+
+T = TypeVar("T")
+
+RESTART_S: Final = 12.0  # a lease that cannot be renewed ends earlier
+ASK_AGAIN_S: Final = 0.2
+ROOM_PATIENCE_S: Final = 25.0
+IDS_AT_ONCE: Final = 2  # the most that one operation needs
+PROMISE_PAUSE_S: Final = 0.25
+PROMISE_WAIT_S: Final = 5.5  # until then, other mounts have renewed and returned unused parts of the quota
+STARVED_S: Final = 30.0  # after an unsuccessful wait, the next calls ask once and do not wait
+TRIES_MAX: Final = 1000  # each attempt has loaded something
+ROUNDS_MAX: Final = 20
+
+
+class Runner:
+    """``retry`` runs attempts that read, and ``change`` all others."""
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        leases: SoleUse,
+        loader: Loader,
+        writer: ReplicaWriter,
+        shipper: Shipper,
+        gate: Gate,
+    ) -> None:
+        self._ledger, self._leases, self._loader, self._writer = ledger, leases, loader, writer
+        self._shipper, self._gate = shipper, gate
+        self._starved_until = 0.0
+
+    def is_calm(self) -> bool:
+        """Whether a change can run now: the gate is open, and the buffers have room."""
+        return (
+            self._gate.closed is None
+            and len(self._ledger.rows.changes.nodes) < CROWDED
+            and len(self._ledger.holding.held) < HELD_MAX
+        )
+
+    async def change(self, attempt: Callable[..., T], *arguments: object) -> T:
+        """``retry`` for an operation that changes something. It first waits for room in the buffers."""
+        if not self.is_calm():
+            await self.room()
+        return await self.retry(attempt, *arguments)
+
+    async def retry(self, attempt: Callable[..., T], *arguments: object) -> T:
+        """Run ``attempt(*arguments)``, and again after it was missing something. Suspends only in that case."""
+        give_up_at: float | None = None
+        stored = 0
+        committed, was_granted = set[int](), False  # see ``SoleUse.acquire``
+        for _ in range(TRIES_MAX):
+            if self._gate.closed is not None:
+                await self._gate.passed()
+            try:
+                return self._reading(committed, attempt, *arguments) if committed else attempt(*arguments)
+            except Spent:
+                give_up_at = await self._ask_promise(give_up_at)
+            except NotLoaded as missing:
+                with self._ledger.cover.preparing() if was_granted else nullcontext():
+                    await self._patiently(self._loader.load, missing)
+            except NotHeld as missing:
+                committed.update(
+                    await self._patiently(self._leases.acquire, missing.change, missing.read) or ()
+                )
+                was_granted = True
+            except NotFresh as waiting:
+                await waiting.event.wait()
+            except OutOfIds:
+                if self._ledger.rights.contact.is_away:
+                    raise self._ledger.rights.contact.out_of("new files") from None
+                await self._patiently(self._ledger.rights.ensure_ids, IDS_AT_ONCE)
+            except NotStored as waiting:
+                stored += 1
+                if stored > ROUNDS_MAX:
+                    raise Unavailable(Code.TIMEOUT, "programs keep writing to the file") from None
+                with self._ledger.rights.contact.limited(
+                    0
+                ):  # after that, the attempt runs without the upload
+                    await self._stored(waiting.ino)
+        raise Unavailable(Code.INTERNAL, "the rows of an operation could not be brought together")
+
+    async def _patiently(self, ask: Callable[..., Awaitable[T]], *arguments: object) -> T | None:
+        """Ask the metaserver, and again while it or its database restarts.
+
+        Returns None if the servers go away meanwhile. Then the operation must see whether it needs them.
+        """
+        contact, failed_at = self._ledger.rights.contact, float("inf")
+        was_away = contact.is_away
+        while True:
+            try:
+                return await ask(*arguments)
+            except Unavailable as error:
+                if contact.is_away and not was_away:
+                    return None
+                failed_at = min(failed_at, trio.current_time())
+                is_over = trio.current_time() > failed_at + RESTART_S
+                if was_away or is_over or error.code == Code.INTERNAL:
+                    raise
+                await trio.sleep(max(ASK_AGAIN_S, error.retry_after_s))
+
+    def _reading(self, committed: set[int], attempt: Callable[..., T], *arguments: object) -> T:
+        self._leases.committed = committed
+        try:
+            return attempt(*arguments)
+        finally:
+            self._leases.committed = ()
+
+    async def _stored(self, ino: int) -> None:
+        """Wait until the current dirty bytes of this file are in the journal, and no operation waits for them."""
+        await self._ledger.writes.content.upload(InodeId(ino))
+        if self._ledger.holding.waits_for(ino) and not self._ledger.writes.content.is_dirty(InodeId(ino)):
+            await self._gate.passed()
+            self._ledger.writes.retry()  # the journal failed to record that the file is clean
+
+    async def _ask_promise(self, give_up_at: float | None) -> float:
+        """Ask for more of a shared quota. Returns the time limit for further tries; raises NoRoom after it."""
+        now = trio.current_time()
+        if self._ledger.rights.contact.is_away:
+            raise self._ledger.rights.contact.out_of("than its share of the quota allows", Code.QUOTA)
+        if give_up_at is None:
+            give_up_at = now if now < self._starved_until else now + PROMISE_WAIT_S
+        elif now >= give_up_at:
+            self._starved_until = now + STARVED_S
+            raise NoRoom(Code.QUOTA, "the owner's quota is used up, or others are using it up")
+        else:  # give accepted operations time to be committed
+            self._shipper.hurry()
+            await trio.sleep(PROMISE_PAUSE_S)
+        await self._patiently(self._ledger.rights.ask_promise)
+        return give_up_at
+
+    async def room(self) -> None:
+        """Wait for the gate and for room in the buffers. Raises Unavailable if that takes too long."""
+        await self._gate.passed()
+        await self._writer.relief()
+        with trio.move_on_after(ROOM_PATIENCE_S) as patience:
+            while (
+                len(self._ledger.holding.held) >= HELD_MAX and not self._ledger.rights.contact.is_away
+            ):  # see ``Ledger``
+                self._shipper.hurry()
+                await trio.sleep(0.05)
+        if patience.cancelled_caught:
+            raise Unavailable(Code.TIMEOUT, "too many renames wait for bytes that cannot be stored")
+
+    def take_id(self) -> int:
+        """One id. Raises OutOfIds, after which ``retry`` fetches more."""
+        try:
+            return self._ledger.rights.take_id()
+        except Unavailable:
+            raise OutOfIds from None

@@ -1,0 +1,129 @@
+"""The file system that a kernel calls, with the kernel's numbers for folders (see ``successors``)."""
+
+from collections.abc import Callable, Sequence
+from typing import ParamSpec, TypeVar
+
+from cloudverge_client.operations.filesystem import Caller, FileSystem, Layer, SetattrRequest
+from cloudverge_client.sharing.successors import Successors
+from cloudverge_protocol.inodes import Inode
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class KernelFiles(Layer):
+    """Until a folder has a successor, calls are passed on as they are."""
+
+    def __init__(self, files: FileSystem, successors: Successors) -> None:
+        super().__init__(files)
+        self._files, self._successors = files, successors
+        self._real, self._found = successors.real, successors.found
+        self.forget = self._either(files.forget, self._forget)
+        self.lookup = self._either(files.lookup, self._lookup)
+        self.getattr = self._either(files.getattr, self._getattr)
+        self.setattr = self._either(files.setattr, self._setattr)
+        self.mknod = self._either(files.mknod, self._mknod)
+        self.mkdir = self._either(files.mkdir, self._mkdir)
+        self.symlink = self._either(files.symlink, self._symlink)
+        self.link = self._either(files.link, self._link)
+        self.unlink = self._either(files.unlink, self._unlink)
+        self.rmdir = self._either(files.rmdir, self._rmdir)
+        self.rename = self._either(files.rename, self._rename)
+        self.rename_with_whiteout = self._either(files.rename_with_whiteout, self._rename_with_whiteout)
+        self.create = self._either(files.create, self._create)
+        self.tmpfile = self._either(files.tmpfile, self._tmpfile)
+        self.opendir = self._either(files.opendir, self._opendir)
+        self.readdir = self._either(files.readdir, self._readdir)
+        self.listdir = self._either(files.listdir, self._listdir)
+        self.fsyncdir = self._either(files.fsyncdir, self._fsyncdir)
+        self.getxattr = self._either(files.getxattr, self._getxattr)
+        self.setxattr = self._either(files.setxattr, self._setxattr)
+        self.listxattr = self._either(files.listxattr, self._listxattr)
+        self.removexattr = self._either(files.removexattr, self._removexattr)
+        self.access = self._either(files.access, self._access)
+
+    def _either(self, plain: Callable[P, T], translated: Callable[P, T]) -> Callable[P, T]:
+        def call(*arguments: P.args, **options: P.kwargs) -> T:
+            return (translated if self._successors.has_any else plain)(*arguments, **options)
+
+        return call
+
+    def _listed(self, names: Sequence[tuple[bytes, Inode, int]]) -> list[tuple[bytes, Inode, int]]:
+        return [(name, self._found(inode), cookie) for name, inode, cookie in names]
+
+    async def _forget(self, pairs: Sequence[tuple[int, int]]) -> None:
+        await self._files.forget([(self._real(ino), count) for ino, count in pairs])
+
+    async def _lookup(self, parent: int, name: bytes) -> Inode:
+        return self._found(await self._files.lookup(self._real(parent), name))
+
+    async def _getattr(self, ino: int) -> Inode:
+        return self._found(await self._files.getattr(self._real(ino)))
+
+    async def _setattr(self, ino: int, changes: SetattrRequest, ctx: Caller) -> Inode:
+        return self._found(await self._files.setattr(self._real(ino), changes, ctx))
+
+    async def _mknod(self, parent: int, name: bytes, mode: int, rdev: int, ctx: Caller) -> Inode:
+        return self._found(await self._files.mknod(self._real(parent), name, mode, rdev, ctx))
+
+    async def _mkdir(self, parent: int, name: bytes, mode: int, ctx: Caller) -> Inode:
+        return self._found(await self._files.mkdir(self._real(parent), name, mode, ctx))
+
+    async def _symlink(self, parent: int, name: bytes, target: bytes, ctx: Caller) -> Inode:
+        return self._found(await self._files.symlink(self._real(parent), name, target, ctx))
+
+    async def _link(self, ino: int, new_parent: int, new_name: bytes) -> Inode:
+        return self._found(await self._files.link(ino, self._real(new_parent), new_name))
+
+    async def _unlink(self, parent: int, name: bytes) -> None:
+        await self._files.unlink(self._real(parent), name)
+
+    async def _rmdir(self, parent: int, name: bytes) -> None:
+        await self._files.rmdir(self._real(parent), name)
+
+    async def _rename(self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int) -> None:
+        await self._files.rename(self._real(parent), name, self._real(new_parent), new_name, flags)
+
+    async def _rename_with_whiteout(
+        self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int, ctx: Caller
+    ) -> None:
+        await self._files.rename_with_whiteout(
+            self._real(parent), name, self._real(new_parent), new_name, flags, ctx
+        )
+
+    async def _create(
+        self, parent: int, name: bytes, mode: int, flags: int, ctx: Caller
+    ) -> tuple[int, Inode]:
+        return await self._files.create(self._real(parent), name, mode, flags, ctx)
+
+    async def _tmpfile(self, parent: int, mode: int, flags: int, ctx: Caller) -> tuple[int, Inode]:
+        return await self._files.tmpfile(self._real(parent), mode, flags, ctx)
+
+    async def _opendir(self, ino: int) -> int:
+        return await self._files.opendir(self._real(ino))
+
+    async def _readdir(self, fh: int, after: int, budget: int) -> Sequence[tuple[bytes, Inode, int]]:
+        return self._listed(await self._files.readdir(fh, after, budget))
+
+    async def _listdir(self, ino: int, after: int, budget: int) -> Sequence[tuple[bytes, Inode, int]]:
+        return self._listed(await self._files.listdir(self._real(ino), after, budget))
+
+    async def _fsyncdir(self, fh: int, ino: int = 0) -> None:
+        await self._files.fsyncdir(fh, self._real(ino))
+
+    async def _getxattr(self, ino: int, name: bytes) -> bytes:
+        return await self._files.getxattr(self._real(ino), name)
+
+    async def _setxattr(
+        self, ino: int, name: bytes, value: bytes, flags: int, kill_sgid: bool = False
+    ) -> None:
+        await self._files.setxattr(self._real(ino), name, value, flags, kill_sgid)
+
+    async def _listxattr(self, ino: int) -> Sequence[bytes]:
+        return await self._files.listxattr(self._real(ino))
+
+    async def _removexattr(self, ino: int, name: bytes) -> None:
+        await self._files.removexattr(self._real(ino), name)
+
+    async def _access(self, ino: int, mode: int, ctx: Caller) -> bool:
+        return await self._files.access(self._real(ino), mode, ctx)
