@@ -111,3 +111,28 @@ def test_every_promise_names_tests_that_exist():
     assert not named - set(re.findall(r"\bdef (test_\w+)", tests))
     promised = [part for part in re.split(r"\n(?=- |\n)", promises) if part.startswith("- ")]
     assert not [part for part in promised if not TEST_NAME.search(part)], "a promise without a test"
+
+
+SLEEPERS = {
+    "waiting.py": "the ways to wait",
+    "pacing.py": "rests between turns",
+    "filedata/pace.py": "the user's limit of the rate",
+    "servers/connection.py": "the time limits of requests",
+    "filedata/download/diskcache.py": "collects changes",
+    "metadata/databasewriter.py": "collects changes",
+    "pins/keeper.py": "collects changes",
+    "filedata/download/aheadgate.py": "gives way to programs",
+    "filedata/download/writequeue.py": "gives way to programs",
+    "pins/fetching.py": "gives way to programs",
+    "operations/defragment.py": "gives way to programs",
+    "api/loopthread.py": "threads have no event",
+    "history/trashfolder.py": "the kernel has no event",
+}
+
+
+def test_the_client_sleeps_only_in_the_listed_modules():
+    client = ROOT / "client" / "cloudverge_client"
+    sleeping = [
+        path for path in client.rglob("*.py") if re.search(r"trio\.sleep(_until)?\(", path.read_text())
+    ]
+    assert {str(path.relative_to(client)) for path in sleeping} == SLEEPERS.keys()

@@ -41,6 +41,8 @@ MOVED: Final = {
         "cachefolder memory openspace pastrequests revoked salvage",
     ),
     **_modules("cloudverge_mount.process", "cloudverge_client.words", "pendingwork"),
+    "cloudverge_client.filedata.background": "cloudverge_client.tasks",
+    "cloudverge_mount.filedata.background": "cloudverge_client.tasks",
     "cloudverge_mount.journal.barriers": "cloudverge_client.operations.context",
     "cloudverge_mount.kernel.filehandlers": "cloudverge_mount.kernel.handlers",
     "cloudverge_mount.metadata.filecache": "cloudverge_client.metadata.cache",

@@ -86,7 +86,7 @@ class World:
     def changes(self) -> list[Change]:
         told = []
         for entry in self.server.oplog:
-            if entry.seq > self.vfs.changes.seq:
+            if entry.seq > self.vfs.ledger.seq:
                 made = entry.op.ino if isinstance(entry.op, op.Create) else 0
                 met = tuple(ino for ino in inodes_met(entry.op) if ino != made)
                 told.append(Change(entry.seq, entry.seq, entry.session, met, names_met(entry.op)))

@@ -18,7 +18,8 @@ from starlette.types import ASGIApp
 from cloudverge_client.account.authserver import AuthClient, Ticket
 from cloudverge_client.account.clusteraddress import Endpoints, remote
 from cloudverge_client.account.metaroutes import MetaRoutes
-from cloudverge_client.api.hosting import memory, patiently, sole_error
+from cloudverge_client.api.hosting import STARTING, memory, sole_error
+from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError, file_error
 from cloudverge_web.app import App, make_app
 from cloudverge_web.connections import Listener
@@ -127,7 +128,7 @@ async def serve(settings: WebSettings) -> None:
         return replace(found, metaserver_url=ticket.metaserver_url)
 
     async with AuthClient(base.auth_url, base.tls()) as auth, trio.open_nursery() as nursery:
-        cluster = (await patiently(auth.keys)).cluster
+        cluster = (await STARTING.call(auth.keys)).cluster
         devices = Devices(settings.data_dir / "devices", auth, base, cluster, proof)
         cutoffs = Cutoffs(settings.data_dir / "tags", was_used=(settings.data_dir / "devices").exists())
         spaces = Spaces(settings.data_dir / "spaces", cluster, locate, devices.of_user, cutoffs)
@@ -186,8 +187,7 @@ async def _serve_until_signal(
 
 
 async def _expire(app: App) -> None:
-    while True:
-        await trio.sleep(EXPIRE_EVERY_S)
+    async for _ in Rounds(EXPIRE_EVERY_S):
         try:
             await app.expire()
         except Exception:

@@ -25,6 +25,7 @@ from cloudverge_client.account.credentials import (
     signed_out_here,
 )
 from cloudverge_client.account.entrance import Entrance
+from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.errors import (
     NEEDS_CODE,
     NEEDS_ENROLMENT,
@@ -38,7 +39,7 @@ from cloudverge_protocol.errors import (
 
 ACCESS_LIFE_MIN_S: Final = 30.0
 LOCK_WAIT_S: Final = 30.0
-LOCK_POLL_S: Final = 0.05
+LOCK_RETRY: Final = RetryPolicy(0.05)
 PASSWORD_BYTES: Final = 32
 TOKEN_BYTES: Final = 32
 DELETED: Final = "an administrator has deleted this account"  # as auth begins this refusal
@@ -251,8 +252,8 @@ class SignIn:
     @asynccontextmanager
     async def _file_lock(self) -> AsyncIterator[None]:
         with trio.move_on_after(LOCK_WAIT_S):
-            while not (lock := self._file.try_lock()):  # noqa: ASYNC110  another process holds it
-                await trio.sleep(LOCK_POLL_S)
+            while not (lock := self._file.try_lock()):  # another process holds it
+                await LOCK_RETRY.pause()
         if not lock:
             raise Unavailable(Code.TIMEOUT, f"{self._file.path} has been locked for {LOCK_WAIT_S:g} s")
         with lock:

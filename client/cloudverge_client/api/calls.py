@@ -15,7 +15,6 @@ from cloudverge_client.api.librarylog import engine_log
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, errno_of
 
 AWAY_PATIENCE_S: Final = 15.0
-LOOK_EVERY_S: Final = 0.1
 
 T = TypeVar("T")
 
@@ -86,7 +85,5 @@ class Calls:
 
     async def _wait_for_servers(self) -> None:
         contact = self.files.space.session.contact
-        with trio.move_on_after(AWAY_PATIENCE_S):
-            while contact.is_away:  # noqa: ASYNC110  it offers no event
-                await trio.sleep(LOOK_EVERY_S)
+        await contact.changed.until(lambda: not contact.is_away, AWAY_PATIENCE_S)
         contact.check()

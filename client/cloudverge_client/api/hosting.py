@@ -12,9 +12,10 @@ from cloudverge_client.account.identity import TicketKeeper
 from cloudverge_client.api.contenttags import NO_SHORT_TAGS, Cutoff
 from cloudverge_client.api.files import Files
 from cloudverge_client.filedata.limits import MIB, Budgets
+from cloudverge_client.servers.session import STARTING
 from cloudverge_client.space import memory
 from cloudverge_client.space.cachefolder import CacheFolder, Home
-from cloudverge_client.space.openspace import OpenSpace, SpaceUse, patiently, sole_error
+from cloudverge_client.space.openspace import OpenSpace, SpaceUse, sole_error
 from cloudverge_client.space.startup import OwnerPolicy
 
 __all__ = [
@@ -25,7 +26,7 @@ __all__ = [
     "OwnerPolicy",
     "SpaceUse",
     "memory",
-    "patiently",
+    "STARTING",
     "serve_files",
     "sole_error",
 ]

@@ -28,8 +28,9 @@ from cloudverge_client.api.librarylog import engine_log
 from cloudverge_client.api.programfolder import program_folder
 from cloudverge_client.api.streams import Stream
 from cloudverge_client.filedata.limits import MIB, Budgets
+from cloudverge_client.servers.session import STARTING
 from cloudverge_client.space.cachefolder import Home
-from cloudverge_client.space.openspace import SpaceUse, patiently
+from cloudverge_client.space.openspace import SpaceUse
 from cloudverge_client.space.startup import OwnerPolicy
 from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
 
@@ -132,8 +133,8 @@ async def names_of_spaces(address: Address) -> list[str]:
         with os_errors(""):
             _, identity = await _sign_in(await _with_authority(address.target), stack)
             if isinstance(identity, Identity):
-                return sorted(await patiently(identity.places, SERVERS_WAIT_S))
-            return [_folder_name(await patiently(identity.ticket, SERVERS_WAIT_S))]
+                return sorted(await STARTING.within(SERVERS_WAIT_S).call(identity.places))
+            return [_folder_name(await STARTING.within(SERVERS_WAIT_S).call(identity.ticket))]
 
 
 async def _open_files(address: Address, stack: AsyncExitStack) -> Files:
@@ -160,7 +161,9 @@ async def _with_authority(target: Target) -> Target:
     if target.ca or target.ca_pem or not target.machine_token or not url.startswith("https:"):
         return target
     try:
-        found = await patiently(partial(introduction_of, url, ssl.create_default_context()), SERVERS_WAIT_S)
+        found = await STARTING.within(SERVERS_WAIT_S).call(
+            partial(introduction_of, url, ssl.create_default_context())
+        )
     except Unavailable:
         if not os.environ.get("https_proxy", os.environ.get("HTTPS_PROXY")):
             raise
@@ -171,7 +174,7 @@ async def _with_authority(target: Target) -> Target:
 async def _sign_in(target: Target, stack: AsyncExitStack) -> tuple[AuthClient, TicketKeeper]:
     endpoints = locate(target)
     auth = await stack.enter_async_context(AuthClient(endpoints.auth_url, endpoints.tls()))
-    cluster = endpoints.cluster or (await patiently(auth.keys, SERVERS_WAIT_S)).cluster
+    cluster = endpoints.cluster or (await STARTING.within(SERVERS_WAIT_S).call(auth.keys)).cluster
     return auth, make_identity(target, cluster, auth)
 
 
@@ -180,7 +183,7 @@ async def _first_ticket(
 ) -> tuple[TicketKeeper, Ticket]:
     """Raises Refused(NOT_FOUND) if the account has nothing of this name."""
     try:
-        ticket = await patiently(identity.ticket, SERVERS_WAIT_S)
+        ticket = await STARTING.within(SERVERS_WAIT_S).call(identity.ticket)
     except Denied as error:
         if not isinstance(identity, Identity) or error.code != Code.FORBIDDEN:
             raise
@@ -190,7 +193,7 @@ async def _first_ticket(
         space, grant = places[address.name]
         shared = replace(address.target, space=str(space or ""), grant=grant or None)
         identity = make_identity(shared, identity.cluster, auth)
-        ticket = await patiently(identity.ticket, SERVERS_WAIT_S)
+        ticket = await STARTING.within(SERVERS_WAIT_S).call(identity.ticket)
     if address.target.machine_token and address.name not in (DEFAULT, _folder_name(ticket)):
         raise _no_such_space([_folder_name(ticket)])
     return identity, ticket

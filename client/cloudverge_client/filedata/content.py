@@ -23,7 +23,6 @@ from pathlib import Path
 import structlog
 import trio
 
-from cloudverge_client.filedata.background import keep_going
 from cloudverge_client.filedata.download.diskcache import DiskCache
 from cloudverge_client.filedata.download.evicting import unwanted_of
 from cloudverge_client.filedata.download.memorycache import BlockCache
@@ -47,6 +46,7 @@ from cloudverge_client.servers.chunkservers import ChunkClients, Locations
 from cloudverge_client.servers.chunktickets import TicketBook
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.servers.sessioninfo import Rights
+from cloudverge_client.tasks import Task
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, NoRoom
 from cloudverge_protocol.ids import FILE_BYTES_MAX, PROTOCOL_VERSION, InodeId, ServerId
@@ -140,10 +140,10 @@ class Content:
                     self._uploader.closed(file)
                 else:
                     del self._files[file.ino]
-            nursery.start_soon(keep_going, "tickets", self._tickets.run)
-            nursery.start_soon(keep_going, "disk cache", self._disk.run)
-            nursery.start_soon(self._uploader.run)
-            nursery.start_soon(self._reader.run)
+            Task.TICKETS.start(nursery, self._tickets.run)
+            Task.DISK_CACHE.start(nursery, self._disk.run)
+            Task.UPLOADS.start(nursery, self._uploader.run)
+            Task.DOWNLOADS.start(nursery, self._reader.run)
             task_status.started()
 
     def limit_memory(self, dirty_bytes: int, cache_bytes: int) -> None:

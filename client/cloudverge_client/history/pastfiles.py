@@ -14,6 +14,7 @@ from cloudverge_client.metadata.virtualfolders import PastSource
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.runner import Runner
+from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode
@@ -67,8 +68,7 @@ class PastFiles:
         announcement = Versions(self._space, ROOT_INODE, b"", restoring=True)
 
         async def renew() -> None:
-            while True:
-                await trio.sleep(RENEW_HOLD_S)
+            async for _ in Rounds(RENEW_HOLD_S):
                 with suppress(CloudVergeError):  # ``action`` finds out if the servers are away
                     await self._meta.versions(announcement)
 

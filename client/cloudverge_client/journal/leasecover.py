@@ -10,6 +10,8 @@ from contextlib import contextmanager
 
 import trio
 
+from cloudverge_client.waiting import Signal
+
 
 class LeaseCover:
     """Begins as covered."""
@@ -22,6 +24,7 @@ class LeaseCover:
         self.is_doubtful = False
         self._commit = trio.CancelScope()
         self._preparing = 0
+        self._prepared = Signal()
 
     def lose(self) -> None:
         """Become doubtful. A commit for another mount ends, because each could wait for the other's leases."""
@@ -49,8 +52,8 @@ class LeaseCover:
             yield
         finally:
             self._preparing -= 1
+            self._prepared.notify()
 
-    @property
-    def is_preparing(self) -> bool:
-        """Whether such a block runs."""
-        return self._preparing > 0
+    async def prepared(self, within_s: float) -> None:
+        """Wait until no such block runs. Otherwise an operation could lose its lease each time before its use."""
+        await self._prepared.until(lambda: not self._preparing, within_s)

@@ -26,6 +26,7 @@ from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.fulldisk import FullDisk
 from cloudverge_client.journal.outbox import Item, entry_of
 from cloudverge_client.journal.records import ACKED, AckedRecord, encode
+from cloudverge_client.waiting import RetryPolicy, Signal
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable, make_error
 from cloudverge_protocol.fulldisk import is_batch_refusal
 from cloudverge_protocol.ids import EntryNumber, Epoch, Incarnation, SessionId
@@ -39,8 +40,7 @@ REST: Final = 10  # times as long as they took
 REST_MAX_S: Final = 10.0
 BATCH_ENTRIES: Final = 2000
 BATCH_BYTES: Final = 1024 * 1024
-RETRY_FIRST_S: Final = 0.1
-RETRY_MAX_S: Final = 2.0
+RETRY: Final = RetryPolicy(0.1, 2.0)
 PATIENCE_S: Final = 25.0  # a barrier fails after this time without progress
 HICCUPS_MAX: Final = 20  # tries of one entry in about half a minute, before it counts as refused
 CONTENT_MAX: Final = 1800  # the same for contents, in about an hour: one of their storage servers may be away
@@ -82,7 +82,7 @@ class Shipper:
         self._set_aside = set_aside
         self._work = trio.Event()
         self._urgent = trio.Event()
-        self._moved = trio.Event()
+        self.progress = Signal()  # entries were settled, or refused for lack of space
         self._hiccups = 0
         self._contents_due_at = 0.0
         self._busy = trio.Lock()
@@ -96,19 +96,19 @@ class Shipper:
 
     async def run(self) -> None:
         """Send entries until cancelled."""
-        retry_s = RETRY_FIRST_S
+        failures = 0
         while True:
             await self._wait_for_work()
             try:
                 await self.ship_once()
-                retry_s = RETRY_FIRST_S
+                failures = 0
             except CloudVergeError as error:
                 if not self.trouble:
                     _log.warning("changes cannot be sent now", reason=error.message)
                 reason = self._disk.error() if is_batch_refusal(error) else error
                 self.trouble = f"changes are not uploaded yet: {reason.message}"
-                await trio.sleep(retry_s)
-                retry_s = min(RETRY_MAX_S, retry_s * 2)
+                failures += 1
+                await RETRY.pause(failures)
 
     async def _wait_for_work(self) -> None:
         if not len(self._outbox):
@@ -212,7 +212,7 @@ class Shipper:
                 if self._disk.deletes_after(len(items)) and not batch.deletes_later:
                     return await self._send(items)
                 self._disk.refused()
-                self._wake()
+                self.progress.notify()
             raise
         except CloudVergeError as error:  # the whole batch was refused: find the entry that caused this
             if len(items) > 1:
@@ -231,7 +231,7 @@ class Shipper:
             if reply.used_bytes or reply.used_inodes:
                 self._ledger.rights.note_use(reply.used_bytes, reply.used_inodes, reply.seq)
             self._ledger.subscribers.committed(reply.seqs, reply.seq)
-            self._wake()
+            self.progress.notify()
         if reply.refused_number:
             await self._refused(items[count], make_error(reply.refused_code, reply.refused_message))
 
@@ -265,7 +265,7 @@ class Shipper:
         else:
             await self._set_aside(item, error)
         self._hiccups = 0
-        self._wake()
+        self.progress.notify()
 
     def retire(self, old: Iterable[int], orphans: Iterable[int]) -> None:
         """These incarnations have ended. ``orphans``: their unlinked inodes that are still open."""
@@ -323,17 +323,13 @@ class Shipper:
             if self._disk.refusals > refusals:
                 raise self._disk.error()
             self.hurry()
-            before, moved = self._outbox.settled, self._moved
-            with trio.move_on_after(PATIENCE_S):
-                await moved.wait()
-            if self._outbox.settled == before and not moved.is_set():
+            before = self._outbox.settled
+            with trio.move_on_after(PATIENCE_S) as waited:
+                await self.progress.wait()
+            if self._outbox.settled == before and waited.cancelled_caught:
                 raise Unavailable(
                     Code.TIMEOUT, self.trouble or f"nothing was committed for {PATIENCE_S:.0f} seconds"
                 )
-
-    def _wake(self) -> None:
-        self._moved.set()
-        self._moved = trio.Event()
 
 
 def _is_of_contents(items: Iterable[Item]) -> bool:

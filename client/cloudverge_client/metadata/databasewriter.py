@@ -14,12 +14,13 @@ import structlog
 import trio
 
 from cloudverge_client.metadata.cache import Rows
+from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.errors import Code, Unavailable
 
 AGE_S: Final = 1.0
 MANY: Final = 16_000
 FEW: Final = 500
-RETRY_S: Final = 2.0
+RETRY: Final = RetryPolicy(2.0)
 CALM_S: Final = 0.2  # between two checks, with more than FEW changes
 REST: Final = 10  # times as long as the last group took
 # The key of the state that says which rows lack changes of this mount: a JSON list of inodes, or all that it changed.
@@ -64,7 +65,7 @@ class ReplicaWriter:
                 try:
                     await self.write()
                 except Unavailable:
-                    await trio.sleep(RETRY_S)
+                    await RETRY.pause()
                 now = trio.current_time()
                 due_at = now + max(AGE_S, REST * (now - began_at))
 

@@ -11,8 +11,9 @@ from typing import Final
 
 import trio
 
+from cloudverge_client.waiting import Signal
+
 REST_WITHIN_S: Final = 0.5  # the kernel sends the next request at once, unless the machine is very busy
-LOOK_EVERY_S: Final = 0.002
 SMALLEST_LIMIT_BYTES: Final = 128 << 10  # no kernel cuts a request for its size below this
 
 
@@ -28,6 +29,7 @@ class Appends:
 
     def __init__(self) -> None:
         self._incomplete: dict[int, float] = {}  # inode -> the time until which the rest is expected
+        self._completed = Signal()
         self._finishing: trio.Event | None = None
 
     async def admit(self, ino: int) -> None:
@@ -39,12 +41,13 @@ class Appends:
         """One request of an append has been stored."""
         if may_continue(offset, length):
             self._incomplete[ino] = trio.current_time() + REST_WITHIN_S
-        else:
-            self._incomplete.pop(ino, None)
+        elif self._incomplete.pop(ino, None):
+            self._completed.notify()
 
     def closed(self, ino: int) -> None:
         """No program has this file open any more."""
-        self._incomplete.pop(ino, None)
+        if self._incomplete.pop(ino, None):
+            self._completed.notify()
 
     async def finish(self, is_leaving: Callable[[int], bool]) -> None:
         """Wait for the rest of the appends to these files, for at most REST_WITHIN_S.
@@ -54,12 +57,13 @@ class Appends:
         self._finishing = finishing = trio.Event()
         try:
             with trio.move_on_after(REST_WITHIN_S):
-                while any(map(is_leaving, self._expected())):  # noqa: ASYNC110
-                    await trio.sleep(LOOK_EVERY_S)
+                while any(map(is_leaving, expected := self._expected())):
+                    with trio.move_on_at(min(until for ino, until in expected.items() if is_leaving(ino))):
+                        await self._completed.wait()
         finally:
             self._finishing = None
             finishing.set()
 
-    def _expected(self) -> list[int]:
+    def _expected(self) -> dict[int, float]:
         now = trio.current_time()
-        return [ino for ino, until in self._incomplete.items() if now < until]
+        return {ino: until for ino, until in self._incomplete.items() if now < until}

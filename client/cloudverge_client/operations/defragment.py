@@ -25,6 +25,7 @@ from cloudverge_client.journal.rebuild import Gate
 from cloudverge_client.operations.contentport import Fragments
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.runner import Runner
+from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.extents import bytes_within, meeting
 from cloudverge_protocol.ids import InodeId, region_of
@@ -62,8 +63,7 @@ class Defragment:
 
     async def run(self) -> None:
         """Rewrite idle regions, one after the other; runs until cancelled."""
-        while True:
-            await trio.sleep(LOOK_EVERY_S)
+        async for _ in Rounds(LOOK_EVERY_S):
             for (ino, region), written_at in list(self._fragments.items()):
                 if trio.current_time() < written_at + IDLE_S or not self._may_work():
                     continue

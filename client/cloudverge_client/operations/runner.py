@@ -23,16 +23,17 @@ from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.context import NotFresh, NotHeld, NotStored, OutOfIds
 from cloudverge_client.servers.soleuse import SoleUse
+from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.errors import Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import InodeId
 
 T = TypeVar("T")
 
 RESTART_S: Final = 12.0  # a lease that cannot be renewed ends earlier
-ASK_AGAIN_S: Final = 0.2
+RETRY: Final = RetryPolicy(0.2)
 ROOM_PATIENCE_S: Final = 25.0
 IDS_AT_ONCE: Final = 2  # the most that one operation needs
-PROMISE_PAUSE_S: Final = 0.25
+PROMISE_RETRY: Final = RetryPolicy(0.25)
 PROMISE_WAIT_S: Final = 5.5  # until then, other mounts have renewed and returned unused parts of the quota
 STARVED_S: Final = 30.0  # after an unsuccessful wait, the next calls ask once and do not wait
 TRIES_MAX: Final = 1000  # each attempt has loaded something
@@ -83,18 +84,16 @@ class Runner:
                 give_up_at = await self._ask_promise(give_up_at)
             except NotLoaded as missing:
                 with self._ledger.cover.preparing() if was_granted else nullcontext():
-                    await self._patiently(self._loader.load, missing)
+                    await self._ask(self._loader.load, missing)
             except NotHeld as missing:
-                committed.update(
-                    await self._patiently(self._leases.acquire, missing.change, missing.read) or ()
-                )
+                committed.update(await self._ask(self._leases.acquire, missing.change, missing.read) or ())
                 was_granted = True
             except NotFresh as waiting:
                 await waiting.event.wait()
             except OutOfIds:
                 if self._ledger.rights.contact.is_away:
                     raise self._ledger.rights.contact.out_of("new files") from None
-                await self._patiently(self._ledger.rights.ensure_ids, IDS_AT_ONCE)
+                await self._ask(self._ledger.rights.ensure_ids, IDS_AT_ONCE)
             except NotStored as waiting:
                 stored += 1
                 if stored > ROUNDS_MAX:
@@ -105,7 +104,7 @@ class Runner:
                     await self._stored(waiting.ino)
         raise Unavailable(Code.INTERNAL, "the rows of an operation could not be brought together")
 
-    async def _patiently(self, ask: Callable[..., Awaitable[T]], *arguments: object) -> T | None:
+    async def _ask(self, ask: Callable[..., Awaitable[T]], *arguments: object) -> T | None:
         """Ask the metaserver, and again while it or its database restarts.
 
         Returns None if the servers go away meanwhile. Then the operation must see whether it needs them.
@@ -122,7 +121,7 @@ class Runner:
                 is_over = trio.current_time() > failed_at + RESTART_S
                 if was_away or is_over or error.code == Code.INTERNAL:
                     raise
-                await trio.sleep(max(ASK_AGAIN_S, error.retry_after_s))
+                await RETRY.pause(at_least_s=error.retry_after_s)
 
     def _reading(self, committed: set[int], attempt: Callable[..., T], *arguments: object) -> T:
         self._leases.committed = committed
@@ -150,22 +149,21 @@ class Runner:
             raise NoRoom(Code.QUOTA, "the owner's quota is used up, or others are using it up")
         else:  # give accepted operations time to be committed
             self._shipper.hurry()
-            await trio.sleep(PROMISE_PAUSE_S)
-        await self._patiently(self._ledger.rights.ask_promise)
+            await PROMISE_RETRY.pause()
+        await self._ask(self._ledger.rights.ask_promise)
         return give_up_at
 
     async def room(self) -> None:
         """Wait for the gate and for room in the buffers. Raises Unavailable if that takes too long."""
         await self._gate.passed()
         await self._writer.relief()
-        with trio.move_on_after(ROOM_PATIENCE_S) as patience:
-            while (
-                len(self._ledger.holding.held) >= HELD_MAX and not self._ledger.rights.contact.is_away
-            ):  # see ``Ledger``
-                self._shipper.hurry()
-                await trio.sleep(0.05)
-        if patience.cancelled_caught:
-            raise Unavailable(Code.TIMEOUT, "too many renames wait for bytes that cannot be stored")
+        holding, contact = self._ledger.holding, self._ledger.rights.contact
+        if len(holding) < HELD_MAX or contact.is_away:  # see ``Ledger``
+            return
+        self._shipper.hurry()
+        with contact.limited(0):
+            if not await self._shipper.progress.until(lambda: len(holding) < HELD_MAX, ROOM_PATIENCE_S):
+                raise Unavailable(Code.TIMEOUT, "too many renames wait for bytes that cannot be stored")
 
     def take_id(self) -> int:
         """One id. Raises OutOfIds, after which ``retry`` fetches more."""

@@ -76,6 +76,7 @@ class Fetcher:
             except CloudVergeError as error:
                 self._failure = None, error
             self.failure = self._failure
+            self._keeper.progress.notify()
 
     async def _round(self) -> None:
         if self._store.is_empty:

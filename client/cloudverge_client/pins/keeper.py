@@ -20,6 +20,7 @@ from cloudverge_client.pins.pinlist import Pin, PinList
 from cloudverge_client.pins.store import KeptStore
 from cloudverge_client.pins.tables import Tables, Version
 from cloudverge_client.pins.walking import Walker
+from cloudverge_client.waiting import RetryPolicy, Signal
 from cloudverge_protocol.errors import CloudVergeError, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Extents, Inode
@@ -28,7 +29,7 @@ from cloudverge_protocol.touched import Touched, inodes_met
 
 CHANGED_MAX: Final = 20_000  # inodes; after more, everything is looked at
 GATHER_S: Final = 0.1
-RETRY_S: Final = 2.0
+RETRY: Final = RetryPolicy(2.0)
 REST: Final = 3  # times as long as the last round took,
 REST_MAX_S: Final = 5.0  # but at most this
 
@@ -53,6 +54,7 @@ class Keeper(Subscriber):
         self._looking = trio.Lock()
         self._wake = trio.Event()
         self.wanted = trio.Event()
+        self.progress = Signal()  # a round of looking or fetching has ended
         self.trouble = ""
 
     # --- what others ask ---------------------------------------------------------------------------------
@@ -132,12 +134,13 @@ class Keeper(Subscriber):
                 self.trouble = ""
             except CloudVergeError as error:
                 self.trouble = error.message
+            self.progress.notify()
             await trio.sleep(min(REST_MAX_S, max(GATHER_S, REST * (trio.current_time() - began_at))))
             while self.is_current and not self._wake.is_set():
-                with trio.move_on_after(RETRY_S):  # the store does not tell of a loss
+                with trio.move_on_after(RETRY.pause_s()):  # the store does not tell of a loss
                     await self._wake.wait()
             if self.trouble:
-                await trio.sleep(RETRY_S)
+                await RETRY.pause()
 
     async def look(self) -> None:
         """Take in all changes so far. Raises the first error, after it has done all that it can."""

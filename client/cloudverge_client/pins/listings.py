@@ -4,12 +4,11 @@ from collections.abc import Collection
 from itertools import islice
 from typing import Final
 
-import trio
-
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.pins.walking import Walker
+from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.moments import PRESENT_END
@@ -41,10 +40,8 @@ class Listings(Subscriber):
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        while True:
-            began_at = trio.current_time()
+        async for _ in Rounds(EVERY_S, rest=REST, at_once=True):
             await self.restore()
-            await trio.sleep(max(EVERY_S, REST * (trio.current_time() - began_at)))
 
     async def restore(self) -> None:
         """List these folders now, as far as that is possible."""

@@ -15,6 +15,7 @@ import trio
 
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.servers.sessioninfo import Rights
+from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import ChunkId, ServerId
 from cloudverge_protocol.messages import ChunkGrant, Tickets
@@ -129,8 +130,7 @@ class TicketBook:
 
     async def run(self) -> None:
         """Renew tickets in time, for ever."""
-        while True:
-            await trio.sleep(LOOK_EVERY_S)
+        async for _ in Rounds(LOOK_EVERY_S):
             if not self._is_due(self._clock()):
                 continue
             try:

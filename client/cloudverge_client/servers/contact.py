@@ -16,6 +16,7 @@ from typing import Final
 import structlog
 import trio
 
+from cloudverge_client.waiting import Signal
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 
 AWAY_AFTER_S: Final = 4.0
@@ -53,6 +54,7 @@ class Contact:
         self._limits: dict[trio.CancelScope, float] = {}
         self._listeners: list[Callable[[bool], None]] = []
         self.is_away = False
+        self.changed = Signal()
         self.away_since = 0.0  # in seconds since the epoch, for the user
         self.shortage = ""  # the reason if a change was refused since then, for the user
         self.reason = ""
@@ -92,6 +94,7 @@ class Contact:
             scope.deadline = trio.current_time() + grace_s if is_away else float("inf")
         for listener in self._listeners:
             listener(is_away)
+        self.changed.notify()
 
     # --- consequences ------------------------------------------------------------------------------------
 

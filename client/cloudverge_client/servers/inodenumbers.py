@@ -7,10 +7,11 @@ from typing import Final
 import structlog
 import trio
 
-from cloudverge_client.servers.lease import RETRY_S
+from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 
 REFILL_IDS: Final = 400_000
+RETRY: Final = RetryPolicy(1.0)
 LOW_IDS: Final = 200_000  # for 100,000 new files while the servers are away
 
 _log = structlog.get_logger()
@@ -92,5 +93,5 @@ class IdSupply:
                     await self._refill(REFILL_IDS)
             except CloudVergeError as error:
                 _log.info("no fresh ids", reason=error.message)
-                await trio.sleep(RETRY_S)
+                await RETRY.pause()
                 self._low.set()

@@ -7,8 +7,11 @@ CLOCK_BOOTTIME, which also runs while the machine sleeps. So a laptop that wakes
 import time
 from typing import Final, NamedTuple
 
+from cloudverge_client.waiting import RetryPolicy
+
 RENEWALS_A_LEASE: Final = 3
-RETRY_S: Final = 1.0  # after a failed renewal
+RETRIES_A_LEASE: Final = 10
+RETRY_MAX_S: Final = 1.0
 
 
 def boottime() -> float:
@@ -26,6 +29,11 @@ class Lease(NamedTuple):
     def until(self) -> float:
         """The end of the lease."""
         return self.asked_at + self.lease_s
+
+    @property
+    def retry(self) -> RetryPolicy:
+        """For failed renewals, so that several attempts fit into a short lease, too."""
+        return RetryPolicy(min(RETRY_MAX_S, self.lease_s / RETRIES_A_LEASE))
 
     def is_valid(self, now: float) -> bool:
         """Whether the lease is valid at ``now``."""

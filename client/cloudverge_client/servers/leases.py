@@ -21,6 +21,7 @@ from cloudverge_client.servers.heldleases import HeldLeases
 from cloudverge_client.servers.lease import boottime
 from cloudverge_client.servers.sessioninfo import Standing
 from cloudverge_client.servers.soleuse import Leaving, SoleUse, Units
+from cloudverge_client.waiting import RetryPolicy, Signal
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE, InodeId, Seq
 from cloudverge_protocol.messages import (
@@ -37,7 +38,8 @@ from cloudverge_protocol.messages import (
 )
 
 PATIENCE_S: Final = 20.0  # for other mounts, before an operation fails
-RETRY_S: Final = 0.5
+RETRY: Final = RetryPolicy(0.5)
+REPORT_RETRY: Final = RetryPolicy(0.1)
 LET_READ: Final = 1  # kinds of a recall: the mount may go on reading,
 STOP_READING: Final = 3  # or it had no lease anyway
 
@@ -95,6 +97,7 @@ class Leases(SoleUse):
         self._leaving = Leaving(set())
         self._newest = 0  # version of leases that the metaserver has told
         self._under_way: dict[tuple[frozenset[int], frozenset[int]], trio.Event] = {}
+        self._request_ended = Signal()
         self._told_others = -1
         self._is_new = True  # the session has no rights yet
         self._granted_at = self._used_at = 0.0
@@ -162,6 +165,7 @@ class Leases(SoleUse):
             del self._under_way[wanted]
             self.waits_for = ()
             event.set()
+            self._request_ended.notify()
 
     async def _acquire(self, change: frozenset[int], read: frozenset[int]) -> Units:
         self._request += 1
@@ -223,12 +227,16 @@ class Leases(SoleUse):
         """Whether the mount holds the whole space."""
         return WHOLE_SPACE in self.known.held
 
-    def is_in_use(self, turn_s: float, idle_s: float) -> bool:
-        """Whether a lease is about to arrive, or arrived less than ``turn_s`` ago and was used ``idle_s`` ago."""
-        now = self._clock()
-        return any(change for change, _ in self._under_way) or (
-            now < self._granted_at + turn_s and now < self._used_at + idle_s
-        )
+    async def turn_ended(self, turn_s: float, idle_s: float) -> None:
+        """Wait while a lease is about to arrive, or arrived less than ``turn_s`` ago and was used ``idle_s`` ago."""
+        with trio.move_on_after(turn_s):
+            while True:
+                left_s = min(self._granted_at + turn_s, self._used_at + idle_s) - self._clock()
+                is_coming = any(change for change, _ in self._under_way)
+                if left_s <= 0 and not is_coming:
+                    return
+                with trio.move_on_after(turn_s if is_coming else left_s):
+                    await self._request_ended.wait()
 
     def is_idle(self, idle_s: float) -> bool:
         """Whether the mount relies on rights that it has not used for ``idle_s``."""
@@ -294,7 +302,7 @@ class Leases(SoleUse):
                 await self._source.release(request)
                 return
             except Unavailable:
-                await trio.sleep(RETRY_S / 5)
+                await REPORT_RETRY.pause()
             except CloudVergeError as error:
                 _log.info("a lease was not returned", reason=error.message)
                 self.session.doubt()
@@ -323,11 +331,11 @@ class Leases(SoleUse):
                 try:
                     reply = await self._source.events(request)
                 except Unavailable:
-                    await trio.sleep(RETRY_S)
+                    await RETRY.pause()
                 except CloudVergeError as error:
                     _log.info("no news from the metaserver", reason=error.message)
                     self.session.doubt()
-                    await trio.sleep(RETRY_S)
+                    await RETRY.pause()
                 else:
                     self._hear(reply, send)
                     if self._is_new:

@@ -15,13 +15,14 @@ import trio
 
 from cloudverge_client.servers.connection import Connection, HelloSource
 from cloudverge_client.servers.contact import Contact
+from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.messages import FrameType, HelloReply, Message
 
 GREET_EVERY_S = 40.0  # tickets live 60 s
-FIRST_PAUSE_S = 0.05
-LONGEST_PAUSE_S = 2.0
+RETRY = RetryPolicy(0.05, 2.0)
+RETRY_WHILE_ONLINE = RetryPolicy(0.05, 0.25)  # programs wait for the metaserver
 
 
 class Link:
@@ -53,7 +54,7 @@ class Link:
         self._opening = trio.Lock()
         self._greeted_at = 0.0
         self._retry_at = 0.0
-        self._pause_s = FIRST_PAUSE_S
+        self._failures = 0
         self._last_error: CloudVergeError | None = None
 
     @property
@@ -106,9 +107,12 @@ class Link:
         if contact is None:
             return await self._send(kind, message, body, timeout_s, probes)
         asked_at = trio.current_time()
+        is_pausing = asked_at < self._retry_at
         try:
             answer = await self._send(kind, message, body, timeout_s, probes)
         except Unavailable as error:
+            if is_pausing:  # nothing was tried, and the server may be back
+                raise
             if (probes or not contact.is_away) and (error.code == Code.UNREACHABLE or not self.connected):
                 contact.failed(asked_at, error)
             raise
@@ -173,10 +177,11 @@ class Link:
             # A token can be too old after the machine was asleep. The caller may try a new one at once.
             pauses = not _is_refusal(error) or _is_refusal(self._last_error)
             self._last_error = error
-            self._retry_at = trio.current_time() + self._pause_s if pauses else 0.0
-            self._pause_s = min(LONGEST_PAUSE_S, self._pause_s * 2)
+            self._failures += 1
+            retry = RETRY if self._contact is None or self._contact.is_away else RETRY_WHILE_ONLINE
+            self._retry_at = trio.current_time() + retry.pause_s(self._failures) if pauses else 0.0
             raise
-        self._connection, self._greeted_at, self._pause_s = connection, now, FIRST_PAUSE_S
+        self._connection, self._greeted_at, self._failures = connection, now, 0
         self._last_error = None
         return connection
 

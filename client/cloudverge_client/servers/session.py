@@ -30,14 +30,21 @@ from msgspec.structs import replace
 
 from cloudverge_client.servers.contact import Contact
 from cloudverge_client.servers.inodenumbers import IdSupply
-from cloudverge_client.servers.lease import RETRY_S, Lease, boottime, holder_lives
+from cloudverge_client.servers.lease import Lease, boottime, holder_lives
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.servers.tlserrors import Untrusted
+from cloudverge_client.waiting import RetryPolicy, is_unavailable
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import ID_MAX, EntryNumber, Epoch, Incarnation, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages import Ids, SessionOpen, SessionRef, SessionRenewed, SessionReply
 
 START_WAIT_S: Final = 30.0  # for servers that are starting
+STARTING: Final = RetryPolicy(
+    0.25,
+    within_s=START_WAIT_S,
+    retries=lambda error: is_unavailable(error) and not isinstance(error, Untrusted),
+)
+TICKET_RETRY: Final = RetryPolicy(1.5)
 IN_USE_POLL_S: Final = 1.0
 REOPEN_EVERY_S: Final = 3.0
 REFRESH_S: Final = 2.0
@@ -178,15 +185,7 @@ class Session:
         foreign_end: float | None = None
         while True:
             try:
-                await self._open_once()
-                await self._renew()  # also fetches the free space
-                return
-            except Untrusted:
-                raise
-            except Unavailable:
-                if self._clock() > give_up_at:
-                    raise
-                await trio.sleep(RETRY_S / 4)
+                return await STARTING.within(give_up_at - self._clock()).call(self._open_and_renew)
             except Denied as error:
                 end = self._clock() + error.retry_after_s
                 alive = foreign_end is not None and holder_lives(foreign_end, end)
@@ -194,7 +193,11 @@ class Session:
                 if error.code != Code.SPACE_IN_USE or not error.retry_after_s or alive or overdue:
                     raise
                 foreign_end = end if foreign_end is None else foreign_end
-                await trio.sleep(min(IN_USE_POLL_S, error.retry_after_s))
+                await RetryPolicy(min(IN_USE_POLL_S, error.retry_after_s)).pause()
+
+    async def _open_and_renew(self) -> None:
+        await self._open_once()
+        await self._renew()  # also fetches the free space
 
     def resume(
         self, last: SessionReply, cluster: str, history: str, free_bytes: int, why: Unavailable
@@ -277,7 +280,7 @@ class Session:
                 _log.info("the lease could not be renewed", reason=error.message)
                 if self.offline and not self.trouble:
                     self.contact.lapsed(error)
-                await trio.sleep(RETRY_S)
+                await self._lease.retry.pause()
             except CloudVergeError as error:
                 await self._lost(error)
             self._doubted = trio.Event()  # doubts since then are answered, too
@@ -345,7 +348,7 @@ class Session:
         try:
             await self._reopen()
         except Unavailable:
-            await trio.sleep(RETRY_S)
+            await self._lease.retry.pause()
         except CloudVergeError as refusal:
             await self._refused(refusal)
 
@@ -362,7 +365,7 @@ class Session:
             await trio.sleep_forever()
         if is_about_ticket:
             self.contact.lapsed(Unavailable(Code.UNAVAILABLE, TICKET_REFUSED))
-            await trio.sleep(REOPEN_EVERY_S / 2)
+            await TICKET_RETRY.pause()
 
     async def _is_revoked(self, refusal: CloudVergeError) -> bool:
         """Whether a refusal is final: auth confirms it, or the granted folder does not exist any more."""

@@ -32,12 +32,13 @@ from cloudverge_client.servers.leases import LET_READ, STOP_READING, Leases
 from cloudverge_client.servers.soleuse import Leaving
 from cloudverge_client.sharing.remotechanges import RemoteChanges
 from cloudverge_client.sharing.sharedlocks import SharedLocks
+from cloudverge_client.waiting import RetryPolicy, Rounds
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import WHOLE_SPACE, Change, Recall
 
 COMMIT_WITHIN_S: Final = 1.0  # or the mount keeps what is not committed
-STORE_AGAIN_S: Final = 0.2
+STORE_RETRY: Final = RetryPolicy(0.2)
 TURN_S: Final = 0.05  # a mount may use a new lease for this time
 IDLE_S: Final = 0.002  # but not longer than it has something to do
 PREPARE_S: Final = 0.5  # an operation may load rows for this time before it uses a new lease
@@ -96,8 +97,7 @@ class Recalls:
 
     async def run(self) -> None:
         """Return leases that no program uses, so that a sleeping device delays no other one."""
-        while True:
-            await trio.sleep(LOOK_EVERY_S)
+        async for _ in Rounds(LOOK_EVERY_S):
             leases = self._leases
             if leases.others and leases.is_idle(REST_AFTER_S):
                 await self._return(Leaving(set(), is_all=True), rests=True)
@@ -174,7 +174,7 @@ class Recalls:
         unit of its own here, too.
         """
         leases, asked = self._leases, set[int](recall.units)
-        await self._prepared()
+        await self._ledger.cover.prepared(PREPARE_S)
         if self._guard.has_moved_folders() and not self._ledger.cover.is_doubtful:
             with self._ledger.cover.committing():
                 await self._try(self._barriers.store_all)
@@ -200,20 +200,12 @@ class Recalls:
             await self._store(leaving, set())
             if not self._left(leaving) and await self._try(self._shipper.barrier):
                 return
-            await trio.sleep(STORE_AGAIN_S)
+            await STORE_RETRY.pause()
 
     async def _use_turn(self) -> None:
         """Let waiting operations use a lease that has just arrived, so that each mount gets some work done."""
-        await self._prepared()
-        ends_at = trio.current_time() + TURN_S
-        while trio.current_time() < ends_at and self._leases.is_in_use(TURN_S, IDLE_S):  # noqa: ASYNC110
-            await trio.sleep(IDLE_S)
-
-    async def _prepared(self) -> None:
-        """Let operations finish that have just got a lease. Otherwise they could lose it each time before its use."""
-        with trio.move_on_after(PREPARE_S):
-            while self._ledger.cover.is_preparing:  # noqa: ASYNC110
-                await trio.sleep(IDLE_S)
+        await self._ledger.cover.prepared(PREPARE_S)
+        await self._leases.turn_ended(TURN_S, IDLE_S)
 
     async def take_in(self, seq: int, changes: Sequence[Change]) -> None:
         """See ``LeaseHolder``."""

@@ -40,6 +40,7 @@ from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.servers.soleuse import SoleUse
 from cloudverge_client.sharing.conflictcopies import WRITTEN_MEANWHILE, ConflictCopies, label_now
 from cloudverge_client.sharing.reconciling import NoPlan, Reconciling
+from cloudverge_client.waiting import RetryPolicy, Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused, Unavailable
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Dentry
@@ -48,7 +49,7 @@ from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
 from cloudverge_protocol.operations import Operation
 from cloudverge_protocol.touched import Touched, inodes_met, names_met, nothing_touched
 
-RETRY_S: Final = 1.0
+RETRY: Final = RetryPolicy(1.0)
 PAUSE_S: Final = 0.2  # between two looks at the changes of others
 NAMES_MAX: Final = 200  # changed names of a folder; with more, its listing is loaded again
 ROWS_MAX: Final = 2000  # loaded again at once
@@ -109,7 +110,8 @@ class RemoteChanges(Subscriber):
 
     async def follow(self) -> None:
         """Take in changes soon after they are reported; runs until cancelled."""
-        while True:
+        # The session of a reader sets its pace.
+        async for _ in Rounds(0 if self._ledger.rights.read_only else PAUSE_S, at_once=True):
             await self._behind.wait()
             self._behind = trio.Event()
             try:
@@ -122,10 +124,8 @@ class RemoteChanges(Subscriber):
                     self._behind.set()
             except CloudVergeError as error:
                 _log.warning("the oplog could not be read", reason=error.message)
-                await trio.sleep(RETRY_S)
+                await RETRY.pause()
                 self._behind.set()
-            if not self._ledger.rights.read_only:  # the session of a reader sets the pace
-                await trio.sleep(PAUSE_S)
 
     def seq_is(self, seq: int, changes: Sequence[Change] = ()) -> None:
         """The space is at ``seq``."""

@@ -25,6 +25,7 @@ from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.locktable import MountLocks, Moved
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.servers.leases import Leases
+from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.lockrules import END_MAX, Claim, Key
@@ -42,7 +43,7 @@ from cloudverge_protocol.messages import (
 WAIT_S: Final = 5.0  # until the metaserver answers a request that waits
 WAITING_MAX: Final = 64  # requests that wait at the metaserver at the same time
 OWNERS_AT_ONCE: Final = 40  # in one report
-RETRY_S: Final = 0.2
+RETRY: Final = RetryPolicy(0.2)
 SQLITE_SHARED: Final = 0x4000_0002  # locked during a transaction, and in WAL mode while the database is open
 
 Part = tuple[Key, int, int, int, int]  # file, owner, start, end, and the request that ended there, or 0
@@ -224,14 +225,14 @@ class SharedLocks:
                 self._leases.session.doubt()
             if not waits and not self._ledger.rights.contact.is_away:
                 raise Unavailable(error.code, error.message) from None
-            await trio.sleep(RETRY_S)
+            await RETRY.pause()
             return LockReply(term, is_waiting=True)
         if reply.term != term:
             self._leases.begin_term(reply.term)
         elif reply.is_elsewhere:
             await self._leases.acquire((), (key.ino,))
             if not self._leases.known.may_read(InodeId(key.ino)):
-                await trio.sleep(RETRY_S)  # the other mount does not answer
+                await RETRY.pause()  # the other mount does not answer
         return reply
 
     async def _lock(self, request: Lock) -> LockReply:
@@ -301,7 +302,7 @@ class SharedLocks:
                 self._is_sending = False
                 if not is_sent:
                     self._unreported = part | self._unreported
-                    await trio.sleep(RETRY_S)
+                    await RETRY.pause()
                 self._reported.set()
                 self._reported = trio.Event()
 

@@ -7,9 +7,10 @@ from cloudverge_client.account.authserver import AuthClient, Ticket
 from cloudverge_client.account.credentials import Expired
 from cloudverge_client.account.identity import TicketKeeper
 from cloudverge_client.account.target import Target, locate, make_identity
+from cloudverge_client.servers.session import STARTING
 from cloudverge_client.space.cachefolder import Home
 from cloudverge_client.space.lastsession import LastSession, name_of
-from cloudverge_client.space.openspace import briefly, patiently
+from cloudverge_client.space.openspace import briefly
 from cloudverge_protocol.errors import CloudVergeError, Denied, Unavailable
 
 
@@ -34,9 +35,9 @@ async def enter(target: Target, auth: AuthClient, last: LastSession | None) -> E
     """With ``last``, an auth server that cannot be reached is no error. Raises CloudVergeError."""
     earlier = None if last is None else continued(target, auth, last)
     if earlier is None:
-        cluster = locate(target).cluster or (await patiently(auth.keys)).cluster
+        cluster = locate(target).cluster or (await STARTING.call(auth.keys)).cluster
         identity = make_identity(target, cluster, auth)
-        return await _entry(target, identity, await patiently(identity.ticket))
+        return await _entry(target, identity, await STARTING.call(identity.ticket))
 
     async def ask() -> Entry:
         identity = make_identity(target, locate(target).cluster or (await auth.keys()).cluster, auth)

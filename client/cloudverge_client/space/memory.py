@@ -6,6 +6,7 @@ from typing import Final
 
 import trio
 
+from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.bufferpool import BUFFERS
 
 M_TRIM_THRESHOLD: Final = -1
@@ -39,7 +40,8 @@ def settle() -> None:
 async def trim_now_and_then() -> None:
     """Give free memory back to the system; runs until cancelled."""
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    while trim is not None:
-        await trio.sleep(TRIM_EVERY_S)
+    if trim is None:
+        return
+    async for _ in Rounds(TRIM_EVERY_S):
         BUFFERS.release()
         await trio.to_thread.run_sync(trim, 0)

@@ -13,7 +13,6 @@ from typing import Any, Final
 import msgspec
 import trio
 
-from cloudverge_client.filedata.background import keep_going
 from cloudverge_client.filedata.content import Content
 from cloudverge_client.filedata.limits import Limits
 from cloudverge_client.localdisk import disk_fault, write_durably
@@ -26,6 +25,7 @@ from cloudverge_client.pins.pinlist import Pin, PinList
 from cloudverge_client.pins.store import KeptStore
 from cloudverge_client.pins.tables import Tables, Version
 from cloudverge_client.space.vfs import Vfs
+from cloudverge_client.tasks import Task
 from cloudverge_client.words.limits import LEAST
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol import jsontext
@@ -82,16 +82,15 @@ class OnDevice:
     async def run(self) -> None:
         """The background work, until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_going, "listings", self._vfs.listings.run)
-            nursery.start_soon(keep_going, "pins", self._keeper.run)
-            nursery.start_soon(keep_going, "pinned bytes", self._fetcher.run)
+            Task.LISTINGS.start(nursery, self._vfs.listings.run)
+            Task.PINS.start(nursery, self._keeper.run)
+            Task.PINNED_BYTES.start(nursery, self._fetcher.run)
 
     async def finish(self) -> None:
         """Before an unmount: give what has just changed a moment to be kept."""
         with trio.move_on_after(FINISH_S):
             await self._vfs.listings.restore()
-            while not self._is_complete and not self.troubles():  # noqa: ASYNC110  it depends on two tasks
-                await trio.sleep(0.05)
+            await self._keeper.progress.until(lambda: self._is_complete or self.troubles())
 
     def close(self) -> None:
         """After ``run`` has ended."""

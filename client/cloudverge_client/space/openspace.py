@@ -29,8 +29,7 @@ from cloudverge_client.pins.store import KEPT, KeptStore
 from cloudverge_client.servers.contact import Contact
 from cloudverge_client.servers.homelink import HomeLink
 from cloudverge_client.servers.metaserver import MetaClient
-from cloudverge_client.servers.session import START_WAIT_S, Session
-from cloudverge_client.servers.tlserrors import Untrusted
+from cloudverge_client.servers.session import STARTING, Session
 from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.copiedfolder import Lineage, begin_anew
 from cloudverge_client.space.offlinenotes import OfflineNotes
@@ -42,12 +41,13 @@ from cloudverge_client.space.seenmark import SeenMark
 from cloudverge_client.space.stalls import Stalls
 from cloudverge_client.space.startup import OwnerPolicy, Sharing, Vfs, open_vfs
 from cloudverge_client.space.unsent import has_unsent, note_all_sent
+from cloudverge_client.tasks import Task
+from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Unavailable
 from cloudverge_protocol.ids import PROTOCOL_VERSION, SpaceId
 from cloudverge_protocol.jsontext import readable
 from cloudverge_protocol.messages import Hello, SessionOpen, SessionReply
 
-RETRY_S: Final = 0.25
 DRAIN_S: Final = 5.0
 CLOSE_WAIT_S: Final = 5.0
 WATCH_EVERY_S: Final = 1.0
@@ -67,24 +67,10 @@ def software(program: str) -> str:
         return program
 
 
-async def patiently(action: Callable[[], Awaitable[T]], wait_s: float = START_WAIT_S) -> T:
-    """Do ``action``, again and again while servers are starting."""
-    give_up_at = trio.current_time() + wait_s
-    while True:
-        try:
-            return await action()
-        except Untrusted:
-            raise
-        except Unavailable:
-            if trio.current_time() > give_up_at:
-                raise
-        await trio.sleep(RETRY_S)
-
-
 async def briefly(action: Callable[[], Awaitable[T]]) -> T:
-    """``patiently`` for a mount that can start offline. Raises Unavailable soon."""
+    """Do ``action`` for a mount that can start offline. Raises Unavailable soon."""
     with trio.move_on_after(SILENT_S):
-        return await patiently(action, REFUSED_S)
+        return await STARTING.within(REFUSED_S).call(action)
     raise Unavailable(Code.TIMEOUT, "the servers do not answer")
 
 
@@ -301,11 +287,11 @@ class OpenSpace:
         session.on_mark(self._mark.note)
         spare_ids = await self._open_session(session)
         if spare_ids is None:
-            nursery.start_soon(self.keep, "session", session.run)
+            nursery.start_soon(self.keep, Task.SESSION, session.run)
         await self._open_files(tls, self._ticket.device_name or host, spare_ids)
         if spare_ids is not None:
             if not self.eviction.is_lost:  # only now can all parts hear of its opening
-                nursery.start_soon(self.keep, "session", session.run)
+                nursery.start_soon(self.keep, Task.SESSION, session.run)
         elif use.read_only and (self.vfs.status()["pending_entries"] or self.content.pending_files):
             await session.take_lease()
 
@@ -365,8 +351,8 @@ class OpenSpace:
         """The background work of names and bytes."""
         with self.eviction.life:
             async with trio.open_nursery() as nursery:
-                await nursery.start(self.keep, "content", self.content.run)
-                await nursery.start(self.keep, "vfs", self.vfs.run)
+                await nursery.start(self.keep, Task.CONTENT, self.content.run)
+                await nursery.start(self.keep, Task.NAMES, self.vfs.run)
                 nursery.start_soon(self._watch)
                 if self.on_device is not None:
                     nursery.start_soon(self.on_device.run)
@@ -376,14 +362,15 @@ class OpenSpace:
     async def _watch(self) -> None:
         """Look for faults that raise no error."""
         ledger = self.vfs.ledger
-        while not ledger.journal.is_deleted:
+        async for _ in Rounds(WATCH_EVERY_S, at_once=True):
+            if ledger.journal.is_deleted:
+                break
             waiting = len(ledger.outbox) + len(ledger.holding) + self.content.pending_files
             self.stalls.look(
                 trio.current_time(),
                 ledger.outbox.settled + self.content.progress,
                 is_waiting=waiting > 0 and not self.session.contact.is_away,
             )
-            await trio.sleep(WATCH_EVERY_S)
         self._stop_changes(f"the journal in {self.folder.path} was deleted")
 
     def _stop_changes(self, cause: str) -> str:
@@ -394,7 +381,7 @@ class OpenSpace:
 
     async def keep(
         self,
-        name: str,
+        task: Task,
         run: Callable[..., Awaitable[None]],
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
@@ -403,12 +390,12 @@ class OpenSpace:
         becomes read-only, and the next one continues from the journal.
         """
         try:
-            await run(task_status=task_status)
+            await task.run(partial(run, task_status=task_status))
         except Exception as error:
-            _log.critical("background work failed", work=name, exc_info=error)
+            _log.critical("background work failed", work=task.label, exc_info=error)
             if not self._is_serving:
                 raise
-            self._dead_work = self._stop_changes(f"{name} failed ({sole_error(error)!r})")
+            self._dead_work = self._stop_changes(f"{task.label} failed ({sole_error(error)!r})")
 
     # --- ending ------------------------------------------------------------------------------------------
 

@@ -61,6 +61,8 @@ from cloudverge_client.sharing.remotechanges import RemoteChanges
 from cloudverge_client.sharing.securing import Securing
 from cloudverge_client.sharing.sharedlocks import LockSource, SharedLocks
 from cloudverge_client.sharing.successors import Successors, TranslatedCaches
+from cloudverge_client.tasks import Task
+from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.lockrules import Key
@@ -110,8 +112,10 @@ class Vfs:
     ) -> None:
         self.ledger, self.writer, self.disk, self.behaviour = ledger, writer, disk, setup.behaviour
         self._build_engine(setup)
-        self._build_operations(setup)
+        self._build_names()
+        self._build_files(setup)
         self._build_sharing(setup, catch_up)
+        self._build_observers()
         trash = self._trash_folder(setup.meta) if self.behaviour.shows_past else None
         self._offer_names(self.names, self.attributes, self.listing, trash)
         self._offer_files(self.files, trash)
@@ -145,7 +149,7 @@ class Vfs:
             self.ledger, self.content, self.shipper, self.aside, self.gate, self.disk, self.behaviour
         )
 
-    def _build_operations(self, setup: Setup) -> None:
+    def _build_names(self) -> None:
         self.orphans = Orphans(self.ledger, self.handles)
         self.acls = AccessLists(self.ledger, self.view)
         self.preserver = Preserver(self.ledger, self.view, self.guard, self.content)
@@ -180,6 +184,8 @@ class Vfs:
             self.pages,
             self.orphans,
         )
+
+    def _build_files(self, setup: Setup) -> None:
         self.copying = Copying(
             self.ledger, self.runner, self.view, self.guard, self.content, self.handles, self.aside
         )
@@ -224,8 +230,7 @@ class Vfs:
     def _lock_lost(self, key: Key, owner: int) -> None:
         self.locking.lost(key, owner)
 
-    def _build_sharing(self, setup: Setup, catch_up: CatchUp) -> None:
-        conflicts = ConflictList(setup.folder)
+    def _build_reconciling(self, conflicts: ConflictList) -> Reconciling:
         self.copies = ConflictCopies(
             self.ledger,
             self.runner,
@@ -240,7 +245,7 @@ class Vfs:
             self.behaviour,
             self.files,
         )
-        reconciling = Reconciling(
+        return Reconciling(
             self.ledger,
             self.guard,
             self.handles,
@@ -263,6 +268,10 @@ class Vfs:
                 self.behaviour,
             ),
         )
+
+    def _build_sharing(self, setup: Setup, catch_up: CatchUp) -> None:
+        conflicts = ConflictList(setup.folder)
+        reconciling = self._build_reconciling(conflicts)
         self.changes = RemoteChanges(
             self.ledger,
             self.view,
@@ -283,6 +292,8 @@ class Vfs:
             reconciling,
             self.locking.expose,
         )
+
+    def _build_observers(self) -> None:
         self.ledger.cover.secure = Securing(
             self.ledger, self.guard, self.leases, self.changes, self._locks
         ).secure
@@ -414,22 +425,21 @@ class Vfs:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Send changes, write the local database, and read changes by others; runs until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.shipper.run)
-            nursery.start_soon(self.writer.run)
-            nursery.start_soon(self.loader.run_ahead)
-            nursery.start_soon(self._keep_trying)
-            nursery.start_soon(self.changes.follow)
-            nursery.start_soon(self._defragment.run)
+            Task.SENDER.start(nursery, self.shipper.run)
+            Task.DATABASE.start(nursery, self.writer.run)
+            Task.PREFETCH.start(nursery, self.loader.run_ahead)
+            Task.JOURNAL.start(nursery, self._keep_trying)
+            Task.REMOTE_CHANGES.start(nursery, self.changes.follow)
+            Task.DEFRAGMENT.start(nursery, self._defragment.run)
             if isinstance(self.leases, Leases) and self.recalls is not None:
-                nursery.start_soon(self.leases.run)
-                nursery.start_soon(self.recalls.run)
-                nursery.start_soon(self.recalls.locks.run)
+                Task.LEASES.start(nursery, self.leases.run)
+                Task.IDLE_LEASES.start(nursery, self.recalls.run)
+                Task.LOCKS.start(nursery, self.recalls.locks.run)
             task_status.started()
 
     async def _keep_trying(self) -> None:
         """Repeat failed writes to the journal."""
-        while True:
-            await trio.sleep(RETRY_EVERY_S)
+        async for _ in Rounds(RETRY_EVERY_S):
             if self.shipper.old:
                 self.shipper.wake()
             if self.ledger.unbuilt is not None:

@@ -26,6 +26,7 @@ from typing import Any, Final
 import structlog
 import trio
 
+from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code
 
 REQUEST_BYTES_MAX: Final = 64 * 1024
@@ -116,8 +117,7 @@ class ControlServer:
 
         async def show_life() -> None:
             with contextlib.suppress(trio.BrokenResourceError):
-                while True:
-                    await trio.sleep(LIFE_EVERY_S)
+                async for _ in Rounds(LIFE_EVERY_S):
                     await _say(stream, {})
 
         async with trio.open_nursery() as nursery:

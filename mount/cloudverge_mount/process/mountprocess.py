@@ -19,6 +19,7 @@ from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.space import memory
 from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.entering import Entry
+from cloudverge_client.waiting import Rounds
 from cloudverge_mount.kernel import bindings
 from cloudverge_mount.kernel.directmount import DirectMount
 from cloudverge_mount.kernel.kernelcache import KernelCache
@@ -149,8 +150,7 @@ class MountProcess:
 
     async def _stay_listed(self, nursery: trio.Nursery, listed: ExitStack) -> None:
         """List the mount again when its files are gone: a user who logs out loses the runtime folder, not the mount."""
-        while True:
-            await trio.sleep(LISTED_EVERY_S)
+        async for _ in Rounds(LISTED_EVERY_S):
             if is_listed(self._record) or not self._is_listed:
                 continue
             try:

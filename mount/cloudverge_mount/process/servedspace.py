@@ -8,7 +8,6 @@ from typing import Self, TypeVar
 import trio
 
 from cloudverge_client.account.authserver import AuthClient
-from cloudverge_client.filedata.background import keep_going
 from cloudverge_client.space import lastsession
 from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.entering import Entry, continued, enter, loss_of
@@ -18,6 +17,7 @@ from cloudverge_client.space.pastrequests import PastRequests
 from cloudverge_client.space.salvage import saved_instead
 from cloudverge_client.space.seenmark import SeenMark
 from cloudverge_client.space.startup import OwnerPolicy
+from cloudverge_client.tasks import Task
 from cloudverge_client.words.limits import parse_limits
 from cloudverge_mount.kernel.kernelcache import KernelCache
 from cloudverge_mount.kernel.mount import KernelMount
@@ -125,11 +125,9 @@ class ServedSpace:
         try:
             with vfs.mounted(cache_of_kernel, has_acls=kernel.has_acls):
                 nursery.start_soon(cache_of_kernel.run)
-                nursery.start_soon(space.keep, "inotify events", replay.run)
+                nursery.start_soon(space.keep, Task.INOTIFY, replay.run)
                 nursery.start_soon(self._await_eviction, kernel, cache_of_kernel)
-                nursery.start_soon(
-                    keep_going, "notifications", Notifier(self.progress, space.folder.path).run
-                )
+                Task.NOTIFICATIONS.start(nursery, Notifier(self.progress, space.folder.path).run)
                 self._life = nursery
                 yield cache_of_kernel
         finally:

@@ -10,6 +10,7 @@ import trio
 from cloudverge_client.filedata.download.linespeed import LineSpeed
 from cloudverge_client.filedata.download.writequeue import Gap
 from cloudverge_client.filedata.limits import Budgets
+from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol import codec
 from cloudverge_protocol.ids import BLOCK_BYTES
 
@@ -23,7 +24,7 @@ TIMES_S = {
     "linespeed.WINDOW_S": 0.2,
     "linespeed.FETCH_S": 0.2,
     "linespeed.AHEAD_S": 0.8,
-    "reader.GAP_PAUSE_S": 0.5,
+    "reader.GAP_RETRY": RetryPolicy(0.5),
     "writequeue.CALM_S": 0.02,
 }
 

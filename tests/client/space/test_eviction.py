@@ -67,7 +67,7 @@ async def test_unsent_bytes_are_saved_at_their_path_with_holes_for_the_rest(moun
     named(vfs, 5000, b"docs", b"2026", b"letter.txt")
     named(vfs, 6000, b"top")
     content.pieces = {5000: [(0, b"old"), (4096, b"tail"), (1, b"new")], 6000: [(2, b"x")]}
-    folder = salvage(vfs, content, tmp_path / "recovery", LOST)
+    folder = salvage(vfs.ledger, content, tmp_path / "recovery", LOST)
     assert files_in(folder / "files") == {
         "docs/2026/letter.txt": b"onew" + bytes(4092) + b"tail",
         "top": b"\0\0x",
@@ -81,7 +81,7 @@ async def test_unsent_operations_are_saved_line_by_line(mounts, root, tmp_path):
     vfs = await mounts.start()
     made = await vfs.mkdir(1, b"not shipped", 0o755, root)
     await vfs.symlink(made.ino, b"pointer", b"elsewhere", root)
-    folder = salvage(vfs, Unstored(), tmp_path / "recovery", LOST)
+    folder = salvage(vfs.ledger, Unstored(), tmp_path / "recovery", LOST)
     lines = (folder / "changes.jsonl").read_text().splitlines()
     assert [json.loads(line)["name"] for line in lines[1:]] == ["not shipped", "pointer"]
 
@@ -90,7 +90,7 @@ async def test_without_unsent_changes_no_folder_is_made(mounts, root, tmp_path):
     vfs = await mounts.start()
     await vfs.mkdir(1, b"shipped", 0o755, root)
     await mounts.settle()
-    assert salvage(vfs, Unstored(), tmp_path / "recovery", LOST) is None
+    assert salvage(vfs.ledger, Unstored(), tmp_path / "recovery", LOST) is None
     assert not (tmp_path / "recovery").exists()
 
 
@@ -113,7 +113,7 @@ async def test_no_name_can_escape_from_the_recovery_folder(mounts, tmp_path, way
     named(vfs, 5000, *way)
     content.pieces = {5000: [(0, b"mine")]}
     before = files_in(tmp_path)
-    folder = salvage(vfs, content, tmp_path / "recovery", LOST)
+    folder = salvage(vfs.ledger, content, tmp_path / "recovery", LOST)
     assert list(files_in(folder / "files").values()) == [b"mine"]
     fresh = set(files_in(tmp_path)) - set(before)
     assert all(path.startswith(str(folder.relative_to(tmp_path))) for path in fresh), fresh
@@ -160,7 +160,7 @@ async def test_an_error_while_saving_does_not_stop_the_rest(mounts, tmp_path):
     (tmp_path / "recovery").write_text("a file where the folder should be")
     vfs, content = await mounts.start(), Unstored()
     content.pieces = {5000: [(0, b"mine")]}
-    _, is_saved = try_salvage(vfs, content, tmp_path / "recovery", LOST)
+    _, is_saved = try_salvage(vfs.ledger, content, tmp_path / "recovery", LOST)
     assert not is_saved
 
 

@@ -9,10 +9,11 @@ miss fetches more than is needed. If it meets damage, its blocks are fetched one
 later. So good bytes stay readable next to damaged ones.
 """
 
+from typing import Final
+
 import structlog
 import trio
 
-from cloudverge_client.filedata.background import keep_going
 from cloudverge_client.filedata.download.aheadgate import AheadGate, Turn
 from cloudverge_client.filedata.download.diskcache import DiskCache
 from cloudverge_client.filedata.download.memorycache import BlockCache, Run, key_of
@@ -25,6 +26,8 @@ from cloudverge_client.filedata.download.readahead import (
 )
 from cloudverge_client.filedata.download.replicas import AHEAD, IN_USE, Sources
 from cloudverge_client.filedata.interface import Sink
+from cloudverge_client.tasks import Task
+from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, ChunkId, InodeId
@@ -37,9 +40,9 @@ AHEAD_BYTES = 24 * 1024 * 1024  # of all read-ahead in progress
 PART_BYTES = 16 * 1024  # random reads of up to this size are read from the disk cache as they are
 LARGE_BYTES = 1024 * 1024  # an extent of this length belongs to a large file
 DOUBTED_MAX = 32_000  # blocks
-GAP_PAUSE_S = 10.0  # while no server can be reached
+GAP_RETRY: Final = RetryPolicy(10.0)  # while no server can be reached
 MOVED_TRIES = 5
-MOVED_PAUSE_S = 0.3
+MOVED_RETRY: Final = RetryPolicy(0.3, 1.05)
 
 
 class _Fetch:
@@ -79,7 +82,7 @@ class Reader:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._sources.hedge, nursery)
-            nursery.start_soon(keep_going, "filling gaps", self._fill_gaps)
+            Task.CACHE_GAPS.start(nursery, self._fill_gaps)
             await trio.sleep_forever()
 
     async def _fill_gaps(self) -> None:
@@ -91,7 +94,7 @@ class Reader:
                 run = await self._sources.read(ChunkId(gap.chunk), gap.start, end, end, AHEAD)
             except Unavailable:
                 self._disk.queue.missed(gap)
-                await trio.sleep(GAP_PAUSE_S)
+                await GAP_RETRY.pause()
             except CloudVergeError as error:
                 log.info("a gap of the disk cache stays", chunk=gap.chunk, error=str(error))
             else:
@@ -117,7 +120,7 @@ class Reader:
             except ChunkFault as fault:
                 if fault.code != Code.MOVED or attempt == MOVED_TRIES - 1:
                     raise
-                await trio.sleep(MOVED_PAUSE_S * (attempt + 1))
+                await MOVED_RETRY.pause(attempt + 1)
         raise AssertionError("unreachable")
 
     async def views_of(self, ino: InodeId, extent: Extent) -> list[Buffer]:

@@ -21,6 +21,7 @@ from cloudverge_client.filedata.pace import Pace
 from cloudverge_client.servers.chunkservers import ChunkClients, Locations
 from cloudverge_client.servers.chunktickets import TicketBook
 from cloudverge_client.servers.contact import Contact
+from cloudverge_client.waiting import RetryPolicy, Rounds
 from cloudverge_protocol.checksum import pieces_match
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, ServerId
@@ -30,6 +31,7 @@ log = structlog.get_logger(__name__)
 
 READ_TIMEOUT_S = 4.0  # without progress, of one replica
 PATIENCE_S = 10.0  # a read may have waited for a fetch ahead of need before
+RETRY = RetryPolicy(0.1, 1.0)
 HEDGE_AT_LEAST_S = 0.04
 HEDGE_FACTOR = 4.0
 LOOK_EVERY_S = 0.02
@@ -104,7 +106,7 @@ class Sources:
     async def _read(self, chunk: ChunkId, start: int, end: int, need: int, purpose: str) -> Run:
         deadline = trio.current_time() + PATIENCE_S
         places = await self._locations.of(chunk)
-        pause_s = 0.1
+        failures = 0
         while True:
             run, errors = await self._try_each(places, chunk, start, end, need, purpose)
             if run is not None:
@@ -113,13 +115,13 @@ class Sources:
                 raise fault
             if moved := [error for error in errors if error.code == Code.MOVED]:
                 raise moved[0]  # the file has probably changed, so the caller looks at it again first
-            if trio.current_time() + pause_s > deadline or purpose == AHEAD:
+            failures += 1
+            if trio.current_time() + RETRY.pause_s(failures) > deadline or purpose == AHEAD:
                 raise _worst(errors)
             bad = all(error.code in OF_THE_REPLICA for error in errors)
-            if bad and pause_s > 0.1:
+            if bad and failures > 1:
                 raise _worst(errors)  # asked again after looking for other places: still bad
-            await trio.sleep(pause_s)
-            pause_s = min(1.0, pause_s * 2)
+            await RETRY.pause(failures)
             places = await self._places_again(chunk, places)
 
     async def read_exactly(
@@ -198,11 +200,10 @@ class Sources:
 
     async def hedge(self, nursery: trio.Nursery) -> None:
         """Watch over requests under way, for ever."""
-        while True:
+        async for _ in Rounds(LOOK_EVERY_S):
             if trio.current_time() > self._looking_until and not self._under_way:
                 self._look = trio.Event()
                 await self._look.wait()
-            await trio.sleep(LOOK_EVERY_S)
             now = trio.current_time()
             for attempt in [a for a in self._under_way if a.hedged is None and now > a.hedge_at]:
                 if self._hedges_left < 1.0:

@@ -13,7 +13,7 @@ as after a chunk has moved. After a server has refused a ticket or lacks the byt
 ticket.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
 import structlog
@@ -27,8 +27,9 @@ from cloudverge_client.filedata.download.readahead import LONG_READ, Advice, Rea
 from cloudverge_client.filedata.download.replicas import Sources
 from cloudverge_client.filedata.download.subtreecache import ExactCache
 from cloudverge_client.filedata.interface import Sink
+from cloudverge_client.waiting import RetryPolicy, is_unavailable
 from cloudverge_protocol.checksum import Buffer
-from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code
 from cloudverge_protocol.extents import clip
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, InodeId
 from cloudverge_protocol.inodes import Extent, Extents
@@ -39,9 +40,8 @@ PIECE_BYTES: Final = 1024 * 1024
 AHEAD_PIECES: Final = 8  # of read-ahead in progress
 SLOW_BYTES_PER_S: Final = 8e6
 PATIENCE_S: Final = 10.0
-PAUSE_S: Final = 0.3
-PAUSE_MAX_S: Final = 1.0
-MAY_PASS: Final = (Code.MOVED, Code.UNAUTHORIZED, Code.NO_CHUNK)
+RETRY: Final = RetryPolicy(0.3, 1.0, retries=lambda error: is_unavailable(error) or error.code in MAY_PASS)
+MAY_PASS: Final[Collection[Code]] = (Code.MOVED, Code.UNAUTHORIZED, Code.NO_CHUNK)
 
 
 class _Piece(NamedTuple):
@@ -104,18 +104,11 @@ class ExactReader:
             await self._read_ahead(ino, Advice("stream", offset, offset + length))
         if advice.ahead_end:
             await self._read_ahead(ino, advice)
-        deadline, pause_s = trio.current_time() + PATIENCE_S, 0.0
-        while True:
-            try:
-                return await self._read(
-                    ino, await self._sink.file_extents(ino, offset, length), offset, length
-                )
-            except CloudVergeError as error:
-                may_pass = isinstance(error, Unavailable) or error.code in MAY_PASS
-                if not may_pass or trio.current_time() + pause_s > deadline:
-                    raise
-            await trio.sleep(pause_s)
-            pause_s = min(PAUSE_MAX_S, pause_s + PAUSE_S)
+
+        async def read() -> list[Buffer]:
+            return await self._read(ino, await self._sink.file_extents(ino, offset, length), offset, length)
+
+        return await RETRY.within(PATIENCE_S).call(read)
 
     def _piece_bytes(self) -> int:
         """There are only two sizes, because a piece is not found in the memory cache as several smaller ones."""

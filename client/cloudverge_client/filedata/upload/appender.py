@@ -16,7 +16,6 @@ from typing import NamedTuple
 import structlog
 import trio
 
-from cloudverge_client.filedata.background import keep_going
 from cloudverge_client.filedata.pace import Pace
 from cloudverge_client.filedata.upload.chunksupply import ChunkYard
 from cloudverge_client.filedata.upload.crashcopy import Keeper
@@ -27,6 +26,8 @@ from cloudverge_client.filedata.upload.packer import NEVER, LaneName, Packer, Pa
 from cloudverge_client.servers.chunkservers import ChunkClients
 from cloudverge_client.servers.chunktickets import TicketBook
 from cloudverge_client.servers.connection import Connection
+from cloudverge_client.tasks import Task
+from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Unavailable
 from cloudverge_protocol.ids import ChunkId
@@ -36,7 +37,7 @@ log = structlog.get_logger(__name__)
 SYNC_IDLE_S = 0.1  # a receipt is requested this long after the last append
 PARCEL_TIME_S = 0.5  # the longest transfer time of a parcel
 SYNC_EVERY_S = 2.0  # of transfer time, because callers see progress only in receipts
-LONGEST_PAUSE_S = 2.0
+RETRY = RetryPolicy(0.1, 2.0)
 WORKERS = 4
 REST_AFTER_S = 600.0  # after this idle time, a lane gives up its chunk and the space reserved for it
 PASSING = {Code.FENCED, Code.UNAUTHORIZED, Code.QUOTA}
@@ -136,7 +137,7 @@ class Lane:
         """Run the workers, for ever."""
         async with trio.open_nursery() as nursery:
             for _ in range(WORKERS):
-                nursery.start_soon(keep_going, f"{self.name} lane", self._work)
+                Task.LANE.start(nursery, self._work)
 
     def rest(self, now: float) -> None:
         """Give up the chunk after a long time without appends."""
@@ -181,7 +182,7 @@ class Lane:
 
     async def _wait_for_work(self) -> None:
         if self._streak > 1:
-            await trio.sleep(min(LONGEST_PAUSE_S, 0.05 * 2 ** min(self._streak, 8)))
+            await RETRY.pause(self._streak)
         while True:
             now = trio.current_time()
             if self._packer.is_ready(self.name, now) or now >= self._sync_due():

@@ -15,6 +15,7 @@ from cloudverge_client.filedata.upload.openchunk import Chain
 from cloudverge_client.servers.chunktickets import TicketBook
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.servers.sessioninfo import Rights
+from cloudverge_client.waiting import RetryPolicy, Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Unavailable
 from cloudverge_protocol.ids import ChunkId, ServerId
 from cloudverge_protocol.messages import ChunkAllocate, ChunkGrant, ChunkSeal, ChunkSealed
@@ -22,8 +23,8 @@ from cloudverge_protocol.messages import ChunkAllocate, ChunkGrant, ChunkSeal, C
 log = structlog.get_logger(__name__)
 
 AVOID_S = 30.0
-FIRST_PAUSE_S = 0.2
-LONGEST_PAUSE_S = 5.0
+SEAL_RETRY = RetryPolicy(0.2, 5.0)
+SPARE_RETRY = RetryPolicy(1.0)
 RECHECK_EVERY_S = 5.0
 GIVE_UP = {Code.FENCED, Code.NO_CHUNK, Code.NOT_YOURS, Code.SEALED}
 
@@ -126,7 +127,7 @@ class ChunkYard:
                         self._spares.append(await self._allocate())
             except CloudVergeError as error:
                 log.info("no spare chunk", error=str(error))
-                await trio.sleep(1.0)
+                await SPARE_RETRY.pause()
 
     # --- retired chunks ---------------------------------------------------------------------------------
 
@@ -138,18 +139,18 @@ class ChunkYard:
 
     async def seal_next(self) -> ChunkId:
         """Wait for a retired chunk, and seal it, with new tries after failures. Returns it."""
-        pause_s = FIRST_PAUSE_S
+        failures = 0
         while True:
             ripe = next((chain for chain in self.chains.values() if _is_ripe(chain)), None)
             if ripe is None:
-                pause_s = FIRST_PAUSE_S
+                failures = 0
                 await self._to_seal.wait()
                 self._to_seal = trio.Event()
             elif await self._seal(ripe):
                 return ripe.grant.chunk
             else:
-                await trio.sleep(pause_s)
-                pause_s = min(LONGEST_PAUSE_S, pause_s * 2)
+                failures += 1
+                await SEAL_RETRY.pause(failures)
 
     def poke(self) -> None:
         """Check again which retired chunks can be sealed."""
@@ -183,8 +184,7 @@ class ChunkYard:
 
     async def recheck(self) -> None:
         """Ask again about incomplete chunks, for ever, because the missing replica may return."""
-        while True:
-            await trio.sleep(RECHECK_EVERY_S)
+        async for _ in Rounds(RECHECK_EVERY_S):
             for chunk, chain in list(self.incomplete.items()):
                 try:
                     is_over = not (await self._ask_seal(chain)).damaged

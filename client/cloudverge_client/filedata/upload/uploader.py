@@ -14,7 +14,6 @@ from collections.abc import Iterable
 import structlog
 import trio
 
-from cloudverge_client.filedata.background import keep_going
 from cloudverge_client.filedata.interface import MAX_EXTENTS, Sink
 from cloudverge_client.filedata.pace import Pace
 from cloudverge_client.filedata.upload.appender import Keep, Lane
@@ -28,6 +27,8 @@ from cloudverge_client.servers.chunkservers import ChunkClients
 from cloudverge_client.servers.chunktickets import TicketBook
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.servers.sessioninfo import Rights
+from cloudverge_client.tasks import Task
+from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import ChunkId, InodeId
 from cloudverge_protocol.messages import Place, Receipt
@@ -90,10 +91,10 @@ class Uploader:
         async with trio.open_nursery() as nursery:
             for lane in self._both:
                 nursery.start_soon(lane.run)
-            nursery.start_soon(keep_going, "spare chunks", self._yard.keep_spares)
-            nursery.start_soon(keep_going, "sealing", self._seal_retired)
-            nursery.start_soon(keep_going, "looking for missing copies", self._yard.recheck)
-            nursery.start_soon(keep_going, "tending", self._tend)
+            Task.SPARE_CHUNKS.start(nursery, self._yard.keep_spares)
+            Task.SEALING.start(nursery, self._seal_retired)
+            Task.MISSING_COPIES.start(nursery, self._yard.recheck)
+            Task.TENDING.start(nursery, self._tend)
 
     @property
     def bytes_per_s(self) -> float:
@@ -335,8 +336,7 @@ class Uploader:
         return () if chain is None or chain.broken is not None else chain.grant.places
 
     async def _tend(self) -> None:
-        while True:
-            await trio.sleep(TEND_EVERY_S)
+        async for _ in Rounds(TEND_EVERY_S):
             self.settle(list(self._held))
             if not self._files:
                 self._rest(trio.current_time())

@@ -4,8 +4,9 @@ from dataclasses import replace
 
 from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.account.identity import Identity
+from cloudverge_client.servers.session import STARTING
 from cloudverge_client.space import lastsession
-from cloudverge_client.space.openspace import briefly, patiently
+from cloudverge_client.space.openspace import briefly
 from cloudverge_mount.process.config import MountConfig
 from cloudverge_mount.process.identify import locate, make_identity
 from cloudverge_mount.process.shares import sharelist
@@ -27,7 +28,7 @@ async def with_grant_number(config: MountConfig) -> MountConfig:
             return await identity.places()
 
         try:
-            places = await (briefly(ask) if names else patiently(ask))
+            places = await (briefly(ask) if names else STARTING.call(ask))
             names = sharelist.settled(names, sharelist.proposals(places, own_space=-1))
         except Unavailable:
             if not names:

@@ -1,0 +1,107 @@
+"""The ways to wait: for the next attempt, for the next round of periodic work, and for local state.
+
+Other modules of the client do not sleep, except those that ``tests/test_house.py`` lists.
+"""
+
+import math
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+from typing import Final, Self, TypeVar
+
+import trio
+
+from cloudverge_protocol.errors import CloudVergeError, Unavailable
+
+T = TypeVar("T")
+DOUBLINGS_MAX: Final = 30
+
+
+def is_unavailable(error: CloudVergeError) -> bool:
+    """The errors that are usually worth another attempt."""
+    return isinstance(error, Unavailable)
+
+
+@dataclass(frozen=True)
+class RetryPolicy:
+    """Which errors lead to another attempt, after which pauses, and for how long.
+
+    The pause doubles from ``first_s`` up to ``longest_s``, if that is given. ``within_s`` counts from the beginning of
+    the first attempt, and cancels none.
+    """
+
+    first_s: float
+    longest_s: float = 0.0
+    within_s: float = math.inf
+    retries: Callable[[CloudVergeError], bool] = is_unavailable
+
+    def within(self, seconds: float) -> Self:
+        """The same with another deadline."""
+        return replace(self, within_s=seconds)
+
+    def pause_s(self, failures: int = 1) -> float:
+        """The pause after this number of failures in a row."""
+        doubled_s = math.ldexp(self.first_s, min(failures - 1, DOUBLINGS_MAX))
+        return max(self.first_s, min(self.longest_s, doubled_s))
+
+    async def pause(self, failures: int = 1, *, at_least_s: float = 0.0) -> None:
+        """For loops that do more between their attempts than ``call`` does."""
+        await trio.sleep(max(at_least_s, self.pause_s(failures)))
+
+    async def call(self, action: Callable[..., Awaitable[T]], *arguments: object) -> T:
+        """The result of the first attempt that succeeds. Raises the error of the last one."""
+        deadline, failures = trio.current_time() + self.within_s, 0
+        while True:
+            try:
+                return await action(*arguments)
+            except CloudVergeError as error:
+                failures += 1
+                if not self.retries(error) or trio.current_time() + self.pause_s(failures) > deadline:
+                    raise
+            await self.pause(failures)
+
+
+class Rounds:
+    """``async for _ in Rounds(5):`` repeats its block for ever, with a pause of five seconds before each round.
+
+    With ``rest``, a pause is at least this many times as long as the last round.
+    """
+
+    def __init__(self, pause_s: float, *, rest: float = 0, at_once: bool = False) -> None:
+        self._pause_s, self._rest, self._at_once = pause_s, rest, at_once
+        self._began_at = trio.current_time()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> None:
+        if not self._at_once:
+            rest_s = self._rest * (trio.current_time() - self._began_at)
+            await trio.sleep(max(self._pause_s, rest_s))
+        self._began_at, self._at_once = trio.current_time(), False
+
+
+class Signal:
+    """The owner of some state calls ``notify`` after a change. Others wait for a condition on this state."""
+
+    def __init__(self) -> None:
+        self._event: trio.Event | None = None
+
+    def notify(self) -> None:
+        """Costs little if no task waits."""
+        if self._event is not None:
+            self._event.set()
+            self._event = None
+
+    async def wait(self) -> None:
+        """Wait for the next change."""
+        if self._event is None:
+            self._event = trio.Event()
+        await self._event.wait()
+
+    async def until(self, holds: Callable[[], object], within_s: float = math.inf) -> bool:
+        """Returns whether the condition holds. It does not suspend if it holds already."""
+        with trio.move_on_after(within_s):
+            while not holds():
+                await self.wait()
+            return True
+        return False
