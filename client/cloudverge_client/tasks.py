@@ -37,6 +37,7 @@ class Task(Enum):
     DEFRAGMENT = "defragmenting", OnFailure.STOP_CHANGES
     LEASES = "answering recalls", OnFailure.STOP_CHANGES
     IDLE_LEASES = "returning unused leases", OnFailure.STOP_CHANGES
+    LENT_FOLDERS = "completing renames", OnFailure.STOP_CHANGES
     LOCKS = "reporting locks", OnFailure.STOP_CHANGES
     UPLOADS = "uploads", OnFailure.STOP_CHANGES
     DOWNLOADS = "downloads", OnFailure.STOP_CHANGES
@@ -50,6 +51,8 @@ class Task(Enum):
     SEALING = "sealing", OnFailure.RESTART
     MISSING_COPIES = "looking for missing copies", OnFailure.RESTART
     TENDING = "tending", OnFailure.RESTART
+    UPLOAD_MARKS = "ending upload marks", OnFailure.RESTART
+    OUTAGE = "probing servers", OnFailure.RESTART
     LISTINGS = "listings", OnFailure.RESTART
     PINS = "pins", OnFailure.RESTART
     PINNED_BYTES = "pinned bytes", OnFailure.RESTART

@@ -5,10 +5,30 @@ a change is a new value (``msgspec.structs.replace``).
 """
 
 import stat
+from typing import NamedTuple, Self
 
 import msgspec
 
 from cloudverge_protocol.ids import ROOT_INODE, ChunkId, DentryId, InodeId, Seq
+
+
+class Upload(NamedTuple):
+    """Marks a closed file that the servers have only in part. ``device`` has the rest, of ``size`` bytes in all."""
+
+    session: int
+    size: int
+    device: str
+
+    def pack(self) -> bytes:
+        """The session comes first, because SQL compares it."""
+        return self.session.to_bytes(8) + self.size.to_bytes(8) + self.device.encode(errors="replace")
+
+    @classmethod
+    def unpack(cls, packed: bytes) -> Self:
+        """The inverse of ``pack``."""
+        return cls(
+            int.from_bytes(packed[:8]), int.from_bytes(packed[8:16]), packed[16:].decode(errors="replace")
+        )
 
 
 class Inode(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -19,7 +39,7 @@ class Inode(msgspec.Struct, frozen=True, array_like=True, gc=False):
     inodes, it is the *home folder*, whose lease covers them: the folder in which they were created or got their first
     name, until they are moved out of it. ``version`` is the seq of the last operation that changed the row (0: not
     committed yet). ``hole_bytes``: how many bytes below ``size`` no extent maps. It may be too low for files that are
-    older than this field, never too high.
+    older than this field, never too high. ``upload``: a packed ``Upload``, or empty if the file is complete.
     """
 
     ino: InodeId
@@ -38,6 +58,7 @@ class Inode(msgspec.Struct, frozen=True, array_like=True, gc=False):
     target: bytes = b""
     version: Seq = Seq(0)
     hole_bytes: int = 0
+    upload: bytes = b""
 
     @property
     def is_dir(self) -> bool:

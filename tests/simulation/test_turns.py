@@ -98,7 +98,7 @@ class World:
         if not returned:
             return
         vfs = self.vfs
-        if vfs.guard.has_moved_folders():
+        if vfs.guard.folder_moves:
             returned = set(self.held)
         for (parent, _), ino in self.names.items():
             if parent in returned:

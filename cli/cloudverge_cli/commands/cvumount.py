@@ -134,12 +134,21 @@ def unmount_and_wait(mountpoint: Path, *, force: bool) -> None:
 
 
 def _check_unused(record: MountRecord) -> None:
-    """Raise Refused if a program uses a share for more than a moment."""
+    """Raise Refused if a program uses a share or an open file for more than a moment."""
     for _ in range(TRIES):
-        if not (held := occupants_of_shares([Path(each.mountpoint) for each in record.shares])):
+        held = occupants_of_shares([Path(each.mountpoint) for each in record.shares])
+        if not held and not any(map(_has_open_files, with_shares([record]))):
             return
         time.sleep(PAUSE_S)
+    held = held or occupants(Path(record.mountpoint)) or "a program of another user or in a container"
     raise Refused(Code.BUSY, _in_use(Path(record.mountpoint), held))
+
+
+def _has_open_files(record: MountRecord) -> bool:
+    """The kernel would unmount it although a container, which has a mount table of its own, has files open."""
+    with contextlib.suppress(CloudVergeError):
+        return any(answer.get("open_handles") for answer in ask(Path(record.socket), "progress"))
+    return False
 
 
 def _unmount(mountpoint: Path, *, lazy: bool) -> None:

@@ -20,13 +20,13 @@ from cloudverge_client.space.startup import OwnerPolicy
 
 __all__ = [
     "MIB",
+    "STARTING",
     "Budgets",
     "CacheFolder",
     "Home",
     "OwnerPolicy",
     "SpaceUse",
     "memory",
-    "STARTING",
     "serve_files",
     "sole_error",
 ]

@@ -100,6 +100,7 @@ class Content:
         self.discard = self._spill.discard
         self.restore, self.rewritten, self.is_whole = keeper.restore, keeper.rewritten, keeper.is_whole
         self.finish_restore, self.unstored_pieces = keeper.finish_restore, keeper.unstored_pieces
+        self.server_addresses = self._clients.addresses
         self.cached_pieces = self._disk.pieces
         self._uploader = Uploader(
             self._files, meta, rights, self._tickets, self._clients, self._keeper, self._budget, sink,
@@ -115,7 +116,7 @@ class Content:
     def _make_reader(self, meta: MetaClient, sink: Sink) -> None:
         rights, limit_bytes = self._rights, self._budgets.cache_bytes
         locations = Locations(meta, rights, self._uploader.places_of)
-        sources = Sources(
+        sources = self._sources = Sources(
             locations,
             self._clients,
             self._tickets,
@@ -197,6 +198,11 @@ class Content:
     def progress(self) -> int:
         """Grows whenever bytes have become durable."""
         return self._uploader.progress
+
+    @property
+    def received_bytes(self) -> int:
+        """See ``FileData``."""
+        return self._sources.received_bytes
 
     @property
     def unreadable(self) -> dict[InodeId, str]:
@@ -329,6 +335,11 @@ class Content:
         file = self._files.get(ino)
         if file is not None:
             await self._uploader.flush(file, self._seq)
+
+    def hurry(self, ino: InodeId) -> None:
+        """See ``FileData``."""
+        if (file := self._files.get(ino)) is not None:
+            self._uploader.hurry(file)
 
     async def upload_all(self) -> None:
         """``upload`` for every file."""

@@ -89,6 +89,17 @@ class FileData(Protocol):
     def dirty_size(self, ino: InodeId) -> tuple[int, int]: ...
     def dirty_ranges(self, ino: InodeId, start: int, end: int) -> list[tuple[int, int]]: ...
     async def upload(self, ino: InodeId) -> None: ...
+    def hurry(self, ino: InodeId) -> None:
+        """Upload this file before others, without waiting for it."""
+
+    @property
+    def progress(self) -> int:
+        """Grows whenever bytes have become durable."""
+
+    @property
+    def received_bytes(self) -> int:
+        """All bytes that chunkservers have sent."""
+
     async def upload_all(self) -> None: ...
     @property
     def upload_bytes_per_s(self) -> float: ...

@@ -5,7 +5,7 @@ Reading order:
 - on disk: records, segments, retention;
 - accepting an operation: order (the heart of this room), unsavedattributes, quota, entries, filewrites,
   accept, subscribers;
-- sending: outbox, leasecover, fulldisk, sender, refused, recoveryfolder;
+- sending: outbox, leasecover, fulldisk, uploadmarks, sender, refused, recoveryfolder;
 - after a crash: replay, rebuild, recovery;
 - after changes by others: reconcile, merging, amend, conflictlist.
 """

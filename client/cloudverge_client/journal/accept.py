@@ -6,8 +6,8 @@ the changes in the order of the journal. An exception leaves no trace.
 
 The rows are the only local state. Every accepted operation changes them at once, even if it must wait before it
 becomes a journal entry. This is correct, because the order of the entries differs from the order of acceptance only
-for operations without common rows, for deletions while the servers are full, and for Writes, which change the rows
-when they become entries. ``writes`` contains the future attributes of dirty files.
+for operations without common rows, for different names of one folder (``entries`` corrects its times), and for Writes,
+which change the rows when they become entries. ``writes`` contains the future attributes of dirty files.
 """
 
 import itertools
@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from cloudverge_client.journal.entries import Entries, attributes_of
 from cloudverge_client.journal.filewrites import Writes
 from cloudverge_client.journal.leasecover import LeaseCover
-from cloudverge_client.journal.order import HELD_MAX, Held
+from cloudverge_client.journal.order import EXCLUSIVE, HELD_MAX, Held, Overlap
 from cloudverge_client.journal.outbox import Item, entry_of
 from cloudverge_client.journal.records import HeldRecord
 from cloudverge_client.journal.segments import Journal
@@ -84,11 +84,14 @@ class Ledger:
             growth_inodes=1 if newborn else -1 if ended else 0,
         )
         met = self._met(op) if sources or holding.held else ()
-        if sources or (met and holding.blocks(met) and not self._makes_room(op)):
-            self._hold_back(op, met, sources, item)
+        overlap = holding.overlap_of(op, met) if met else EXCLUSIVE
+        if sources or (met and holding.blocks(op, met, overlap) and not self._makes_room(op)):
+            self._hold_back(op, met, overlap, sources, item)
         else:
             self.entries.enter(op, item)
         local.commit()
+        if newborn and met:
+            holding.created(met[0], newborn)
         self.subscribers.accepted(op)
         if self.pendings and not newborn:
             self.overtake(op)
@@ -103,13 +106,15 @@ class Ledger:
         """
         return type(op) is Unlink and not self.holding.meets(op.ino) and self.quota.are_servers_full
 
-    def _hold_back(self, op: Operation, met: tuple[int, ...], sources: tuple[int, ...], item: Item) -> None:
+    def _hold_back(
+        self, op: Operation, met: tuple[int, ...], overlap: Overlap, sources: tuple[int, ...], item: Item
+    ) -> None:
         if len(self.holding) >= HELD_MAX and self.rights.contact.is_away:
             raise self.rights.contact.out_of("renames and links of files that are not uploaded")
         if isinstance(op, Truncate | PunchHole) and self.holding.waits_for(op.ino):
             self._check_cut(op)
         waits = tuple((InodeId(ino), self.writes.spilled_through(InodeId(ino))) for ino in sources)
-        self.holding.add(self.entries.hold(op, met, item, waits), waits)
+        self.holding.add(self.entries.hold(op, met, item, waits, overlap), waits)
 
     def _check_cut(self, op: Truncate | PunchHole) -> None:
         """A rename that still waits for dirty bytes lets later Writes pass. Behind it, ``op`` would cut their bytes."""
@@ -164,7 +169,7 @@ class Ledger:
         op, through = record.op, record.spilled_through
         settles = (op.ino, through) if through and isinstance(op, Write) else None
         item = Item(segment=segment, receipts=record.receipts, settles=settles)
-        held = Held(record.hold, op, record.met, item)
+        held = Held(record.hold, op, record.met, item, Overlap(record.shared, record.after))
         self.entries.keep(item)
         self.entries.skip_holds(record.hold)
         if isinstance(op, Write) and self.holding.blocks_write(op.ino):

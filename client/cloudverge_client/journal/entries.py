@@ -4,17 +4,18 @@ Every function first writes one journal record, and then changes memory. If it r
 
 One effect of the order needs a correction. A Write overtakes the operations that wait for its bytes. When the
 metaserver applies these later, they set ctime, or mode and times. If the file was written after such an operation,
-the attributes are sent again after the last of these operations (``restate``).
+the attributes are sent again after the last of these operations (``restate``). So are the times of a folder in which
+an operation was overtaken.
 """
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import msgspec
 import structlog
 from msgspec.structs import replace
 
-from cloudverge_client.journal.order import Held, Holding
+from cloudverge_client.journal.order import EXCLUSIVE, Held, Holding, Overlap
 from cloudverge_client.journal.outbox import PLAIN, Item, Outbox
 from cloudverge_client.journal.quota import Quota
 from cloudverge_client.journal.records import (
@@ -34,13 +35,16 @@ from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ChunkId, EntryNumber, Incarnation, InodeId
 from cloudverge_protocol.inodes import Inode
-from cloudverge_protocol.operations import ChunkDone, Entry, Operation, Write
+from cloudverge_protocol.operations import ChunkDone, Entry, Operation, Setattr, Write
+from cloudverge_protocol.touched import inodes_met
 
 _log = structlog.get_logger()
 
 
 class Entries:
     """The uncommitted operations, and their numbers."""
+
+    may_enter: Callable[[Held], bool]  # set by ``LentFolders``: whether a lent operation has its leases again
 
     def __init__(self, rows: Rows, journal: Journal, rights: Rights) -> None:
         self._rows = rows
@@ -97,7 +101,14 @@ class Entries:
         position = self._journal.end
         segment = self._journal.append(kind, payload)
         self.number = number
-        item = replace(item, incarnation=self.incarnation, number=number, raw=raw, segment=segment)
+        item = replace(
+            item,
+            incarnation=self.incarnation,
+            number=number,
+            raw=raw,
+            segment=segment,
+            ino=getattr(op, "ino", 0),
+        )
         self.queue(item, position)
 
     def queue(self, item: Item, position: int) -> None:
@@ -111,14 +122,15 @@ class Entries:
         met: tuple[int, ...],
         item: Item = PLAIN,
         waits: tuple[tuple[InodeId, int], ...] = (),
+        overlap: Overlap = EXCLUSIVE,
     ) -> Held:
         """Record that ``op`` waits. The caller adds the result to ``holding``."""
         hold = self._hold + 1
-        record = HeldRecord(hold, op, met, waits, item.receipts, _replaced(op, item))
+        record = HeldRecord(hold, op, met, waits, item.receipts, _replaced(op, item), *overlap)
         item = replace(item, segment=self._journal.append(HELD, encode(record)))
         self._hold = hold
         self.keep(item)
-        return Held(hold, op, met, item)
+        return Held(hold, op, met, item, overlap)
 
     def chunk_done(self, chunk: ChunkId) -> None:
         """See ``Sink``."""
@@ -148,11 +160,12 @@ class Entries:
         try:
             while todo:
                 held = todo.popleft()
-                if held.hold in self.holding.held:
+                if held.hold in self.holding.held and (not held.is_lent or self.may_enter(held)):
                     self.enter(held.op, held.item, RELEASED, held.hold)
                     self.drop(held.item)
                     todo.extend(self.holding.release(held))
                     self._restate_after(held.met)
+                    self._restate_folders(held)
         except CloudVergeError as error:
             _log.error("operations keep waiting, because the journal cannot be written", reason=error.message)
 
@@ -163,6 +176,12 @@ class Entries:
                 if row is not None:
                     self.enter(attributes_of(row))
                 self.restate.discard(ino)
+
+    def _restate_folders(self, held: Held) -> None:
+        for folder in set(held.overlap.folders).intersection(inodes_met(held.op)):
+            row = None if self.holding.meets(folder) else self.row(folder)
+            if row is not None and row.ctime_ns != getattr(held.op, "now_ns", 0):
+                self.enter(Setattr(row.ino, row.ctime_ns, mtime_ns=row.mtime_ns))
 
     def restate_due(self) -> None:
         """Write the attributes again for which the journal failed before."""

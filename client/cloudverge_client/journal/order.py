@@ -3,7 +3,10 @@
 Most operations become journal entries at once. The exceptions:
 
 - A rename or link of a dirty file waits for the bytes that the file has at that time (I9).
-- An operation that shares a row with a waiting operation waits for it (I1).
+- An operation that shares a row with a waiting operation waits for it (I1). Operations that change different names of
+  one folder only *share* the folder, and do not wait for each other (I29).
+- But a file is deleted, replaced or moved out of its folder only after the operations there that were accepted since
+  its creation. It may be the only whole version of a file whose rename waits.
 - A Write is made late, when its bytes are durable. It overtakes the operations that wait for these bytes, and all
   that wait for those, but no operation from before the first of them.
 
@@ -16,22 +19,51 @@ Rows are identified by their inode (see ``touched``). A ChunkDone waits for the 
 Terms: a *held* operation is a waiting one. It *meets* an inode if it touches a row of this inode.
 """
 
-from collections.abc import Collection, Iterable, Mapping
-from typing import Final
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Final, NamedTuple
 
 from cloudverge_client.journal.outbox import PLAIN, Item
-from cloudverge_protocol.operations import ChunkDone, Operation, Setattr, Write
-from cloudverge_protocol.touched import inodes_met
+from cloudverge_protocol.operations import (
+    ChunkDone,
+    Create,
+    Link,
+    Operation,
+    Rename,
+    Rmdir,
+    Setattr,
+    Unlink,
+    Write,
+)
+from cloudverge_protocol.touched import inodes_met, names_met
 
 HELD_MAX: Final = 20_000  # waiting operations at a time
+BIRTHS_MAX: Final = 20_000  # further files count as old
+
+Key = int | tuple[int, bytes]  # an inode, or a name in a folder
+
+
+class Overlap(NamedTuple):
+    """The folders that an operation only shares. It still follows their operations with a number above ``after``."""
+
+    folders: tuple[int, ...] = ()
+    after: int | None = None
+
+
+EXCLUSIVE: Final = Overlap()
 
 
 class Held:
-    """A waiting operation. ``preds``: the operations before it. ``sources``: the files whose bytes it waits for."""
+    """A waiting operation. ``preds``: the operations before it. ``sources``: the files whose bytes it waits for.
 
-    __slots__ = ("followers", "hold", "item", "met", "op", "preds", "sources")
+    ``keys``: the rows that it has to itself. ``is_lent``: another mount may have the folders that it shares.
+    """
 
-    def __init__(self, hold: int, op: Operation, met: tuple[int, ...], item: Item = PLAIN) -> None:
+    __slots__ = ("followers", "hold", "is_lent", "item", "keys", "met", "op", "overlap", "preds", "sources")
+
+    def __init__(
+        self, hold: int, op: Operation, met: tuple[int, ...], item: Item = PLAIN, overlap: Overlap = EXCLUSIVE
+    ) -> None:
+        self.overlap, self.keys, self.is_lent = overlap, _keys(op, met, overlap), False
         self.hold = hold
         self.op = op
         self.met = met
@@ -51,7 +83,9 @@ class Holding:
 
     def __init__(self) -> None:
         self.held: dict[int, Held] = {}
-        self._last: dict[int, Held] = {}  # inode -> the last waiting operation that touches it
+        self._last: dict[Key, Held] = {}  # the last waiting operation that has this row to itself
+        self._inside: dict[int, dict[Held, None]] = {}  # folder -> the operations that share it, in order
+        self._births: dict[int, int] = {}  # new file -> the last of these in its folder then
         self._waiting: dict[int, list[Held]] = {}  # inode -> operations that wait for its bytes, in order
         self._before: dict[int, Held | None] = {}  # inode -> the operation before the first of these
         self._writes: dict[int, set[Held]] = {}  # chunk -> waiting Writes that name it
@@ -62,10 +96,40 @@ class Holding:
 
     # --- questions ------------------------------------------------------------------------------------------
 
-    def blocks(self, met: Iterable[int]) -> bool:
-        """Whether a new operation on these inodes must wait."""
-        last = self._last
-        return any(ino in last for ino in met)
+    def overlap_of(self, op: Operation, met: tuple[int, ...]) -> Overlap:
+        """How far a new operation can ignore the others in its folders."""
+        if type(op) is Setattr and op.ino in self._inside and (op.mode, op.uid, op.gid) == (None, None, None):
+            return Overlap((op.ino,), 0)  # rsync sets the times of a folder after its renames
+        if not isinstance(op, Create | Link | Unlink | Rmdir | Rename):
+            return EXCLUSIVE
+        own, leaving = [op.ino], [op.ino] if type(op) is Unlink else []
+        if type(op) is Rename:
+            own.append(op.target)
+            leaving = own if op.parent != op.new_parent else [op.target]
+        after = min((self._births.get(ino, 0) for ino in leaving if ino), default=None)
+        return Overlap(tuple(dict.fromkeys(ino for ino in met if ino not in own)), after)
+
+    def blocks(self, op: Operation, met: tuple[int, ...], overlap: Overlap = EXCLUSIVE) -> bool:
+        """Whether a new operation must wait."""
+        return any(self._earlier(op, _keys(op, met, overlap), overlap))
+
+    def _earlier(self, op: Operation, keys: tuple[Key, ...], overlap: Overlap) -> Iterator[Held]:
+        """The operations for which a new one waits, but not all for which these wait."""
+        yield from filter(None, map(self._last.get, (*keys, *overlap.folders)))
+        for key in keys:
+            if type(key) is int and key in self._inside:
+                yield from self._inside_after(key, self._last[key].hold if key in self._last else 0)
+        if overlap.after is not None:
+            for folder in self._inside.keys() & _losing(op):
+                yield from self._inside_after(folder, overlap.after)
+
+    def _inside_after(self, folder: int, hold: int) -> Iterator[Held]:
+        for held in reversed(self._inside[folder]):
+            if held.hold <= hold:
+                return
+            yield held
+            if held.overlap.after is not None and held.overlap.after <= hold and folder in _losing(held.op):
+                return  # it waits for the rest
 
     def blocks_write(self, ino: int) -> bool:
         """Whether a new Write of this file must wait."""
@@ -91,7 +155,7 @@ class Holding:
 
     def meets(self, ino: int) -> bool:
         """Whether a waiting operation touches this inode."""
-        return ino in self._last
+        return ino in self._last or ino in self._inside
 
     def holds(self, held: Held) -> bool:
         """Whether this operation still waits."""
@@ -99,7 +163,18 @@ class Holding:
 
     def before(self, ino: int) -> list[Held]:
         """The operations that must become entries so that all current changes of ``ino`` are entries."""
-        return with_earlier(held for held in (self._last.get(ino), self._before.get(ino)) if held is not None)
+        return with_earlier(
+            filter(None, (self._last.get(ino), self._before.get(ino), *self._inside.get(ino, ())))
+        )
+
+    def behind(self, files: Iterable[int]) -> set[Held]:
+        """The operations that wait for bytes of these files, directly or through others."""
+        found, todo = set[Held](), [held for ino in files for held in self._waiting.get(ino, ())]
+        while todo:
+            if (held := todo.pop()) not in found:
+                found.add(held)
+                todo += held.followers
+        return found
 
     def waiting_since(self, ino: int, number: int) -> list[Held]:
         """The operations that wait for bytes of this file from a spill number on; 0: for any."""
@@ -126,15 +201,20 @@ class Holding:
                 self._waiting[ino] = []
                 self._before[ino] = self._last.get(ino)
             self._waiting[ino].append(held)
-        for ino in held.met:
-            before = self._last.get(ino)
-            if before is not None and before is not held:
-                self._link(before, held)
-            self._last[ino] = held
+        for before in self._earlier(held.op, held.keys, held.overlap):
+            self._link(before, held)
+        self._last.update(dict.fromkeys(held.keys, held))
+        for folder in held.overlap.folders:
+            self._inside.setdefault(folder, {})[held] = None
         if type(held.op) is Setattr:
             self._setattrs[held.op.ino] = self._setattrs.get(held.op.ino, 0) + 1
         self._name_chunks(held)  # a restored Write, if the operations before it were trimmed from the journal
         self.held[held.hold] = held
+
+    def created(self, folder: int, ino: int) -> None:
+        """This file is newer than the operations that wait now."""
+        if folder in self._inside and len(self._births) < BIRTHS_MAX:
+            self._births[ino] = next(reversed(self._inside[folder])).hold
 
     def add_done(self, held: Held, chunk: int) -> None:
         """Add a ChunkDone."""
@@ -234,6 +314,8 @@ class Holding:
             if not isinstance(held.op, Write | ChunkDone):
                 if before is not None:
                     self._link(before, held)
+                self._leave_folders(held)
+                held.keys = tuple({*held.keys, *held.met})
                 self._last.update(dict.fromkeys(held.met, held))
                 before = held
 
@@ -248,13 +330,15 @@ class Holding:
             self._waiting[ino].remove(held)
             if not self._waiting[ino]:
                 del self._waiting[ino], self._before[ino]
-        for ino in held.met:
-            if self._last.get(ino) is held:
-                before = _previous(held, ino)
+        self._leave_folders(held)
+        for key in held.keys:
+            if self._last.get(key) is held:
+                before = _previous(held, key)
                 if before is None:
-                    del self._last[ino]
+                    del self._last[key]
                 else:
-                    self._last[ino] = before
+                    self._last[key] = before
+        for ino in held.met:
             if self._before.get(ino) is held:
                 self._before[ino] = _previous(held, ino)
         if type(held.op) is Setattr:
@@ -267,6 +351,14 @@ class Holding:
                 writes.discard(held)
                 if not writes:
                     del self._writes[chunk]
+
+    def _leave_folders(self, held: Held) -> None:
+        for folder in self._inside.keys() & held.overlap.folders:
+            self._inside[folder].pop(held, None)
+            if not self._inside[folder]:
+                del self._inside[folder]
+        if not self._inside:
+            self._births.clear()
 
     def all_ready(self) -> list[Held]:
         """All operations that are ready, in order; for the end of a replay."""
@@ -285,8 +377,21 @@ def with_earlier(held: Iterable[Held]) -> list[Held]:
     return list(seen.values())
 
 
-def _previous(held: Held, ino: int) -> Held | None:
-    """The operation directly before this one at an inode. It can still wait only if this one is set aside."""
-    before = [pred for pred in held.preds if ino in pred.met]
+def _losing(op: Operation) -> tuple[int, ...]:
+    """The folders for which ``Overlap.after`` counts."""
+    if type(op) is Rename and op.target:
+        return op.parent, op.new_parent
+    return inodes_met(op)[:1]
+
+
+def _keys(op: Operation, met: tuple[int, ...], overlap: Overlap) -> tuple[Key, ...]:
+    if not overlap.folders:
+        return met
+    return (*(ino for ino in met if ino not in overlap.folders), *names_met(op))
+
+
+def _previous(held: Held, key: Key) -> Held | None:
+    """The operation directly before this one at a row. It can still wait only if this one is set aside."""
+    before = [pred for pred in held.preds if key in pred.keys]
     last = [one for one in before if not any(one in other.preds for other in before)]
     return max(last, key=lambda one: one.hold, default=None)

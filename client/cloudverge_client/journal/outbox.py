@@ -39,6 +39,7 @@ class Item(msgspec.Struct, frozen=True, gc=False):
     settles: tuple[int, int] | None = None
     growth_bytes: int = 0
     growth_inodes: int = 0
+    ino: int = 0  # of the operation, if it has one
 
 
 PLAIN: Final = Item()
@@ -53,7 +54,13 @@ def item_of(found: Found) -> Item | None:
     """The item in a journal record, or None if the record is not an entry."""
     if found.kind == ENTRY:
         entry = decode(Entry, found.payload)
-        return Item(entry.incarnation, entry.number, bytes(found.payload), segment_of(found.position))
+        return Item(
+            entry.incarnation,
+            entry.number,
+            bytes(found.payload),
+            segment_of(found.position),
+            ino=getattr(entry.op, "ino", 0),
+        )
     if found.kind == WRITE:
         written = decode(WriteRecord, found.payload)
         return _item(written.entry, written.receipts, written.spilled_through, found)
@@ -66,7 +73,15 @@ def item_of(found: Found) -> Item | None:
 def _item(raw: msgspec.Raw, receipts: Receipts, through: int, found: Found) -> Item:
     entry = decode(Entry, bytes(raw))
     settles = (_subject(entry.op), through) if through else None
-    return Item(entry.incarnation, entry.number, bytes(raw), segment_of(found.position), receipts, settles)
+    return Item(
+        entry.incarnation,
+        entry.number,
+        bytes(raw),
+        segment_of(found.position),
+        receipts,
+        settles,
+        ino=getattr(entry.op, "ino", 0),
+    )
 
 
 def _subject(op: Op) -> int:
@@ -132,6 +147,10 @@ class Outbox:
                 break
             taken.append(item)
         return taken
+
+    def after(self, count: int) -> Iterator[Item]:
+        """The entries in memory after the first ``count``."""
+        return islice(self._items, count, None)
 
     def last(self, count: int) -> list[Item]:
         """The newest entries in memory."""

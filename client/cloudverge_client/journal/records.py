@@ -69,7 +69,7 @@ class HeldRecord(Record, frozen=True):
     """An accepted operation that waits before it becomes an entry.
 
     ``sources``: the inodes whose bytes it waits for, each with the spill number of these bytes (0: none).
-    ``met``: the inodes whose rows it touches.
+    ``met``: the inodes whose rows it touches. ``shared`` and ``after``: see ``order.Overlap``.
     """
 
     hold: int
@@ -78,6 +78,8 @@ class HeldRecord(Record, frozen=True):
     sources: tuple[tuple[InodeId, int], ...] = ()
     receipts: Receipts = ()
     spilled_through: int = 0
+    shared: tuple[int, ...] = ()
+    after: int | None = None
 
 
 class ReleasedRecord(Record, frozen=True):

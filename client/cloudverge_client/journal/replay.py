@@ -142,7 +142,11 @@ class Verdicts:
     def final_held(self, record: HeldRecord) -> HeldRecord:
         """The waiting operation as it will be sent."""
         new = self._new_held.get(record.hold)
-        return record if new is None else replace(record, op=new, met=tuple({*record.met, *inodes_met(new)}))
+        return (
+            record
+            if new is None
+            else replace(record, op=new, met=tuple({*record.met, *inodes_met(new)}), shared=(), after=None)
+        )
 
     def is_aside(self, incarnation: int, number: int) -> bool:
         """Whether this entry was set aside."""

@@ -26,6 +26,7 @@ from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.fulldisk import FullDisk
 from cloudverge_client.journal.outbox import Item, entry_of
 from cloudverge_client.journal.records import ACKED, AckedRecord, encode
+from cloudverge_client.journal.uploadmarks import UploadMarks
 from cloudverge_client.waiting import RetryPolicy, Signal
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable, make_error
 from cloudverge_protocol.fulldisk import is_batch_refusal
@@ -56,6 +57,7 @@ class RawBatch(Message, frozen=True):
     receipts: tuple[Receipt, ...]
     entries: tuple[msgspec.Raw, ...]
     deletes_later: bool = False
+    uploads: tuple[tuple[int, int], ...] = ()
 
 
 class BatchTarget(Protocol):
@@ -71,9 +73,12 @@ _log = structlog.get_logger()
 
 
 class Shipper:
-    """Sends the outbox of one ledger."""
+    """Sends the outbox of one ledger. ``marks`` is None if no other mount can use the space."""
 
-    def __init__(self, ledger: Ledger, meta: BatchTarget, set_aside: SetAside) -> None:
+    def __init__(
+        self, ledger: Ledger, meta: BatchTarget, set_aside: SetAside, marks: UploadMarks | None
+    ) -> None:
+        self._marks = marks
         ledger.outbox.on_push = self.wake
         self._ledger = ledger
         self._outbox = ledger.outbox
@@ -111,7 +116,7 @@ class Shipper:
                 await RETRY.pause(failures)
 
     async def _wait_for_work(self) -> None:
-        if not len(self._outbox):
+        if not len(self._outbox) and not self._has_marks_due():
             self._work = trio.Event()
             await self._work.wait()
         await self._collect_contents()
@@ -150,6 +155,7 @@ class Shipper:
             if self._needs_lease():  # reconciling has made new entries meanwhile
                 return self._busy.release()
         try:
+            self._announce_uploads()
             items = self._next()
             if items:
                 began_at = trio.current_time()
@@ -164,6 +170,27 @@ class Shipper:
             self.trouble = ""
         finally:
             self._busy.release()
+
+    def closed(self, ino: int) -> None:
+        """A program has closed a file with dirty bytes."""
+        if self._marks is not None:
+            self._marks.closed(ino)
+            self._work.set()
+
+    def _has_marks_due(self) -> bool:
+        return self._marks is not None and self._marks.is_due and not self._ledger.cover.is_doubtful
+
+    def _announce_uploads(self) -> None:
+        """No batch may be on its way, because its entries would count as still to be sent."""
+        if self._marks is not None and self._has_marks_due():
+            self._marks.announce()
+
+    async def send_marks(self) -> None:
+        """``barrier``, also for the marks of all files that are closed now."""
+        if self._has_marks_due():
+            async with self._busy:
+                self._announce_uploads()
+        await self.barrier()
 
     def _rest(self, took_s: float, items: Sequence[Item]) -> None:
         rest_s = min(REST_MAX_S, REST * took_s) if took_s > LONG_S and _is_of_contents(items) else 0.0
@@ -196,6 +223,7 @@ class Shipper:
 
     async def _send(self, items: Sequence[Item]) -> BatchReply:
         rights = self._ledger.rights
+        uploads = {} if self._marks is None else self._marks.of_batch(items)
         batch = RawBatch(
             rights.session,
             rights.incarnation,
@@ -203,9 +231,13 @@ class Shipper:
             _receipts_of(items),
             tuple(msgspec.Raw(item.raw) for item in items),
             self._disk.deletes_after(len(items)),
+            tuple(uploads.items()),
         )
         try:
-            return await self._meta.batch(cast("Batch", batch))
+            reply = await self._meta.batch(cast("Batch", batch))
+            if uploads and self._marks is not None:
+                self._marks.committed(uploads, items, reply.seqs)
+            return reply
         except (Unavailable, Denied) as error:
             if is_batch_refusal(error):
                 self._disk.search()

@@ -16,7 +16,7 @@ from cloudverge_protocol.operations import CloneRange, PunchHole, Setattr, Trunc
 class Pending:
     """The future attributes of one file. None: as in the row."""
 
-    __slots__ = ("ctime_ns", "growth", "mode", "mtime_ns", "size", "writers")
+    __slots__ = ("ctime_ns", "growth", "keeps_contents", "mode", "mtime_ns", "size", "writers")
 
     def __init__(self, size: int) -> None:
         self.size = size
@@ -24,11 +24,13 @@ class Pending:
         self.ctime_ns: int | None = None
         self.mode: int | None = None
         self.growth = 0
+        self.keeps_contents = False  # the dirty bytes are the stored ones (``defragment``)
         self.writers = 0  # writes that wait for room, and need this object also if the file becomes clean
 
     def touch(self, now_ns: int) -> None:
         """Set the times after a change of the contents."""
         self.mtime_ns = self.ctime_ns = now_ns
+        self.keeps_contents = False
 
     def overtaken(self, op: object) -> None:
         """A newer operation on the inode replaces these attributes."""

@@ -64,6 +64,7 @@ class Loader:
         self.ahead = Ahead(self._entries_to_load)
         self._attributed = Attributed()
         self._forgotten: list[int] = []  # inodes that others have changed, sorted
+        self.replies = 0  # to requests for listings
         self.generation = 0  # grows when rows are forgotten; replies to older requests are stale
         self.round_trips = 0
 
@@ -227,7 +228,9 @@ class Loader:
         if self._rows.crowded:
             await self._relief()
         self.round_trips += 1
-        return await self._meta.tree(request)
+        reply = await self._meta.tree(request)
+        self.replies += 1
+        return reply
 
     async def _put_tree(self, reply: TreeReply, generation: int, reached: dict[int, int]) -> None:
         """Store a reply. ``reached``: the cursors from which its folders were requested.

@@ -7,6 +7,7 @@ Reading order:
 - the families of calls: names, nameless, attributes, files (open, read, write, fsync; close is flush and release),
   listing, holes, copyrange, xattrs;
 - appends: keeps an append whole while another device waits for the file;
+- incomplete: waits for files that another device is uploading;
 - removal: deletes a whole folder;
 - defragment: rewrites files that consist of very many extents;
 - access control lists: acl, aclupdates;

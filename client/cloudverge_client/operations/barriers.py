@@ -20,6 +20,7 @@ from cloudverge_client.operations.context import Behaviour
 from cloudverge_protocol.errors import Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import InodeId
 
+LEASE_WITHIN_S: Final = 25.0
 ROUNDS_MAX: Final = 20
 SYNC_GRACE_S: Final = 1.5  # the servers may be returning, because a user connects the network and then syncs
 
@@ -51,10 +52,12 @@ class Barriers:
             await self._keep_here({ino, *awaited})
         self._raise_failure(ino)
 
-    async def fsync_folder(self) -> None:
-        """The same for all changes."""
-        if not await self._on_servers(self.store_all):
-            await self._keep_here(self._ledger.holding.waiting_for())
+    async def fsync_folder(self, ino: int) -> None:
+        """The same for the names in a folder, with the bytes for which its renames and links wait (I9)."""
+        told = self._aside.reasons
+        await self.fsync(ino)
+        if self._aside.reasons is not told:
+            raise Unavailable(Code.INTERNAL, self._aside.reasons[-1])
 
     async def sync(self) -> None:
         """Wait until all changes so far are durable and committed. Fails soon while the servers are away."""
@@ -108,8 +111,11 @@ class Barriers:
             self._ledger.rights.contact.shortage = error.message
             raise
 
-    async def entered(self, held: Sequence[Held]) -> None:
-        """Upload the bytes that these operations wait for, until all of them are entries or were set aside."""
+    async def entered(self, held: Sequence[Held], *, waits_for_leases: bool = True) -> None:
+        """Upload the bytes that these operations wait for, until all of them are entries or were set aside.
+
+        Without ``waits_for_leases``, it returns when one of them needs a folder that another mount has.
+        """
         for _ in range(ROUNDS_MAX):
             waiting = [one for one in held if self._ledger.holding.holds(one)]
             if not waiting:
@@ -118,7 +124,18 @@ class Barriers:
                 await self._content.upload(InodeId(ino))
             await self._gate.passed()
             self._ledger.writes.retry()
+            for one in with_earlier(waiting):
+                if one.is_lent and one.is_ready and self._ledger.holding.holds(one):
+                    if not waits_for_leases:
+                        return
+                    await self._lease_returned(one)
         raise Unavailable(Code.TIMEOUT, "a rename waits for files that programs keep writing")
+
+    async def _lease_returned(self, held: Held) -> None:
+        if not await self._shipper.progress.until(
+            lambda: not self._ledger.holding.holds(held), LEASE_WITHIN_S
+        ):
+            raise Unavailable(Code.TIMEOUT, "a rename waits for a folder that another device is using")
 
     def _raise_failure(self, ino: int) -> None:
         failure = self._aside.take_failure(ino)

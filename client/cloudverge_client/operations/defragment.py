@@ -133,6 +133,7 @@ class Defragment:
                 raise Changed  # the file was cut before the bytes were read
 
         pending = await self._runner.change(self._guard.begin_dirty, ino)
+        pending.keeps_contents |= not self._content.is_dirty(ino)
         pending.writers += 1
         try:
             before = stored()

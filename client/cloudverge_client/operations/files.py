@@ -13,6 +13,7 @@ from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.quota import Spent
 from cloudverge_client.journal.refused import Aside
+from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.journal.unsavedattributes import Pending
 from cloudverge_client.localdisk import LocalDisk
 from cloudverge_client.metadata.database import EXTENTS
@@ -25,6 +26,7 @@ from cloudverge_client.operations.contentport import Fragments
 from cloudverge_client.operations.context import NotHeld, past_is_fixed
 from cloudverge_client.operations.defragment import Defragment
 from cloudverge_client.operations.filesystem import Caller, Opened
+from cloudverge_client.operations.incomplete import IncompleteFiles
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.locking import Locking
@@ -71,7 +73,10 @@ class Files:
         names: Names,
         locking: Locking,
         defragment: Defragment,
+        incomplete: IncompleteFiles,
+        shipper: Shipper,
     ) -> None:
+        self._incomplete, self._shipper = incomplete, shipper
         self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
         self._barriers, self._content, self._handles, self._leases = barriers, content, handles, leases
         self._loader, self._aside, self._disk, self._appends = loader, aside, disk, appends
@@ -128,7 +133,10 @@ class Files:
 
     async def open(self, ino: int, flags: int, ctx: Caller) -> Opened:
         """Open a file. O_TRUNC empties it, and clears setuid and setgid like a write."""
-        row = self._view.shown(await self._runner.retry(self._row_to_open, ino))
+        row = await self._runner.retry(self._row_to_open, ino)
+        if row.upload and not flags & (os.O_WRONLY | os.O_TRUNC):
+            row = await self._incomplete.wait(row)
+        row = self._view.shown(row)
         if not row.is_file:
             raise Refused(Code.IS_DIR if row.is_dir else Code.INVALID, f"inode {ino} is not a regular file")
         if flags & (os.O_ACCMODE | os.O_TRUNC):
@@ -164,6 +172,8 @@ class Files:
     async def release(self, fh: int, flock_owner: int = 0) -> None:
         """Close a handle. Its locks end, also that of ``flock_owner``."""
         await self._locking.unlock_released(fh)
+        if (handle := self._handles.find(fh)) and handle.writable and handle.ino in self._ledger.pendings:
+            self._shipper.closed(handle.ino)
         ino = InodeId(self._handles.close_file(fh))
         if ino:
             self._appends.closed(ino)

@@ -4,16 +4,18 @@ from collections.abc import Collection
 from typing import Final
 
 import trio
+from msgspec.structs import replace
 
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.context import NotFresh, OwnerPolicy
+from cloudverge_client.operations.openfiles import Handles
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.extents import bytes_within
 from cloudverge_protocol.ids import region_of
-from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.inodes import Inode, Upload
 from cloudverge_protocol.moments import DELETED, VIRTUAL_START, moment_of
 
 PIECES_COMPARED: Final = 50  # dirty pieces of a file that are compared with its stored bytes
@@ -22,7 +24,10 @@ PIECES_COMPARED: Final = 50  # dirty pieces of a file that are compared with its
 class InodeView:
     """A method that needs an unknown row raises NotLoaded, so it is a part of an attempt (see ``runner``)."""
 
-    def __init__(self, ledger: Ledger, content: FileData, loader: Loader, owners: OwnerPolicy) -> None:
+    def __init__(
+        self, ledger: Ledger, content: FileData, loader: Loader, handles: Handles, owners: OwnerPolicy
+    ) -> None:
+        self._handles = handles
         self._ledger, self._content, self._loader = ledger, content, loader
         self.owners = owners
         self._dropping: dict[int, trio.Event] = {}  # inodes that the kernel is about to forget
@@ -51,11 +56,19 @@ class InodeView:
             raise NotFresh(self._dropping[ino])
         return self.row(ino)
 
+    def upload_of(self, row: Inode) -> Upload | None:
+        """The mark of a file whose rest another device has."""
+        upload = Upload.unpack(row.upload) if row.upload and row.ino not in self._ledger.pendings else None
+        return None if upload is None or upload.session == self._ledger.rights.session else upload
+
     def shown(self, row: Inode) -> Inode:
         """The inode as programs see it: with its future attributes, and the owner by the ``OwnerPolicy``."""
         pending = self._ledger.pendings.get(row.ino)
         if pending is not None:
             row = pending.over(row, self._hole_bytes(row, pending.size))
+        elif row.upload and (upload := self.upload_of(row)) and not self._handles.keeps(row.ino):
+            # tar does not open a file that looks empty. Those who have it open already see it grow.
+            row = replace(row, size=upload.size, hole_bytes=0)
         owners = self.owners
         if owners.preserve or (row.uid == owners.uid and row.gid == owners.gid):
             return row

@@ -1,8 +1,11 @@
 """Finds the units that an operation needs, and checks that this mount may use them."""
 
+import hashlib
 from collections.abc import Iterable
+from typing import Final
 
 from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.order import Held
 from cloudverge_client.journal.outbox import entry_of
 from cloudverge_client.journal.unsavedattributes import Pending
 from cloudverge_client.metadata.database import EXTENTS
@@ -11,9 +14,19 @@ from cloudverge_client.operations.context import NotHeld, past_is_fixed
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.servers.soleuse import SoleUse
 from cloudverge_protocol.errors import Code, Denied, Refused
+from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import UNITS_MAX, WHOLE_SPACE
 from cloudverge_protocol.moments import PRESENT_END
+from cloudverge_protocol.operations import Operation, Rename
 from cloudverge_protocol.touched import inodes_met
+
+NAME_UNITS: Final = 1 << 62  # no lease covers an inode with such a number
+
+
+def name_unit(folder: int, name: bytes) -> int:
+    """The unit of one name, which a mount keeps while a rename waits (``sharing/lentfolders``). Pure."""
+    digest = hashlib.blake2b(b"%d/%s" % (folder, name), digest_size=7).digest()
+    return NAME_UNITS | int.from_bytes(digest)
 
 
 class LeaseGuard:
@@ -21,7 +34,7 @@ class LeaseGuard:
 
     def __init__(self, ledger: Ledger, view: InodeView, leases: SoleUse) -> None:
         self._ledger, self._view, self._leases = ledger, view, leases
-        self.moved_until = 0  # the number of entries up to the last move of a folder to another one
+        self.folder_moves = 0  # to another folder
 
     def check_writable(self, *inos: int) -> None:
         """Every attempt to change something calls this, before it reads their rows, with all inodes that it meets.
@@ -48,6 +61,19 @@ class LeaseGuard:
             units = self.units_of((ino,))
             if not all(map(self._leases.may_read, units)):
                 raise NotHeld(read=units)
+        elif self._ledger.rights.contact.is_failing_over and self._leases.has_new_lock():
+            units = self.units_of((ino,))  # the last owner of the lock may have changed them
+            if not all(self._leases.known.may_read(InodeId(unit)) for unit in units):
+                raise NotHeld(read=units)
+
+    def check_name(self, folder: int, name: bytes, *, changes: bool) -> None:
+        """Raise NotHeld if a waiting operation of another mount may be about to change this name."""
+        leases = self._leases
+        if not leases.is_free() and (unit := name_unit(folder, name)) in leases.known.foreign:
+            if changes:
+                raise NotHeld((unit,))
+            if not leases.may_read(unit):
+                raise NotHeld(read=(unit,))
 
     def begin_dirty(self, ino: int) -> Pending:
         """The future attributes of a file that will be dirty. Loads its extents first."""
@@ -105,9 +131,16 @@ class LeaseGuard:
         units = {unit for ino in inos for unit in self.unit_known(ino)}
         return units if len(units) <= UNITS_MAX else {WHOLE_SPACE}
 
-    def has_moved_folders(self) -> bool:
-        """Whether a folder was moved to another one, and that is not committed."""
-        return self.moved_until > self._ledger.outbox.settled
+    def waiting_moves(self) -> list[Held]:
+        """The moves of folders to other ones that are no entries yet."""
+        waiting = self._ledger.holding.held.values()
+        return [held for held in waiting if self._moves_folder(held.op)]
+
+    def _moves_folder(self, op: Operation) -> bool:
+        if type(op) is not Rename or op.parent == op.new_parent:
+            return False
+        row = self._ledger.entries.row(op.ino)
+        return row is None or row.is_dir
 
     def doubt(self) -> None:
         """Operations may have been accepted without leases. Other mounts may have changed the same rows."""

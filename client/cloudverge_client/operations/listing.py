@@ -83,10 +83,8 @@ class Listing:
             self._orphans.reap(ino)
 
     async def fsyncdir(self, fh: int, ino: int = 0) -> None:
-        """Wait until all changes of the mount are durable and committed. See ``Barriers.fsync_folder``."""
-        if fh:
-            self._handles.folder(fh)
-        await self._barriers.fsync_folder()
+        """See ``Barriers.fsync_folder``."""
+        await self._barriers.fsync_folder(self._handles.folder(fh) if fh else ino)
 
     async def readdir(self, fh: int, after: int, budget: int) -> list[Given]:
         """At most ``budget`` names after cookie ``after``."""

@@ -74,6 +74,8 @@ class Names:
 
     def _lookup(self, parent: int, name: bytes) -> Inode:
         self._guard.check_readable(parent)
+        if self._leases.known.foreign:
+            self._guard.check_name(parent, name, changes=False)
         entry = self._ledger.rows.name(parent, name)
         if type(entry) is Dentry:
             row = self._view.fresh_row(entry.ino)
@@ -111,6 +113,8 @@ class Names:
         return entry
 
     def _entry_or_none(self, parent: int, name: bytes) -> Dentry | None:
+        if self._leases.known.foreign:
+            self._guard.check_name(parent, name, changes=True)
         entry = self._ledger.rows.name(parent, name)
         if entry is UNKNOWN:
             self._view.row(parent)
@@ -337,7 +341,7 @@ class Names:
         self._guard.check_writable(parent, new_parent, ino, *((target,) if target else ()))
         if parent != new_parent and self._view.row(ino).is_dir:
             self._check_chain(new_parent)
-            self._guard.moved_until = self._ledger.outbox.pushed + len(self._ledger.holding) + 1
+            self._guard.folder_moves += 1
         if target == ino:
             if flags & RENAME_NOREPLACE:
                 raise Refused(Code.EXISTS, "the new name exists")

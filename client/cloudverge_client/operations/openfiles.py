@@ -121,6 +121,10 @@ class Handles:
         """The files that programs are writing."""
         return {handle.ino for handle in self._files.values() if handle.is_written}
 
+    def open_for_writing(self) -> set[int]:
+        """The files that programs may go on writing."""
+        return {handle.ino for handle in self._files.values() if handle.writable}
+
     def has_writer(self, ino: int) -> bool:
         """Whether a program has this file open for writing."""
         return ino in self._opens and any(each.ino == ino and each.writable for each in self._files.values())
@@ -156,6 +160,10 @@ class Handles:
             return self._files[fh]
         except KeyError:
             raise Refused(Code.BAD_HANDLE, f"there is no open file {fh}") from None
+
+    def find(self, fh: int) -> FileHandle | None:
+        """The same, or None."""
+        return self._files.get(fh)
 
     def folder(self, fh: int) -> int:
         """The open folder of a handle."""

@@ -4,25 +4,24 @@ It looks at everything once after a start, and then only at folders in which som
 the bytes. Symlinks are not followed, and ``.snapshots`` is in no listing.
 """
 
-import os
+import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Final
 
 import trio
-from msgspec.structs import replace
 
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.pins import walking
+from cloudverge_client.pins.following import Following
 from cloudverge_client.pins.pinlist import Pin, PinList
 from cloudverge_client.pins.store import KeptStore
 from cloudverge_client.pins.tables import Tables, Version
 from cloudverge_client.pins.walking import Walker
 from cloudverge_client.waiting import RetryPolicy, Signal
 from cloudverge_protocol.errors import CloudVergeError, Refused
-from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Extents, Inode
 from cloudverge_protocol.operations import Operation
 from cloudverge_protocol.touched import Touched, inodes_met
@@ -49,6 +48,7 @@ class Keeper(Subscriber):
         self._changed: set[int] = set()
         self._is_all_changed = True
         self._todo: set[int] = set()  # folders
+        self._incomplete: set[int] = set()  # folders with files that other devices are uploading
         self._losses = store.losses
         self._has_news = True
         self._looking = trio.Lock()
@@ -65,11 +65,16 @@ class Keeper(Subscriber):
         is_due = self._is_all_changed or self._changed or self._todo or self._losses != self._store.losses
         return not self.pins.pins or not (is_due or self._looking.locked())
 
+    @property
+    def awaits_uploads(self) -> bool:
+        """Whether another device has the rest of a pinned file."""
+        return any(folder in self._below or folder in self._above for folder in self._incomplete)
+
     def is_unchanged(self, folder: int) -> bool:
         """The same for a pinned folder with all below it, as far as that is known without looking."""
         if self._is_all_changed or folder not in self._below:
             return False
-        return not any(self.is_within(each, folder) for each in self._todo)
+        return not any(self.is_within(each, folder) for each in self._todo | self._incomplete)
 
     def is_within(self, ino: int, folder: int) -> bool:
         """Whether an inode is this folder, or is known to be below it."""
@@ -208,8 +213,7 @@ class Keeper(Subscriber):
 
     async def _follow_pins(self) -> None:
         """Find each pin again after renames and saves, and the folders above it."""
-        found = [await self._found(pin) for pin in self.pins.pins]
-        pins = tuple({pin.ino: pin for pin in found if pin is not None}.values())
+        pins = await Following(self._walker, time.time()).follow(self.pins.pins)
         above: dict[int, set[bytes]] = {}
         for pin in pins:
             for folder in await self._walker.folders_above(pin.folder):
@@ -222,20 +226,6 @@ class Keeper(Subscriber):
         self._above = above
         self._add(pin.ino for pin in pins if pin.is_dir)
         self._prune()
-
-    async def _found(self, pin: Pin) -> Pin | None:
-        """A folder keeps its pin wherever it goes. For a file the name counts first: editors save under a new inode."""
-        if pin.ino == ROOT_INODE:
-            return pin
-        there = await self._walker.at(*pin.place)
-        successor = None if there is None or there.is_dir != pin.is_dir else replace(pin, ino=there.ino)
-        if successor is not None and (successor == pin or not pin.is_dir):
-            return successor
-        row = await self._walker.row_of(pin.ino)
-        place = None if row is None else await self._walker.place_of(row, pin.folder)
-        if place is None:
-            return successor or (pin if await self._walker.row_of(pin.folder) else None)
-        return Pin(pin.ino, place[0], os.fsdecode(place[1]), pin.is_dir)
 
     def _add(self, folders: Iterable[int]) -> None:
         for folder in folders:
@@ -258,6 +248,7 @@ class Keeper(Subscriber):
         is_pinned, chosen = folder in self._below, self._above.get(folder, set())
         known = await self._store.write(lambda tables: tables.newest_in(folder))
         folders = set[int]()
+        self._incomplete.discard(folder)
         self._has_news |= is_pinned or bool(chosen or known)
         if await self._walker.row_of(folder) is not None:
             await self._walker.load_attributes([folder])
@@ -284,6 +275,10 @@ class Keeper(Subscriber):
                     row, extents = await self._runner.retry(self._walker.stored_state, child.ino)
                 except Refused:
                     continue  # deleted meanwhile
+                if self._walker.is_incomplete(row):  # the earlier version stays until the rest has arrived
+                    known.pop(name, None)
+                    self._incomplete.add(folder)
+                    continue
                 digest = walking.digest_of(row, extents)
                 if known.pop(name, None) != (row.ino, digest):
                     versions.append(

@@ -18,12 +18,19 @@ _log = structlog.get_logger()
 
 
 class Pin(msgspec.Struct, frozen=True):
-    """An inode, so that it survives renames, and its last place, so that it survives being replaced."""
+    """A ``path`` that the user chose, with the inode that it led to last, so that the pin can follow a rename.
+
+    ``folder`` and ``name`` are the last step of the path, or the first one that is missing. ``former`` is the path
+    before a rename. It gets its pin back if it exists again before ``former_until``, in Unix seconds; None: ever.
+    """
 
     ino: int
     folder: int
     name: str  # as in Python file names
     is_dir: bool
+    path: str = ""  # begins with a slash; earlier releases did not store it
+    former: str = ""
+    former_until: float | None = None
 
     @property
     def place(self) -> tuple[int, bytes]:

@@ -39,6 +39,10 @@ class Walker:
         if self._ledger.unbuilt is not None:
             raise Unavailable(Code.UNAVAILABLE, "some files are not known until the servers answer")
 
+    def is_incomplete(self, row: Inode) -> bool:
+        """Whether another device has the rest of this file."""
+        return self._view.upload_of(row) is not None
+
     async def row_of(self, ino: int) -> Inode | None:
         """None if the inode has no name."""
         try:

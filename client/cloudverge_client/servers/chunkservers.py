@@ -85,6 +85,10 @@ class ChunkClients:
             if known == server:
                 link.distrust()
 
+    def addresses(self) -> list[tuple[str, int]]:
+        """Of the servers that this mount has used."""
+        return list(self._addresses.values())
+
     def standing(self, server: ServerId) -> Standing:
         """What reads know of ``server``."""
         known = self._standings.get(server)

@@ -4,8 +4,9 @@ Many calls can be in progress at once. Replies arrive in any order and wake thei
 connection, invalid data, an incomplete send) the connection is closed for ever, and ``Link`` opens the next one.
 
 Timeouts count time without progress. While bytes arrive or leave on the connection, a call may take up to ``STRETCH``
-times its timeout, so that a large body on a slow line does not fail. One watchdog per connection checks all timeouts,
-because two cancel scopes per call would double its cost. The watchdog sleeps while no call is in progress.
+times its timeout, so that a large body on a slow line does not fail. While replies arrive in their order, only the
+queue before it delays a call, and that time does not count. One watchdog per connection checks all timeouts, because
+two cancel scopes per call would double its cost. The watchdog sleeps while no call is in progress.
 """
 
 import itertools
@@ -32,11 +33,11 @@ HelloSource = Callable[[], Awaitable[Hello]]
 class _Waiter:
     """A call in progress: its request, and later its reply."""
 
-    __slots__ = ("error", "event", "frame", "is_sent", "kind", "started", "timeout_s")
+    __slots__ = ("error", "event", "frame", "is_sent", "kind", "queued_until", "started", "timeout_s")
 
     def __init__(self, kind: FrameType, timeout_s: float) -> None:
         self.kind = kind
-        self.started = trio.current_time()
+        self.started = self.queued_until = trio.current_time()
         self.timeout_s = timeout_s
         self.is_sent = False
         self.event = trio.Event()
@@ -56,6 +57,8 @@ class Connection:
         self._waiting: dict[int, _Waiter] = {}
         self._sending = trio.Lock()
         self._last_progress = trio.current_time()
+        self._received_at = 0.0
+        self._answered_start = 0.0  # of the newest call that has its reply
         self.closed = False
         self.server: HelloReply | None = None
 
@@ -165,7 +168,9 @@ class Connection:
     def _patience_left_s(self, waiter: _Waiter, now: float) -> float:
         progress_at = max(self._last_progress, self._transport.sent_at)
         quiet_until = max(waiter.started, progress_at) + waiter.timeout_s
-        return min(quiet_until, waiter.started + waiter.timeout_s * STRETCH) - now
+        if waiter.started >= self._answered_start:
+            waiter.queued_until = max(waiter.started, self._received_at)
+        return min(quiet_until, waiter.queued_until + waiter.timeout_s * STRETCH) - now
 
     def _give_up(self, request_id: int, waiter: _Waiter) -> None:
         if not waiter.is_sent:
@@ -191,7 +196,7 @@ class Connection:
         reason: CloudVergeError = Unavailable(Code.UNREACHABLE, f"{self._peer} closed the connection")
         try:
             while received := await self._transport.receive_into(reader.get_buffer()):
-                self._last_progress = trio.current_time()
+                self._last_progress = self._received_at = trio.current_time()
                 reader.buffer_updated(received)
                 while (frame := reader.next_frame()) is not None:
                     self._deliver(frame)
@@ -207,6 +212,7 @@ class Connection:
     def _deliver(self, frame: Frame) -> None:
         waiter = self._waiting.pop(frame.request_id, None)
         if waiter is not None:  # None: the caller has given up
+            self._answered_start = max(self._answered_start, waiter.started)
             waiter.frame = frame
             waiter.event.set()
 

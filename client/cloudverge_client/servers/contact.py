@@ -6,6 +6,9 @@ repeats it much earlier. A chunkserver is no reason, because others have the sam
 
 The first answer of the metaserver ends this state. The session asks for one about once a second. Meanwhile, all other
 requests fail at once, and ``limited`` ends waits that began earlier.
+
+The state begins as a possible *failover*, in which other devices may go on, so locks wait (invariant I31). ``outage``
+finds out whether any server answers. If none does, the device is *isolated*, and grants locks itself.
 """
 
 import time
@@ -54,10 +57,15 @@ class Contact:
         self._limits: dict[trio.CancelScope, float] = {}
         self._listeners: list[Callable[[bool], None]] = []
         self.is_away = False
+        self.is_failing_over = False
+        self.is_probed = False  # without ``outage``, a mount is isolated as soon as the servers are away
         self.changed = Signal()
         self.away_since = 0.0  # in seconds since the epoch, for the user
         self.shortage = ""  # the reason if a change was refused since then, for the user
         self.reason = ""
+        self.needs_operator = (
+            False  # the servers refuse this device until somebody decides about their rollback
+        )
 
     def on_change(self, listener: Callable[[bool], None]) -> None:
         """Call this whenever the state changes."""
@@ -81,8 +89,18 @@ class Contact:
         """The lease has run out, because the metaserver could not renew it."""
         self._lose(error)
 
+    def probed(self, has_answer: bool) -> None:
+        """The other servers of the cluster were asked."""
+        self.is_failing_over = self.is_away and has_answer
+        self.changed.notify()
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether no server of the cluster answers."""
+        return self.is_away and not self.is_failing_over
+
     def _lose(self, error: CloudVergeError) -> None:
-        self.reason = error.message
+        self.reason, self.needs_operator = error.message, error.code == Code.OLDER_STATE
         if not self.is_away:
             _log.warning("the servers are away", reason=error.message)
             self.away_since = time.time()
@@ -90,6 +108,7 @@ class Contact:
 
     def _set(self, *, is_away: bool) -> None:
         self.is_away, self.shortage = is_away, ""
+        self.is_failing_over = is_away and self.is_probed
         for scope, grace_s in self._limits.items():
             scope.deadline = trio.current_time() + grace_s if is_away else float("inf")
         for listener in self._listeners:

@@ -68,7 +68,7 @@ class HomeLink(Link):
             try:
                 return await connection.call(kind, message, body, timeout_s=timeout_s)
             except Unavailable as error:
-                if error.code == Code.TIMEOUT and probes and self._named():
+                if error.code == Code.TIMEOUT and probes and self.named():
                     connection.close()  # its spaces may have moved, and it cannot say so
                 if error.code != Code.NOT_HOME:
                     raise
@@ -101,7 +101,7 @@ class HomeLink(Link):
     async def _connect(self, address: Address, timeout_s: float) -> Connection:
         """Try ``address`` and the others, the one that has just failed last. Raises the most telling error."""
         self._detour_until, self._detour_s = 0.0, FIRST_DETOUR_S
-        named = self._named()
+        named = self.named()
         self._tried = [each for each in self._tried if each in (address, *named)]
         others = sorted(set(named) - {address}, key=self._age)[:OTHERS_MAX]
         order = sorted([address, *others], key=self._age)
@@ -121,7 +121,7 @@ class HomeLink(Link):
     def _age(self, address: Address) -> int:
         return self._tried.index(address) if address in self._tried else -1
 
-    def _named(self) -> list[Address]:
+    def named(self) -> list[Address]:
         """The metaservers that were named last. One that is alone names none, and the others may return."""
         if self.server is not None and self.server.metaservers:
             self._known = list(filter(None, map(_address_in, self.server.metaservers)))

@@ -40,6 +40,7 @@ from cloudverge_protocol.messages import (
 PATIENCE_S: Final = 20.0  # for other mounts, before an operation fails
 RETRY: Final = RetryPolicy(0.5)
 REPORT_RETRY: Final = RetryPolicy(0.1)
+NEW_LOCK_S: Final = 60.0
 LET_READ: Final = 1  # kinds of a recall: the mount may go on reading,
 STOP_READING: Final = 3  # or it had no lease anyway
 
@@ -99,6 +100,7 @@ class Leases(SoleUse):
         self._under_way: dict[tuple[frozenset[int], frozenset[int]], trio.Event] = {}
         self._request_ended = Signal()
         self._told_others = -1
+        self._locked_at = -math.inf
         self._is_new = True  # the session has no rights yet
         self._granted_at = self._used_at = 0.0
         self.seq = Seq(0)  # of the space, as it was told last
@@ -123,6 +125,14 @@ class Leases(SoleUse):
         """See ``SoleUse``."""
         return self._clock() < self.session.valid_until
 
+    def has_new_lock(self) -> bool:
+        """See ``SoleUse``."""
+        return self._clock() < self._locked_at + NEW_LOCK_S
+
+    def note_lock(self, *, is_held: bool) -> None:
+        """The metaserver has granted a lock, or the last one has ended."""
+        self._locked_at = self._clock() if is_held else -math.inf
+
     def may_change(self, unit: int) -> bool:
         """See ``SoleUse``."""
         self._used_at = now = self._clock()
@@ -144,6 +154,10 @@ class Leases(SoleUse):
 
     async def acquire(self, change: Units, read: Units = ()) -> Units:
         """See ``SoleUse``. Raises Refused(BUSY) if another mount does not return a unit in time."""
+        contact = self.session.contact
+        if contact.is_failing_over:
+            await contact.changed.until(lambda: not contact.is_failing_over, RETRY.pause_s())
+            return ()
         if self._clock() >= self.session.valid_until:
             await self.session.refresh()
             return ()

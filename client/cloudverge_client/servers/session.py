@@ -444,6 +444,11 @@ class Session:
         return dict(self._granted.high_water)
 
     @property
+    def uploads(self) -> tuple[int, ...]:
+        """The files that had a mark of this session when it was opened."""
+        return self._granted.uploads
+
+    @property
     def replicas(self) -> int:
         return self._granted.replicas
 

@@ -35,6 +35,10 @@ class SoleUse:
         """Whether no other mount can have changed what this one holds."""
         return True
 
+    def has_new_lock(self) -> bool:
+        """Whether a program has just got a lock, and may be about to read what that protects."""
+        return False
+
     def may_change(self, unit: int) -> bool:
         """Whether this mount may change a unit now."""
         return True

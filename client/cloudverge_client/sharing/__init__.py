@@ -2,7 +2,7 @@
 
 Reading order:
 
-- recalls, remotechanges, sharedlocks, securing;
+- recalls, lentfolders, remotechanges, sharedlocks, securing;
 - conflicts: reconciling, mergefacts, conflictcopies, successors, kernelfiles;
 - for programs that watch files: foreignevents, foreignchanges.
 """

@@ -5,8 +5,8 @@ Otherwise two mounts could wait for each other for ever.
 
 The mount returns the units that the other mount needs, and all that it does not use at the moment. First it commits
 while programs go on. Then it holds back new changes in these units for a moment, and commits the rest. A file that
-takes longer, because the line is slow or a program writes faster than it, is *kept*: other mounts can then read it as
-it is committed. So is a file that is open for writing when its folder is returned. Its writer notices nothing.
+takes longer, because the line is slow or a program writes faster than it, is *kept*. So is a file that is open for
+writing when its folder is returned. Other mounts read an open one as it is committed, and wait for a closed one.
 
 After a time without the servers, uncommitted changes may lack leases. If the mount cannot get these soon, it returns
 the units without committing. The changes are then fitted to those of the other mount, like others that were made
@@ -22,6 +22,7 @@ import trio
 
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.order import Held
 from cloudverge_client.journal.outbox import entry_of
 from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.operations.appends import Appends
@@ -30,6 +31,7 @@ from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.servers.leases import LET_READ, STOP_READING, Leases
 from cloudverge_client.servers.soleuse import Leaving
+from cloudverge_client.sharing.lentfolders import LentFolders
 from cloudverge_client.sharing.remotechanges import RemoteChanges
 from cloudverge_client.sharing.sharedlocks import SharedLocks
 from cloudverge_client.waiting import RetryPolicy, Rounds
@@ -81,12 +83,16 @@ class Recalls:
         locks: SharedLocks,
         changes: RemoteChanges,
         known: Callable[[], tuple[list[int], list[tuple[int, bytes]]]],
+        lent: LentFolders,
     ) -> None:
+        self.lent = lent
         self._changes = changes
         self._ledger, self._guard, self._barriers, self._content = ledger, guard, barriers, content
         self._handles, self._shipper, self._appends = handles, shipper, appends
         self._leases, self.locks, self._known = leases, locks, known
         self._turn = trio.Lock()
+        self._committed_moves = 0
+        self._kept: set[int] = set()  # by the last answer
         self.kernel: KernelCaches | None = None
 
     def use_kernel(self, kernel: KernelCaches | None) -> None:
@@ -175,9 +181,11 @@ class Recalls:
         """
         leases, asked = self._leases, set[int](recall.units)
         await self._ledger.cover.prepared(PREPARE_S)
-        if self._guard.has_moved_folders() and not self._ledger.cover.is_doubtful:
+        if (moves := self._guard.folder_moves) > self._committed_moves and not self._ledger.cover.is_doubtful:
             with self._ledger.cover.committing():
-                await self._try(self._barriers.store_all)
+                are_entries = await self._try(partial(self._barriers.entered, self._guard.waiting_moves()))
+                if await self._try(self._shipper.barrier) and are_entries:
+                    self._committed_moves = moves
         await self._appends.finish(asked.__contains__)
         held = leases.known.may_change
         ours = {
@@ -197,8 +205,9 @@ class Recalls:
     async def _store_all(self, leaving: Leaving) -> None:
         """Commit all changes of units that no operation can change any more."""
         while True:
-            await self._store(leaving, set())
-            if not self._left(leaving) and await self._try(self._shipper.barrier):
+            await self._store(leaving, set(), set())
+            is_left = self._dirty(leaving) or self._waiting(leaving)
+            if not is_left and await self._try(self._shipper.barrier):
                 return
             await STORE_RETRY.pause()
 
@@ -265,41 +274,56 @@ class Recalls:
         with self._ledger.cover.committing():
             self._leases.pause(Leaving(set()))
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
+            slow = self._slow_files(asked, lets_read=lets_read)
             with trio.move_on_after(COMMIT_WITHIN_S):
                 if self._ledger.pendings or len(self._ledger.holding):
-                    await self._store(leaving, kept)
+                    await self._store(leaving, kept, slow)
             await self._appends.finish(lambda ino: ino not in kept and self._meets((ino,), leaving))
             self._leases.pause(leaving)
-            is_done = False
             with trio.move_on_after(COMMIT_WITHIN_S):
-                await self._store(leaving, kept)
-                is_done = True
-            left = self._left(leaving) - kept
-            if is_done or await self._try(self._shipper.barrier):
-                return kept | left
+                await self._store(leaving, kept, slow)
+            kept |= self._dirty(leaving).union(*map(self.lent.lend, self._waiting(leaving)))
+            if await self._try(self._shipper.send_marks):
+                self._kept = set(kept)
+                return kept
         return None
 
-    async def _store(self, leaving: Leaving, kept: set[int]) -> None:
-        """Make the changes of these units durable, and commit them."""
-        files = self._left(leaving) - kept
+    def _slow_files(self, asked: set[int], *, lets_read: bool) -> set[int]:
+        """The files whose upload takes too long to wait for, unless the other mount can do nothing without it."""
+        needed = asked & self._ledger.pendings.keys()
+        for ino in needed:
+            self._content.hurry(InodeId(ino))
+        if not lets_read and (needed or WHOLE_SPACE in asked or self._asks_again(asked)):
+            return set()
+        most = self._content.upload_bytes_per_s * COMMIT_WITHIN_S
+        return {ino for ino in self._ledger.pendings if self._content.dirty_size(InodeId(ino))[0] > most}
+
+    def _asks_again(self, asked: set[int]) -> bool:
+        """Whether the last answer has kept one of these units. Quick answers would only keep the network busy."""
+        return not asked.isdisjoint(self._kept)
+
+    async def _store(self, leaving: Leaving, kept: set[int], slow: set[int]) -> None:
+        """Make the changes of these units durable, and commit them, but not those that need ``slow`` files."""
+        files = self._dirty(leaving) - kept - slow
         if len(files) > UPLOADS_MAX:
             await self._try(self._content.upload_all)
         else:
             async with trio.open_nursery() as nursery:
-                for ino in files & self._ledger.pendings.keys():
-                    nursery.start_soon(self._try, lambda ino=ino: self._content.upload(InodeId(ino)))
-        waiting = [held for held in self._ledger.holding.held.values() if self._meets(held.met, leaving)]
-        if waiting:
-            await self._try(lambda: self._barriers.entered(waiting))
-        await self._try(self._shipper.barrier)
+                for ino in files:
+                    nursery.start_soon(self._try, partial(self._content.upload, InodeId(ino)))
+        behind = self._ledger.holding.behind(slow)
+        if waiting := [held for held in self._waiting(leaving) if held not in behind]:
+            await self._try(partial(self._barriers.entered, waiting, waits_for_leases=False))
+        await self._try(self._shipper.send_marks)
 
-    def _left(self, leaving: Leaving) -> set[int]:
-        """The files with dirty bytes, and the inodes of waiting operations, in these units."""
-        found = {ino for ino in self._ledger.pendings if self._meets((ino,), leaving)}
-        for held in self._ledger.holding.held.values():
-            if self._meets(held.met, leaving):
-                found.update(unit for ino in held.met for unit in self._guard.unit_known(ino))
-        return found
+    def _dirty(self, leaving: Leaving) -> set[int]:
+        """The files with dirty bytes in these units."""
+        return {ino for ino in self._ledger.pendings if self._meets((ino,), leaving)}
+
+    def _waiting(self, leaving: Leaving) -> list[Held]:
+        """The waiting operations in these units."""
+        waiting = self._ledger.holding.held.values()
+        return [held for held in waiting if any(unit in leaving for unit in self.lent.units_met(held))]
 
     def _meets(self, inos: Iterable[int], leaving: Leaving) -> bool:
         return any(unit in leaving for ino in inos for unit in self._guard.unit_known(ino))

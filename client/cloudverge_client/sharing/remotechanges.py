@@ -3,8 +3,8 @@
 The metaserver tells a mount that shares the space which rows others have changed. A mount for reading, and one that has
 missed something, read the oplog instead. The mount forgets these rows, and loads again those that it knew. No
 uncommitted operation of this mount meets them, because another mount could change them only without this one having
-the right to. After a time without the servers this is not certain: then all uncommitted operations are applied again
-(``journal/rebuild``).
+the right to. After a time without the servers this is not certain, nor in a lent folder (``lentfolders``): then all
+uncommitted operations are applied again (``journal/rebuild``).
 
 Until the kernel has dropped the pages of a changed file, ``InodeView.fresh_row`` delays requests for its attributes.
 Otherwise the kernel would show zeroes between the old last page and a new, longer size.
@@ -164,7 +164,7 @@ class RemoteChanges(Subscriber):
         if not self._leases.is_valid():
             self._expose_locks()
         touched, last = self._noted_changes()
-        if last <= self._ledger.seq or last < seq or self._must_fit() or self._meets_locks(touched):
+        if last <= self._ledger.seq or last < seq or self._must_fit() or self._meets_unleased(touched):
             touched, last = await self._from_oplog()
         if touched.inodes:
             await self._renew(touched)
@@ -185,7 +185,7 @@ class RemoteChanges(Subscriber):
         """
         if not self._must_fit():
             others = await self._read_oplog()
-            if others.is_complete and self._leases.is_valid() and not self._meets_locks(others.touched):
+            if others.is_complete and self._leases.is_valid() and not self._meets_unleased(others.touched):
                 return others.touched, others.seq
             # Then it does not tell whether the last batch was committed.
             if not (others.is_complete or self._must_fit()):
@@ -204,6 +204,11 @@ class RemoteChanges(Subscriber):
         """Whether uncommitted operations of this mount may have to be applied again."""
         is_unsure = self._ledger.cover.is_doubtful or self._catch_up.is_resumed
         return is_unsure or self._ledger.unbuilt is not None or bool(self._in_use)
+
+    def _meets_unleased(self, touched: Touched) -> bool:
+        """Whether this mount relies on these rows, although others were free to change them."""
+        lent = (held.met for held in self._ledger.holding.held.values() if held.is_lent)
+        return not all(map(touched.inodes.isdisjoint, lent)) or self._meets_locks(touched)
 
     def _meets_locks(self, touched: Touched) -> bool:
         """Whether these rows include a file whose lock others may have ignored, or the folder with its logs."""

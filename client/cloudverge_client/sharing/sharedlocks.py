@@ -1,16 +1,19 @@
 """File locks of a space that several mounts use: the metaserver decides about them.
 
 While the mount holds the whole space and the metaserver has no locks, the mount decides alone, without messages. It
-reports its locks before it returns the space. It also decides alone while the servers are away. Locks of other devices
+reports its locks before it returns the space. It also decides alone while no server answers. Locks of other devices
 do not count then, and the mount reports its locks as soon as the servers answer.
 
 ``own`` always contains the locks that programs of this mount have. Ending a lock never waits: ``run`` reports it, and
 the next request waits for that.
+
+During a failover, requests wait. Programs that have a lock go on, and their changes stay on this device. So their locks
+*linger* until these changes are committed: the next owner must see them.
 """
 
 from collections.abc import Callable, Collection, Iterator
-from contextlib import nullcontext
-from itertools import islice
+from contextlib import nullcontext, suppress
+from itertools import islice, starmap
 from typing import Final, Protocol
 
 import structlog
@@ -25,7 +28,7 @@ from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.locktable import MountLocks, Moved
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.servers.leases import Leases
-from cloudverge_client.waiting import RetryPolicy
+from cloudverge_client.waiting import RetryPolicy, Signal
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.lockrules import END_MAX, Claim, Key
@@ -44,6 +47,8 @@ WAIT_S: Final = 5.0  # until the metaserver answers a request that waits
 WAITING_MAX: Final = 64  # requests that wait at the metaserver at the same time
 OWNERS_AT_ONCE: Final = 40  # in one report
 RETRY: Final = RetryPolicy(0.2)
+PATIENCE_S: Final = 25.0  # for the metaserver, of requests that do not wait for other programs
+LINGER_S: Final = 10.0  # after the servers are back
 SQLITE_SHARED: Final = 0x4000_0002  # locked during a transaction, and in WAL mode while the database is open
 
 Part = tuple[Key, int, int, int, int]  # file, owner, start, end, and the request that ended there, or 0
@@ -82,6 +87,9 @@ class SharedLocks:
         self._slots = trio.CapacityLimiter(WAITING_MAX)
         self._number = self._asking = 0
         self._asked: dict[int, tuple[Key, int]] = {}  # requests whose owner was not reported since
+        self._lingering: list[tuple[Key, int, int, int]] = []
+        self._must_linger = False
+        self._lingered = Signal()
         self._is_sending = False
         self._on_lost = on_lost
         self._ledger.rights.contact.on_change(self._contact_changed)
@@ -90,6 +98,12 @@ class SharedLocks:
 
     async def test(self, key: Key, claim: Claim) -> Claim | None:
         """See ``LockTable``. Processes on other machines have the pid 0."""
+        with trio.move_on_after(PATIENCE_S):
+            return await self._test(key, claim)
+        raise _no_decision()
+
+    async def _test(self, key: Key, claim: Claim) -> Claim | None:
+        await self._lingering_ended()
         while True:
             found = await self.own.test(key, claim)
             if found is not None or self._decides_alone():
@@ -103,6 +117,12 @@ class SharedLocks:
 
     async def attempt(self, key: Key, claim: Claim) -> bool:
         """See ``LockTable``. Raises Unavailable, too."""
+        with trio.move_on_after(PATIENCE_S):
+            return await self._attempt(key, claim)
+        raise _no_decision()
+
+    async def _attempt(self, key: Key, claim: Claim) -> bool:
+        await self._lingering_ended()
         if not self._decides_alone():
             is_free = await self._request(key, claim, waits=False)
             if is_free or not self._decides_alone():
@@ -114,6 +134,7 @@ class SharedLocks:
     async def acquire(self, key: Key, claim: Claim) -> None:
         """See ``LockTable``."""
         while True:
+            await self._lingering_ended()
             if not self._decides_alone():
                 if await self._request(key, claim, waits=True):
                     return
@@ -126,18 +147,25 @@ class SharedLocks:
 
     async def release(self, key: Key, owner: int, start: int = 0, end: int = END_MAX) -> None:
         """See ``LockTable``."""
-        if self.own.rules.held(key, owner, start, end):
+        if not self.own.rules.held(key, owner, start, end):
+            return
+        if self._must_linger and self._ledger.cover.is_doubtful and not self._decides_alone():
+            self._lingering.append((key, owner, start, end))
+        else:
             await self.own.release(key, owner, start, end)
             self._note(key, Claim(owner, start, end, exclusive=False, pid=0))
+        if not self.own.rules or (self._lingering and not any(starmap(self.holds, self.own.rules.owners()))):
+            self._leases.note_lock(is_held=False)
 
     async def forget(self, key: Key, owner: int) -> None:
         """See ``LockTable``."""
         await self.release(key, owner)
-        await self.own.forget(key, owner)
+        if (key, owner, 0, END_MAX) not in self._lingering:
+            await self.own.forget(key, owner)
 
     def holds(self, key: Key, owner: int) -> bool:
         """See ``LockTable``."""
-        return self.own.holds(key, owner)
+        return self.own.holds(key, owner) and (key, owner, 0, END_MAX) not in self._lingering
 
     def take_away(self, key: Key, owner: int) -> None:
         """See ``LockTable``."""
@@ -165,11 +193,12 @@ class SharedLocks:
 
     def _contact_changed(self, is_away: bool) -> None:
         """Programs that began to wait without the servers must wait for other devices from now on."""
+        self._must_linger |= self._ledger.rights.contact.is_failing_over
         if not is_away and self._alone_since is None:
             self.own.rules.end_waits()
 
     def _decides_alone(self) -> bool:
-        if self._ledger.rights.contact.is_away:
+        if self._ledger.rights.contact.is_isolated:
             return True
         if self._alone_since is not None and self._leases.whole_since != self._alone_since:
             self.report_all()
@@ -191,6 +220,7 @@ class SharedLocks:
                     await self._runner.retry(self._check_latest, key.ino)
                     if self._asked.pop(number, None) and reply.term == self._leases.term:
                         is_settled = self.own.rules.attempt(key, claim)
+                        self._leases.note_lock(is_held=True)
                         return is_settled
                     reply = LockReply(reply.term)  # a report or a new term has ended this lock
                 if not waits and reply.in_the_way is not None:
@@ -223,14 +253,13 @@ class SharedLocks:
         except (Denied, Unavailable) as error:
             if isinstance(error, Denied):
                 self._leases.session.doubt()
-            if not waits and not self._ledger.rights.contact.is_away:
-                raise Unavailable(error.code, error.message) from None
             await RETRY.pause()
             return LockReply(term, is_waiting=True)
         if reply.term != term:
             self._leases.begin_term(reply.term)
         elif reply.is_elsewhere:
-            await self._leases.acquire((), (key.ino,))
+            with suppress(Unavailable):
+                await self._leases.acquire((), (key.ino,))
             if not self._leases.known.may_read(InodeId(key.ino)):
                 await RETRY.pause()  # the other mount does not answer
         return reply
@@ -251,6 +280,8 @@ class SharedLocks:
 
         The last owner of the lock may have written them. To read the file is not enough: its holder goes on storing.
         """
+        if self._ledger.rights.contact.is_isolated:
+            return
         self._view.fresh_row(ino)
         units = self._guard.units_of((ino,))
         if not all(self._leases.known.may_read(InodeId(unit)) for unit in units):
@@ -259,6 +290,28 @@ class SharedLocks:
     def _next(self) -> int:
         self._number += 1
         return self._number
+
+    # --- failovers ---------------------------------------------------------------------------------------
+
+    async def _lingering_ended(self) -> None:
+        while self._lingering:
+            await self._lingered.wait()
+
+    async def outlast_failovers(self) -> None:
+        """End the locks that linger after each one; runs until cancelled."""
+        contact = self._ledger.rights.contact
+        while True:
+            await contact.changed.until(lambda: contact.is_failing_over or self._must_linger)
+            self._must_linger = True
+            await contact.changed.until(lambda: not contact.is_failing_over)
+            if not contact.is_away and self.own.rules:
+                with trio.move_on_after(LINGER_S), suppress(CloudVergeError):
+                    await self._barriers.sync()
+            if not contact.is_failing_over:
+                self._must_linger = False
+                while self._lingering:
+                    await self.release(*self._lingering.pop())
+                self._lingered.notify()
 
     # --- reports -----------------------------------------------------------------------------------------
 
@@ -342,6 +395,10 @@ class SharedLocks:
             yield OwnedLocks(named, start, part[-1].end, tuple(part))
             start = part[-1].end + 1
         yield OwnedLocks(named, start, end, tuple(locks), ended)
+
+
+def _no_decision() -> Unavailable:
+    return Unavailable(Code.TIMEOUT, "no metaserver has decided about a file lock in time: see cv status")
 
 
 def _range(claim: Claim) -> LockedRange:

@@ -5,6 +5,7 @@ Requests and answers have the form of ``pastrequests``.
 
 import contextlib
 import os
+import stat
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -43,6 +44,7 @@ from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Extent, Extents, Inode
 
 LIMITS: Final = "limits.json"
+SYMLINKS_MAX: Final = 40
 FINISH_S: Final = 2.0
 
 Answer = dict[str, Any]
@@ -100,7 +102,11 @@ class OnDevice:
 
     @property
     def _is_complete(self) -> bool:
-        return not self._keeper.pins.pins or (self._keeper.is_current and self._fetcher.is_done)
+        return not self._keeper.pins.pins or (self._keeper.is_current and self._is_downloaded)
+
+    @property
+    def _is_downloaded(self) -> bool:
+        return self._fetcher.is_done and not self._keeper.awaits_uploads
 
     def status(self) -> Answer:
         """The keys ``pinned`` and ``limits`` of ``cv status``."""
@@ -110,7 +116,7 @@ class OnDevice:
             "bytes": self._store.size_bytes,
             "files_to_fetch": sum(files for files, _ in left),
             "bytes_to_fetch": sum(size for _, size in left),
-            "is_downloaded": self._fetcher.is_done,  # as of the last look, which a busy mount repeats all the time
+            "is_downloaded": self._is_downloaded,  # as of the last look, which a busy mount repeats all the time
             "is_complete": self._is_complete,
         }
         return {"pinned": pinned, "limits": {name: self._limits.get(name, 0) for name in LEAST}}
@@ -126,11 +132,13 @@ class OnDevice:
         elif failure is not None:
             what = "pinned files" if failure[0] is None else f"the pinned file {self._path_of(failure[0])}"
             found.append(f"downloading {what} has paused: {failure[1].message}")
+        if self._keeper.awaits_uploads:
+            found.append("another device has not uploaded all of a pinned file yet: run cv sync there")
         return [each for each in found if each]
 
     def _path_of(self, version: Version | Pin) -> str:
-        if isinstance(version, Pin) and version.ino == ROOT_INODE:
-            return "/"
+        if isinstance(version, Pin) and (version.path or version.ino == ROOT_INODE):
+            return version.path or "/"
         folder, name = version.place if isinstance(version, Pin) else (version.folder, version.name)
         return self._vfs.known_paths([InodeId(folder)]).path(folder, name)
 
@@ -148,13 +156,31 @@ class OnDevice:
                 hint = ": earlier states and the trash stay on the servers" if name.startswith(".") else ""
                 raise Refused(Code.NOT_FOUND, f"{_shown(request)} is no file or folder of this space{hint}")
             row = found
-        return Pin(row.ino, folder, name, row.is_dir), row
+        return Pin(row.ino, folder, name, row.is_dir, str(Path("/", request["path"]))), row
 
     async def _pin(self, request: Answer) -> Answer:
         """Returns when the files are listed; the status tells when their bytes have arrived."""
+        for each in reversed(await self._with_targets(request)):
+            await self._pin_path(each)
+        return {"done": True}
+
+    async def _with_targets(self, request: Answer) -> list[Answer]:
+        """The request, and one for each path that its symlink leads to. Raises Refused if that is not in the space."""
+        chain, top = [request], Path(request.get("mountpoint", "/"))
+        while stat.S_ISLNK((row := (await self._find(chain[-1]))[1]).mode):
+            target = Path(os.path.normpath(Path(_shown(chain[-1])).parent / os.fsdecode(row.target)))  # noqa: ASYNC240
+            if not target.is_relative_to(top) or len(chain) > SYMLINKS_MAX:
+                raise Refused(
+                    Code.INVALID,
+                    f"{_shown(request)} is a symlink that leads to no file of this space: pin its target",
+                )
+            chain.append(request | {"path": str(target.relative_to(top))})
+        return chain
+
+    async def _pin_path(self, request: Answer) -> None:
         async with self._changing:
             (pin, _), before = await self._find(request), self._keeper.pins.pins
-            if any(each.ino == pin.ino for each in before):
+            if any(each.path == pin.path and not each.former for each in before):
                 await self._keeper.look()
             else:
                 try:
@@ -165,7 +191,6 @@ class OnDevice:
                             each for each in self._keeper.pins.pins if each.place != pin.place
                         )
                     raise
-        return {"done": True}
 
     async def _add(self, pin: Pin, path: str) -> None:
         room, held = self._store.room_bytes(), self._store.size_bytes
@@ -182,7 +207,7 @@ class OnDevice:
         """Removes the pins below the path, too."""
         async with self._changing:
             pins, held = self._keeper.pins.pins, self._store.size_bytes
-            gone = [each for each in pins if self._path_of(each) == f"/{request['path']}"]
+            gone = [each for each in pins if Path(self._path_of(each)).is_relative_to(f"/{request['path']}")]
             try:
                 pin, _ = await self._find(request)
             except CloudVergeError:
@@ -190,6 +215,9 @@ class OnDevice:
                     raise
             else:
                 gone = [each for each in pins if self._is_at_or_below(each, pin)]
+                with contextlib.suppress(CloudVergeError):
+                    targets = {str(Path("/", each["path"])) for each in await self._with_targets(request)}
+                    gone += [each for each in pins if each.path in targets and each not in gone]
                 if not gone:
                     raise Refused(
                         Code.NOT_FOUND, self._why_pinned(request, pin) or f"{_shown(request)} is not pinned"

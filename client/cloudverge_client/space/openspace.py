@@ -29,6 +29,7 @@ from cloudverge_client.pins.store import KEPT, KeptStore
 from cloudverge_client.servers.contact import Contact
 from cloudverge_client.servers.homelink import HomeLink
 from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.outage import Probe, ping, watch_outages
 from cloudverge_client.servers.session import STARTING, Session
 from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.copiedfolder import Lineage, begin_anew
@@ -53,6 +54,7 @@ CLOSE_WAIT_S: Final = 5.0
 WATCH_EVERY_S: Final = 1.0
 REFUSED_S: Final = 2.0  # a mount that can start offline does so after failures for this long,
 SILENT_S: Final = 8.0  # or after this time without any answer
+PROBED: Final = 3  # servers of each kind
 COPIED: Final = "a copy of its folder is used by another mount: unmount and mount again"
 
 T = TypeVar("T")
@@ -135,6 +137,7 @@ class OpenSpace:
         self._lineage, self._mark = Lineage(folder.path), SeenMark(folder.path)
         self._offline = OfflineNotes(folder.path, use.names)
         self._is_taken = False  # a copy of the folder has continued its session
+        self._is_refused = False  # by auth, at the last request for a ticket
         self._is_serving = False
         self._dead_work = ""
 
@@ -218,8 +221,10 @@ class OpenSpace:
     async def _ask_ticket(self) -> Ticket:
         """With an expired sign-in, the servers count as away until ``cv login``."""
         try:
-            return await self.identity.ticket()
+            ticket, self._is_refused = await self.identity.ticket(), False
+            return ticket
         except Denied as error:
+            self._is_refused = True
             await self._mark.check_servers(self.endpoints)
             if self._use.outlasts_sign_in and isinstance(error, Expired):
                 raise Unavailable(Code.UNREACHABLE, error.message) from None
@@ -266,10 +271,10 @@ class OpenSpace:
 
     async def _open(self, nursery: trio.Nursery) -> None:
         use, tls, contact = self._use, self.endpoints.tls(), Contact()
-        link = HomeLink(
+        link = self._link = HomeLink(
             self._address, self._hello, nursery, tls=tls, distrusted=self._distrusted, contact=contact
         )
-        self.meta = MetaClient(link)
+        self.meta, self._tls = MetaClient(link), tls
         space, host = SpaceId(self._ticket.space), readable(socket.gethostname())
         request = SessionOpen(
             space,
@@ -354,10 +359,22 @@ class OpenSpace:
                 await nursery.start(self.keep, Task.CONTENT, self.content.run)
                 await nursery.start(self.keep, Task.NAMES, self.vfs.run)
                 nursery.start_soon(self._watch)
+                Task.OUTAGE.start(nursery, partial(watch_outages, self.session.contact, self._probes))
                 if self.on_device is not None:
                     nursery.start_soon(self.on_device.run)
                 task_status.started()
         self.eviction.life_ended.set()
+
+    def _probes(self) -> list[Probe]:
+        """There are none if a person must act first, because no failover would end the wait for a lock."""
+        if self._is_refused or self.session.alone or self.session.contact.needs_operator:
+            return []
+        servers = {
+            self.endpoints.metaserver,
+            *self._link.named()[:PROBED],
+            *self.content.server_addresses()[:PROBED],
+        }
+        return [self.identity.history, *(partial(ping, each, self._tls) for each in servers)]
 
     async def _watch(self) -> None:
         """Look for faults that raise no error."""

@@ -19,6 +19,7 @@ from cloudverge_client.journal.recovery import CatchUp, FeedSource
 from cloudverge_client.journal.refused import Aside
 from cloudverge_client.journal.sender import BatchTarget, Shipper
 from cloudverge_client.journal.subscribers import Subscriber
+from cloudverge_client.journal.uploadmarks import UploadMarks
 from cloudverge_client.localdisk import LocalDisk
 from cloudverge_client.metadata.databasewriter import ReplicaWriter
 from cloudverge_client.metadata.folderpages import FolderPages
@@ -35,6 +36,7 @@ from cloudverge_client.operations.defragment import Defragment
 from cloudverge_client.operations.files import Files
 from cloudverge_client.operations.filesystem import FileSystem
 from cloudverge_client.operations.holes import Holes
+from cloudverge_client.operations.incomplete import IncompleteFiles
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.keeping import Preserver
 from cloudverge_client.operations.leaseguard import LeaseGuard
@@ -54,6 +56,7 @@ from cloudverge_client.servers.soleuse import SoleUse
 from cloudverge_client.sharing.conflictcopies import ConflictCopies
 from cloudverge_client.sharing.foreignchanges import ForeignChanges
 from cloudverge_client.sharing.kernelfiles import KernelFiles
+from cloudverge_client.sharing.lentfolders import LentFolders
 from cloudverge_client.sharing.mergefacts import MergeFacts
 from cloudverge_client.sharing.recalls import KernelCaches, Recalls
 from cloudverge_client.sharing.reconciling import Reconciling
@@ -69,6 +72,8 @@ from cloudverge_protocol.lockrules import Key
 from cloudverge_protocol.messages import Purge
 
 RETRY_EVERY_S: Final = 1.0
+END_MARKS_EVERY_S: Final = 3.0
+LOADING_CALLS: Final = ("lookup", "getattr", "readdir", "readdirplus")
 ROOT_NAMES_MAX: Final = 10_000
 OUTDATED: Final = "files may be outdated: the changes of other devices are being read"
 
@@ -121,6 +126,7 @@ class Vfs:
         self._offer_files(self.files, trash)
         self.subscribe(self.changes)
         self.subscribe(self.listings)
+        self.subscribe(self.incomplete)
         ledger.rights.contact.on_change(lambda is_away: self.locking.expose())
         ledger.rights.on_claim(ledger.quota.claims)
         ledger.rights.on_reopened(self.reopened)
@@ -137,19 +143,21 @@ class Vfs:
         self.rebase = Rebase(ledger, self.loader, self.writer)
         save = None if setup.save_files is None else partial(setup.save_files, ledger)
         self.aside = Aside(ledger, self.rebase, self.gate, setup.folder / "recovery", save, self.handles.fail)
-        self.shipper = Shipper(ledger, setup.meta, self.aside.entry)
+        self._marks = UploadMarks(ledger, self.handles.open_for_writing)
+        self.shipper = Shipper(ledger, setup.meta, self.aside.entry, self._marks if sharing else None)
         self.leases = Leases(sharing.session, sharing.leases) if sharing else SoleUse()
         self.runner = Runner(self.ledger, self.leases, self.loader, self.writer, self.shipper, self.gate)
         self.content = ledger.writes.content = setup.make_content(
             ContentPort(self.ledger, self.runner, self.gate, self.fragments)
         )
-        self.view = InodeView(self.ledger, self.content, self.loader, owners)
+        self.view = InodeView(self.ledger, self.content, self.loader, self.handles, owners)
         self.guard = LeaseGuard(self.ledger, self.view, self.leases)
         self.barriers = Barriers(
             self.ledger, self.content, self.shipper, self.aside, self.gate, self.disk, self.behaviour
         )
 
     def _build_names(self) -> None:
+        self.incomplete = IncompleteFiles(self.ledger, self.runner, self.view, self.guard)
         self.orphans = Orphans(self.ledger, self.handles)
         self.acls = AccessLists(self.ledger, self.view)
         self.preserver = Preserver(self.ledger, self.view, self.guard, self.content)
@@ -225,6 +233,8 @@ class Vfs:
             self.names,
             self.locking,
             self._defragment,
+            self.incomplete,
+            self.shipper,
         )
 
     def _lock_lost(self, key: Key, owner: int) -> None:
@@ -311,6 +321,7 @@ class Vfs:
                 self._locks,
                 self.changes,
                 self.cached_by_kernel,
+                LentFolders(self.ledger, self.runner, self.guard, self.leases, self.shipper),
             )
         self.successors = Successors()
         self.walker = Walker(self.ledger, self.runner, self.view, self.loader)
@@ -391,7 +402,10 @@ class Vfs:
     def recovered(self) -> None:
         """The state in the cache folder is restored. From now on, operations need leases."""
         if isinstance(self.leases, Leases) and self.recalls is not None:
+            session = self.leases.session
             self.leases.begin(self.recalls)
+            self._marks.begin(session.uploads)
+            self.ledger.rights.on_reopened(lambda: self._marks.begin(session.uploads))
             self.ledger.rights.on_reopened(self.leases.reset)
             self.ledger.rights.on_reopened(self.recalls.locks.report_all)
             self.ledger.rights.contact.on_change(self.guard.contact_changed)
@@ -434,7 +448,10 @@ class Vfs:
             if isinstance(self.leases, Leases) and self.recalls is not None:
                 Task.LEASES.start(nursery, self.leases.run)
                 Task.IDLE_LEASES.start(nursery, self.recalls.run)
+                Task.LENT_FOLDERS.start(nursery, self.recalls.lent.run)
+                Task.UPLOAD_MARKS.start(nursery, self._end_marks)
                 Task.LOCKS.start(nursery, self.recalls.locks.run)
+                Task.LOCKS.start(nursery, self.recalls.locks.outlast_failovers)
             task_status.started()
 
     async def _keep_trying(self) -> None:
@@ -452,6 +469,20 @@ class Vfs:
                     self.ledger.writes.retry()
                 except CloudVergeError as error:
                     _log.warning("the journal still cannot be written", reason=error.message)
+
+    async def _end_marks(self) -> None:
+        async for _ in Rounds(END_MARKS_EVERY_S):
+            if not self.ledger.rights.contact.is_away:
+                with suppress(CloudVergeError):  # the next round tries again
+                    await self.incomplete.end_abandoned(self._marks)
+
+    def progress(self, call: str) -> int:
+        """Grows while the transfers advance for which a call of this name may wait (invariant I30)."""
+        if call in LOADING_CALLS:
+            return self.loader.replies
+        if call == "read":
+            return self.content.received_bytes
+        return self.content.progress + self.ledger.outbox.settled + self.incomplete.progress
 
     def reopened(self) -> None:
         """The session has been opened again, with a new incarnation."""

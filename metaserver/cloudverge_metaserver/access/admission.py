@@ -82,6 +82,7 @@ class Admitted:
     limits: Terms = (0, 0, 0, 0, 0)  # the lower of these and the stored ones
     moment: LastMoment = NO_HISTORY
     moment_due_s: float = math.inf  # when the next one is due, on the monotonic clock
+    device: str = ""  # its name in the ticket
 
     @property
     def shares_quota(self) -> bool:
@@ -203,6 +204,7 @@ async def admit(
         limits,
         LastMoment(row["moment_seq"], False, row["moment_every_s"]),
         time.monotonic() + row["due_s"],
+        device=identity.device_name,
     )
 
 

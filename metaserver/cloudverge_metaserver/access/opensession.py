@@ -86,6 +86,11 @@ _SESSION: Final = """
 _INCARNATION: Final = """
     insert into meta.incarnations (session, space) values ($1, $2) returning incarnation
 """
+# "+ 0" keeps the planner from reading all inodes of the space.
+_UPLOADS: Final = """
+    select ino from meta.inodes where upload <> '' and substr(upload, 1, 8) = int8send($2::bigint) and space + 0 = $1
+    limit 50000
+"""
 _END_EARLIER: Final = """
     update meta.incarnations set fenced_at = clock_timestamp()
     where session = $1 and incarnation <> $2 and fenced_at is null
@@ -266,6 +271,7 @@ class SessionOpener:
             promised_inodes=told.promised_inodes,
             alone=not shares,
             attribute_bytes=(await attribute_use(connection, identity.space, told.allowed_bytes))[0],
+            uploads=tuple(row[0] for row in await connection.fetch(_UPLOADS, identity.space, session)),
         )
 
     async def _open_reader(

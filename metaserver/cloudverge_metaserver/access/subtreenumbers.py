@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from cloudverge_protocol.ids import ID_MAX, ROOT_INODE, InodeId
-from cloudverge_protocol.inodes import Dentry, Inode
+from cloudverge_protocol.inodes import Dentry, Inode, Upload
 from cloudverge_protocol.messages import Folder
 from cloudverge_protocol.operations import Operation, Rename
 
@@ -81,13 +81,14 @@ class Scope:
         return replace(op, **changes)
 
     def inode(self, inode: Inode) -> Inode:
-        """The inode as this session may see it. The parent of the root and the home folders of files are hidden."""
+        """The inode as this session may see it. The parent of the root, home folders and devices are hidden."""
         if self._is_whole:
             return inode
         if inode.ino == self.root:
             return replace(inode, ino=ROOT_INODE, parent=ROOT_INODE)
         if not inode.is_dir:
-            return replace(inode, parent=InodeId(0))
+            upload = inode.upload and Upload.unpack(inode.upload)._replace(device="").pack()
+            return replace(inode, parent=InodeId(0), upload=upload)
         return replace(inode, parent=ROOT_INODE) if inode.parent == self.root else inode
 
     def dentry(self, dentry: Dentry) -> Dentry:

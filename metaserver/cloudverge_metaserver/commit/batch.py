@@ -281,6 +281,7 @@ def _apply(
     counted = count_receipts(chunks, batch.receipts, forged)
     standing = Standing.of(admitted, kept.ids or _NO_IDS, unpreserved)
     applied = Applier(ws, standing, chunks, confinement, attribute_room).run(batch.entries)
+    ws.mark_uploads(batch.uploads, admitted.session, admitted.device)
     applied.forged = len(forged)
     for entry in applied.entries:
         if type(entry.op) is Create:

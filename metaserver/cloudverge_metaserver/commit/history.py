@@ -17,6 +17,7 @@ from typing import Final, NamedTuple, TypeVar
 from cloudverge_metaserver.access.admission import LastMoment
 from cloudverge_metaserver.commit.workingset import Attribute, BatchSet, Region
 from cloudverge_metaserver.database.past import BEGAN, NEXT_NUMBER
+from cloudverge_metaserver.database.rows import KEPT_COLUMNS
 from cloudverge_metaserver.database.statement import Statement
 from cloudverge_protocol.ids import InodeId, Seq
 from cloudverge_protocol.keys import Name
@@ -27,9 +28,10 @@ PIECES_PER_S: Final = 800  # about one MiB in a minute
 Key = TypeVar("Key", InodeId, Name, Region, Attribute)
 Ended = dict[Key, tuple[Seq, bool]]  # the seq that ends a row, and whether its file was deleted
 
-_INODES: Final = """insert into meta.past_inodes select i.*, k.until, k.deleted, (select now())
-    from unnest({0}::bigint[], {1}::bigint[], {2}::boolean[]) k(ino, until, deleted)
-    cross join lateral (select * from meta.inodes where space = $1 and ino = k.ino offset 0) i"""
+_INODES: Final = f"""insert into meta.past_inodes select i.*, k.until, k.deleted, (select now())
+    from unnest({{0}}::bigint[], {{1}}::bigint[], {{2}}::boolean[]) k(ino, until, deleted)
+    cross join lateral (select {KEPT_COLUMNS} from meta.inodes where space = $1 and ino = k.ino offset 0) i
+"""  # noqa: S608  # a list of columns
 _DENTRIES: Final = """insert into meta.past_dentries select d.*, k.until, k.deleted, (select now())
     from unnest({0}::bigint[], {1}::bytea[], {2}::bigint[], {3}::boolean[]) k(parent, name, until, deleted)
     cross join lateral (

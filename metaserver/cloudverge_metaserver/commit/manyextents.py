@@ -36,12 +36,13 @@ from cloudverge_protocol import rules
 from cloudverge_protocol.errors import CloudVergeError, ProtocolFault
 from cloudverge_protocol.extents import by_region, splice
 from cloudverge_protocol.ids import ChunkId, Seq, SpaceId, region_of
-from cloudverge_protocol.inodes import Extents
+from cloudverge_protocol.inodes import Extents, Upload
 from cloudverge_protocol.messages import Batch
 from cloudverge_protocol.operations import Entry, Write
 
 REGIONS_MAX: Final = 256  # in one transaction, which takes a few seconds then; a single write may have more
 
+_MARK: Final = "update meta.inodes set upload = $3 where space = $1 and ino = $2"
 _SIZE: Final = "select size from meta.inodes where space = $1 and ino = $2"
 
 
@@ -130,7 +131,12 @@ async def commit_writes(
         check(run[0].op)  # type: ignore[arg-type]
     except CloudVergeError as error:
         return Applied(admitted.seq, admitted.used_inodes, [0] * skipped, refused=run[0], error=error), 0
-    return await _commit_run(connection, admitted, chunks, run, skipped, confinement)
+    written = await _commit_run(connection, admitted, chunks, run, skipped, confinement)
+    for ino, whole_size in batch.uploads:
+        if whole_size and ino == getattr(run[0].op, "ino", 0):
+            mark = Upload(admitted.session, whole_size, admitted.device)
+            await connection.execute(_MARK, admitted.space, ino, mark.pack())
+    return written
 
 
 async def _write_receipts(

@@ -26,7 +26,7 @@ from cloudverge_metaserver.access.subtree import Openers
 from cloudverge_metaserver.commit.knownkeys import KnownKeys
 from cloudverge_protocol.extents import bytes_in, chunk_bytes, chunk_changes
 from cloudverge_protocol.ids import ChunkId, Incarnation, InodeId, Seq, SessionId
-from cloudverge_protocol.inodes import Dentry, Extents, Inode
+from cloudverge_protocol.inodes import Dentry, Extents, Inode, Upload
 from cloudverge_protocol.keys import Keys, Name
 
 Region = tuple[InodeId, int]
@@ -229,6 +229,15 @@ class BatchSet:
     def put_inode(self, inode: Inode) -> None:
         self._put(self.inodes, inode.ino, inode)
         self._put(self.changed_inodes, inode.ino, self._seq)
+
+    def mark_uploads(self, uploads: Iterable[tuple[InodeId, int]], session: int, device: str) -> None:
+        """See ``Batch.uploads``. Only files that the batch has changed count, because it had the right to."""
+        for ino, size in uploads:
+            inode = self.inodes.get(ino)
+            if ino in self.changed_inodes and inode is not None and inode.is_file:
+                self.inodes[ino] = replace(
+                    inode, upload=Upload(session, size, device).pack() if size else b""
+                )
 
     def drop_inode(self, ino: InodeId) -> None:
         inode = self.inodes.get(ino)

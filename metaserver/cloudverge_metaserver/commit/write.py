@@ -19,20 +19,21 @@ from cloudverge_protocol.keys import Keys
 
 _inode_fields: Final = attrgetter(
     "ino", "mode", "uid", "gid", "nlink", "size", "atime_ns", "mtime_ns", "ctime_ns", "btime_ns", "rdev",
-    "parent", "entries", "target", "hole_bytes",
+    "parent", "entries", "target", "hole_bytes", "upload",
 )  # fmt: skip
 _dentry_fields: Final = attrgetter("parent", "name", "ino", "kind", "dentry")
 
 _PUT_INODES: Final = """insert into meta.inodes (space, ino, mode, uid, gid, nlink, size,
-        atime_ns, mtime_ns, ctime_ns, btime_ns, rdev, parent, entries, target, hole_bytes, version)
+        atime_ns, mtime_ns, ctime_ns, btime_ns, rdev, parent, entries, target, hole_bytes, upload, version)
     select $1::bigint, * from unnest({0}::bigint[], {1}::integer[], {2}::bigint[], {3}::bigint[], {4}::bigint[],
         {5}::bigint[], {6}::bigint[], {7}::bigint[], {8}::bigint[], {9}::bigint[], {10}::bigint[], {11}::bigint[],
-        {12}::bigint[], {13}::bytea[], {14}::bigint[], {15}::bigint[])
+        {12}::bigint[], {13}::bytea[], {14}::bigint[], {15}::bytea[], {16}::bigint[])
     on conflict (space, ino) do update set mode = excluded.mode, uid = excluded.uid, gid = excluded.gid,
         nlink = excluded.nlink, size = excluded.size, atime_ns = excluded.atime_ns,
         mtime_ns = excluded.mtime_ns, ctime_ns = excluded.ctime_ns, btime_ns = excluded.btime_ns,
         rdev = excluded.rdev, parent = excluded.parent, entries = excluded.entries,
-        target = excluded.target, hole_bytes = excluded.hole_bytes, version = excluded.version"""
+        target = excluded.target, hole_bytes = excluded.hole_bytes, upload = excluded.upload,
+        version = excluded.version"""
 _DROP_INODES: Final = "delete from meta.inodes where space = $1 and ino = any({0}::bigint[])"
 _PUT_DENTRIES: Final = """insert into meta.dentries (space, parent, name, ino, kind, dentry, version)
     select $1::bigint, * from unnest({0}::bigint[], {1}::bytea[], {2}::bigint[], {3}::integer[], {4}::bigint[],

@@ -22,11 +22,14 @@ Connection = asyncpg.Connection
 
 INODE_FIELDS: Final = (
     "ino", "mode", "uid", "gid", "nlink", "size", "atime_ns", "mtime_ns", "ctime_ns", "btime_ns",
-    "rdev", "parent", "entries", "target", "version", "hole_bytes",
+    "rdev", "parent", "entries", "target", "version", "hole_bytes", "upload",
 )  # fmt: skip
 DENTRY_FIELDS: Final = ("parent", "name", "ino", "kind", "dentry", "version")
 
 INODE: Final = ", ".join(f"i.{field}" for field in INODE_FIELDS)
+# Earlier states have no upload marks. ``KEPT_COLUMNS`` are those that ``meta.past_inodes`` has, too.
+PAST_INODE: Final = INODE.replace("i.upload", "''::bytea")
+KEPT_COLUMNS: Final = ", ".join(("space", *INODE_FIELDS[:-1]))
 DENTRY: Final = ", ".join(f"d.{field}" for field in DENTRY_FIELDS)
 _FORMAT: Final = b"\x01"
 _encoder: Final = msgspec.msgpack.Encoder()

@@ -90,16 +90,24 @@ class FolderLeases:
 
     # --- requests ----------------------------------------------------------------------------------------
 
-    def acquire(self, me: SessionId, request: int, wanted: Wanted) -> Grant | None:
-        """Try to grant a request. None: ask again when another mount has answered."""
+    def acquire(
+        self, me: SessionId, request: int, wanted: Wanted, *, is_urgent: bool = False
+    ) -> Grant | None:
+        """Try to grant a request. None: ask again when another mount has answered.
+
+        ``is_urgent``: it does not wait for older requests of the whole space, because they wait for this mount.
+        """
         self.readers.add(me)
         if self._is_alone(me):
             return self._take_all(me)
         self._check_room(me, wanted.change - {WHOLE_SPACE})
-        self.waiting.setdefault((me, request), wanted)
+        self.waiting[me, request] = wanted
         if self._must_stop_reading(me):
             return None
-        found = self.plan(me, wanted, self._protected(me, request))
+        older = self._protected(me, request)
+        if is_urgent and WHOLE_SPACE not in wanted.all:
+            older = {session: units - {WHOLE_SPACE} for session, units in older.items()}
+        found = self.plan(me, wanted, older)
         for session, units in found.recalls.items():
             changed = units if WHOLE_SPACE in wanted.change else wanted.change.intersection(units)
             self._recall(session, Kind.GIVE_UP, frozenset(changed))

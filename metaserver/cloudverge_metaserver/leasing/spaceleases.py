@@ -131,11 +131,19 @@ class SpaceLeases:
                 del self._left_s[key]
                 self.rules.abandon(*key)
         before = self.rules.version
-        grant = self.rules.acquire(me, request, wanted)
+        # A mount that keeps a file may need its folder to finish. So a request takes nothing while it waits for that.
+        owed = {unit: session for unit, session in self._owed.items() if self._has(session, unit)}
+        if first := frozenset(unit for unit in wanted.all if owed.get(unit, me) != me):
+            wanted = Wanted(wanted.change & first, wanted.read & first)
+        grant = self.rules.acquire(me, request, wanted, is_urgent=me in owed.values())
         if self.rules.version != before:
             self._note_recalls()
             self.tell()
         return grant
+
+    def _has(self, session: SessionId, unit: InodeId) -> bool:
+        lease = self.rules.lease_of(unit)
+        return lease is not None and lease.session == session
 
     def keep(self, units: Iterable[InodeId], number: int) -> None:
         """A mount has answered recall ``number`` that it cannot release these units."""

@@ -16,7 +16,7 @@ from cloudverge_metaserver.access.admission import check_past
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.past import record_moment
 from cloudverge_metaserver.database.places import deleted_with_snapshots, places_of
-from cloudverge_metaserver.database.rows import INODE, Connection, inode_of
+from cloudverge_metaserver.database.rows import KEPT_COLUMNS, PAST_INODE, Connection, inode_of
 from cloudverge_protocol.ids import InodeId, SpaceId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.messages import (
@@ -35,14 +35,13 @@ MOMENTS_MAX: Final = 20_000  # in one reply
 
 # A row was true from its version to its end, so the first one that ends after a moment is the only candidate.
 _MOMENTS: Final = f"""
-    select {INODE}, m.number, m.seq, extract(epoch from meta.date_of(m.at))::float8 as at_s,
+    select {PAST_INODE}, m.number, m.seq, extract(epoch from meta.date_of(m.at))::float8 as at_s,
         coalesce(s.name, '') as snapshot
     from meta.moments m
     cross join lateral (
-        (select space, ino, mode, uid, gid, nlink, size, atime_ns, mtime_ns, ctime_ns, btime_ns, rdev, parent, entries,
-            target, version, hole_bytes
+        (select {KEPT_COLUMNS}
         from meta.past_inodes where space = $1 and ino = $2 and until > m.seq order by until limit 1)
-        union all select * from meta.inodes where space = $1 and ino = $2 limit 1
+        union all select {KEPT_COLUMNS} from meta.inodes where space = $1 and ino = $2 limit 1
     ) i
     left join meta.snapshots s on s.space = $1 and s.folder = $2 and s.number = m.number
     where m.space = $1 and i.version <= m.seq and i.nlink > 0 {{}} order by m.seq desc limit {MOMENTS_MAX}

@@ -21,7 +21,7 @@ from cloudverge_metaserver.database.authors import Authors, authors_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.places import names_above
 from cloudverge_metaserver.database.restoring import announce_restore
-from cloudverge_metaserver.database.rows import INODE, INODE_FIELDS, Connection
+from cloudverge_metaserver.database.rows import INODE, INODE_FIELDS, KEPT_COLUMNS, PAST_INODE, Connection
 from cloudverge_metaserver.namespace.past import inode_then
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 from cloudverge_protocol.inodes import Inode
@@ -51,13 +51,13 @@ _VERSIONS: Final = f"""
     ), rows as (
         select i.*, {ID_MAX}::bigint as until, false as deleted, null::timestamptz as ended_at
         from (select distinct ino from names where until = {ID_MAX}) n
-        cross join lateral (select * from meta.inodes where space = $1 and ino = n.ino offset 0) i
+        cross join lateral (select {KEPT_COLUMNS} from meta.inodes where space = $1 and ino = n.ino offset 0) i
         union
         select i.* from names n
         cross join lateral (select * from meta.past_inodes where space = $1 and ino = n.ino offset 0) i
         where i.version < n.until and i.version >= n.version
     )
-    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted,
+    select {PAST_INODE}, i.until = {ID_MAX} as is_now, i.deleted,
         extract(epoch from meta.date_of(i.ended_at))::float8 as ended_s,
         who.at_s, who.user_name, who.device_name, (
             select m.number from meta.moments m where m.space = $1 and m.seq >= i.version and m.seq < i.until

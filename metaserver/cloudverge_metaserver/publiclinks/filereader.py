@@ -126,6 +126,8 @@ class Contents:
         inode = inode_of(record) if record is not None else None
         if inode is None or not inode.is_file or not inode.nlink:
             raise Refused(Code.NOT_FOUND, "there is no such file")
+        if inode.upload:
+            raise Unavailable(Code.UNAVAILABLE, "this file is still being uploaded: try again later")
         return inode
 
     async def read(self, space: SpaceId, inode: Inode, start: int, end: int) -> AsyncGenerator[Buffer, None]:

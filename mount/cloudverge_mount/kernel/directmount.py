@@ -85,6 +85,7 @@ class DirectMount(KernelMount):
             slow_timeouts_s=SLOW_TIMEOUTS_S,
             interruptible=INTERRUPTIBLE,
             only_uid=only_uid,
+            progress=lambda opcode: self._progress(Opcode(opcode).name.lower()),
         )
 
     async def serve(self) -> None:

@@ -359,7 +359,7 @@ class Handlers:
         return replies.ok(request.unique)
 
     async def _fsyncdir(self, request: Request, body: arguments.Fsync) -> bytes:
-        await self._files.fsyncdir(body.fh)
+        await self._files.fsyncdir(body.fh, request.node)
         return replies.ok(request.unique)
 
     # --- open files -----------------------------------------------------------------------------------------

@@ -6,7 +6,7 @@ The process must never access its own mountpoint (see ``mounttable``).
 import contextlib
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from pathlib import Path
 from typing import ClassVar, Final
 
@@ -91,6 +91,7 @@ class KernelMount(ABC):
         self._watchdog: Watchdog | None = None
         self.device = ""  # MAJOR:MINOR
         self.lasting = Lasting()
+        self._progress: Callable[[str], int] = lambda call: 0
         self.missing: tuple[str, ...] = ()  # features that this kernel does not have
         self.has_epochs = False  # ``renew_names`` works
         self.has_acls = False  # the file system keeps ACLs, and applies umasks
@@ -172,6 +173,10 @@ class KernelMount(ABC):
                 await trio.sleep(0.02)
         if not self.ended:
             self._terminate()
+
+    def follow(self, progress: Callable[[str], int]) -> None:
+        """The time limit of a request begins anew whenever ``progress`` has changed for the name of its call."""
+        self._progress = progress
 
     def end_if_unmounted(self) -> None:
         """Stop if the mount is not in the mount table any more. Another mount namespace may still have it.

@@ -124,6 +124,7 @@ class RequestLoop:
         *,
         timeout_s: float,
         slow_timeouts_s: dict[int, float] | None = None,
+        progress: Callable[[int], int] = lambda opcode: 0,
         interruptible: Iterable[int] = (),
         only_uid: int | None = None,
     ) -> None:
@@ -134,7 +135,7 @@ class RequestLoop:
         self._vector = [self._buffer]
         self._handlers = handlers
         self._errno_after = errno_after
-        self._timeouts = Timeouts(timeout_s, slow_timeouts_s or {}, interruptible)
+        self._timeouts = Timeouts(timeout_s, slow_timeouts_s or {}, interruptible, progress)
         self._only_uid = only_uid
         self._readiness = Readiness(fd)
         self._reader: Task | None = None

@@ -1,37 +1,41 @@
-"""Cancels requests that wait too long, or whose program is being killed.
+"""Cancels requests that wait too long without progress, or whose program is being killed.
 
 The kernel reports each signal once, with an INTERRUPT request, but does not say which signal it is. Most programs do
 not expect EINTR from a file. So the mount cancels a request only if its program has a fatal signal. The signal may
 arrive later, so after an INTERRUPT the mount checks the program repeatedly. Waiting for a lock is different: any signal
-ends it, as fcntl(2) describes.
+ends it, as fcntl(2) describes. An open can wait for a whole upload, so Ctrl-C ends it also if the program handles that.
 
 To cancel a request, the mount cancels the scope of its worker and stores an errno, the *verdict*. If the handler
 returns a reply in spite of that, the kernel gets this reply.
 """
 
-from collections.abc import Iterable, Mapping
+import signal
+from collections.abc import Callable, Iterable, Mapping
 from errno import EINTR, ETIMEDOUT
 from time import monotonic
 from typing import Final
 
 import trio
 
+from cloudverge_mount.kernel.protocol.abi import Opcode
 from cloudverge_mount.kernel.protocol.requests import Request
 
 WATCH_S: Final = 1.0
 CHECK_SIGNALS_S: Final = 0.2  # between two checks of programs that got a signal
 KILLED: Final = 1 << 8  # the bit of SIGKILL in /proc/PID/status
+ASKED_TO_END: Final = sum(1 << (each - 1) for each in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM))
 
 
 class Wait:
     """A request that waits. ``verdict`` is the errno with which it was cancelled, or 0."""
 
-    __slots__ = ("request", "scope", "since", "verdict")
+    __slots__ = ("progress", "request", "scope", "since", "verdict")
 
     def __init__(self, request: Request, scope: trio.CancelScope) -> None:
         self.request = request
         self.scope = scope
         self.since = monotonic()
+        self.progress: int | None = None  # at the last look
         self.verdict = 0
 
     def cancel(self, verdict: int) -> None:
@@ -41,11 +45,16 @@ class Wait:
 
 
 class Timeouts:
-    """All requests that wait. See ``RequestLoop`` for the arguments."""
+    """All requests that wait. See ``RequestLoop`` for the arguments, and ``KernelMount.follow`` for ``progress``."""
 
     def __init__(
-        self, timeout_s: float, slow_timeouts_s: Mapping[int, float], interruptible: Iterable[int]
+        self,
+        timeout_s: float,
+        slow_timeouts_s: Mapping[int, float],
+        interruptible: Iterable[int],
+        progress: Callable[[int], int],
     ) -> None:
+        self._progress = progress
         self._timeout_s = timeout_s
         self._slow_timeouts_s = slow_timeouts_s
         self._interruptible = frozenset(interruptible)
@@ -97,21 +106,25 @@ class Timeouts:
 
     def _look(self, now: float) -> None:
         for wait in self._signalled:
-            if is_dying(wait.request.pid):
+            is_long_open = wait.request.opcode == Opcode.OPEN and now > wait.since + WATCH_S
+            if is_dying(wait.request.pid, KILLED | ASKED_TO_END if is_long_open else KILLED):
                 wait.cancel(EINTR)
         for wait in self._waits.values():
+            before, wait.progress = wait.progress, self._progress(wait.request.opcode)
+            if before not in (None, wait.progress):
+                wait.since = now
             timeout_s = self._slow_timeouts_s.get(wait.request.opcode, self._timeout_s)
             if not wait.verdict and now - wait.since > timeout_s:
                 wait.cancel(ETIMEDOUT)
 
 
-def is_dying(pid: int) -> bool:
-    """Whether this thread has a fatal signal. The kernel converts each fatal signal to SIGKILL."""
+def is_dying(pid: int, signals: int = KILLED) -> bool:
+    """Whether this thread has one of these signals. The kernel converts each fatal signal to SIGKILL."""
     try:
         with open(f"/proc/{pid}/status", errors="replace") as file:
             for line in file:
-                if line.startswith("SigPnd:"):
-                    return bool(int(line.split()[1], 16) & KILLED)
+                if line.startswith(("SigPnd:", "ShdPnd:")) and int(line.split()[1], 16) & signals:
+                    return True
     except OSError:
         return pid != 0  # the thread is gone; 0 stands for a process in another namespace
     return False

@@ -120,6 +120,7 @@ class ServedSpace:
         """
         space, vfs = self.space, self.space.vfs
         self._fuse = {"binding": kernel.binding, "reason": reason, "missing": kernel.missing}
+        kernel.follow(vfs.progress)
         cache_of_kernel = KernelCache(kernel)
         replay = InotifyReplay(self._config, kernel, vfs)
         try:
@@ -208,8 +209,14 @@ class ServedSpace:
         return status
 
     def _unreadable(self) -> list[str]:
-        failed = self.space.content.unreadable
-        if not failed:
+        failed, incomplete = self.space.content.unreadable, self.space.vfs.incomplete.reasons()
+        if not failed and not incomplete:
             return []
-        paths = self.space.vfs.known_paths(failed)
-        return [f"{paths.of(ino)} could not be read ({why}): see cv doctor" for ino, why in failed.items()]
+        paths = self.space.vfs.known_paths([*failed, *incomplete])
+        return [
+            *(f"{paths.of(ino)} could not be read ({why}): see cv doctor" for ino, why in failed.items()),
+            *(
+                f"{paths.of(ino)} cannot be read yet ({why}): run cv sync there"
+                for ino, why in incomplete.items()
+            ),
+        ]

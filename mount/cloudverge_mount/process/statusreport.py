@@ -85,6 +85,7 @@ def describe(config: MountConfig, session: Session, vfs: Names, content: Content
         "used_bytes": session.used_bytes,
         "quota_bytes": session.quota_bytes,
         "conflicts": names.get("conflicts", []),
+        "open_handles": names.get("open_handles", 0),
         "set_aside": names.get("set_aside", 0),
         "degraded": reasons(session, content, names, pending_in_words(pending)),
     }

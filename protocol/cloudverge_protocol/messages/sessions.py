@@ -1,6 +1,6 @@
 """Messages to the metaserver about sessions: opened, renewed, closed, and the ids they make things with."""
 
-from cloudverge_protocol.ids import ID_MAX, EntryNumber, Epoch, Incarnation, Seq, SessionId, SpaceId
+from cloudverge_protocol.ids import ID_MAX, EntryNumber, Epoch, Incarnation, InodeId, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages.base import Message
 
 
@@ -63,6 +63,7 @@ class SessionReply(Message, frozen=True):
     alone: bool = True  # no other mount can change the space; False: the mount needs leases
     spare: Spare | None = None  # not in ``high_water``
     attribute_bytes: int = 0  # see ``attributelimit``; 0 without a quota of bytes
+    uploads: tuple[InodeId, ...] = ()  # files with an ``Upload`` mark of this session
 
 
 class SessionRef(Message, frozen=True):

@@ -55,7 +55,15 @@ def write(op: Write, ws: WorkingSet) -> None:
         ws.put_extents(op.ino, region, extents)
     mode, holes = with_permissions(inode, op.mode), _holes(inode, op.size, gained)
     ws.put_inode(
-        replace(inode, size=op.size, mode=mode, mtime_ns=op.mtime_ns, ctime_ns=op.ctime_ns, hole_bytes=holes)
+        replace(
+            inode,
+            size=op.size,
+            mode=mode,
+            mtime_ns=op.mtime_ns,
+            ctime_ns=op.ctime_ns,
+            hole_bytes=holes,
+            upload=b"",
+        )
     )
 
 
@@ -104,7 +112,11 @@ def truncate(op: Truncate, ws: WorkingSet) -> None:
     for region, extents in after.items():
         ws.put_extents(op.ino, region, extents)
     mode, now_ns = with_permissions(inode, op.mode), op.now_ns
-    ws.put_inode(replace(inode, size=op.size, mode=mode, mtime_ns=now_ns, ctime_ns=now_ns, hole_bytes=holes))
+    ws.put_inode(
+        replace(
+            inode, size=op.size, mode=mode, mtime_ns=now_ns, ctime_ns=now_ns, hole_bytes=holes, upload=b""
+        )
+    )
 
 
 def check_punch_hole(op: PunchHole) -> None:

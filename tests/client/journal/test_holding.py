@@ -34,7 +34,7 @@ def test_a_rename_waits_until_its_file_has_no_dirty_bytes() -> None:
     assert holding.settled(X) == [held]
     assert holding.release(held) == []
     assert not len(holding)
-    assert not holding.blocks((FOLDER, X))
+    assert not holding.blocks(None, (FOLDER, X))
 
 
 def test_a_restored_write_is_released_although_earlier_operations_are_not_in_the_journal() -> None:
@@ -64,8 +64,8 @@ def test_a_rename_waits_for_newer_spilled_bytes_that_replace_the_old_ones() -> N
 def test_operations_that_share_a_row_with_a_waiting_one_wait_and_others_do_not() -> None:
     holding = Holding()
     first = waiting(holding)
-    assert holding.blocks((FOLDER, 99))
-    assert not holding.blocks((OTHER, Y))
+    assert holding.blocks(None, (FOLDER, 99))
+    assert not holding.blocks(None, (OTHER, Y))
     second = setattr_(2, X)
     holding.add(second)
     third = rename(3, Y)

@@ -31,6 +31,8 @@ GIVE_UP, STOP_READING = 2, 3
 class Standing:
     """A session that stays valid."""
 
+    uploads = ()
+
     def __init__(self, rights) -> None:
         self.contact, self.confined, self.valid_until = rights.contact, False, math.inf
         self.note_use, self._rights = rights.note_use, rights

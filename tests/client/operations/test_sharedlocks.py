@@ -105,6 +105,7 @@ def locks(metaserver, contact, nursery) -> SharedLocks:
     session = SimpleNamespace(ref=lambda: ref, doubt=lambda: None)
     known, acquire = HeldLeases(), AsyncMock()
     leases = SimpleNamespace(term=1, session=session, whole_since=None, known=known, acquire=acquire)
+    leases.note_lock = MagicMock()
     made = SharedLocks(*[parts] * 6, leases, metaserver, lambda key, owner: None)
     nursery.start_soon(made.run)
     return made

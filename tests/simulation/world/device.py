@@ -87,7 +87,7 @@ class Device:
         """Runs until ``kill``."""
 
         async def work(_):
-            self.space, self._timeouts = space, Timeouts(TIMEOUT_S, UNLIMITED, ())
+            self.space, self._timeouts = space, Timeouts(TIMEOUT_S, UNLIMITED, (), space.vfs.progress)
             task_status.started()
             await self._timeouts.watch()
 

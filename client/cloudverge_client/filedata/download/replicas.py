@@ -85,6 +85,7 @@ class Sources:
         pace: Pace,
     ) -> None:
         self.speed = LineSpeed(pace)
+        self.received_bytes = 0
         self._pace = pace
         self._contact = contact
         self._locations = locations
@@ -282,6 +283,7 @@ class Sources:
             reply, body = await connection.call(FrameType.READ, request, timeout_s=READ_TIMEOUT_S)
         finally:
             self.speed.ended(len(body), trio.current_time())
+        self.received_bytes += len(body)
         assert isinstance(reply, ReadReply)
         if attempt.ticket:
             return exact(attempt.chunk, attempt.start, attempt.end, reply, body)

@@ -292,7 +292,10 @@ class Uploader:
                 )
             except Exception as error:
                 file.unreport(report)
-                log.error("durable bytes could not be journaled", ino=file.ino, exc_info=error)
+                if isinstance(error, CloudVergeError):  # ``_tend`` tries again
+                    log.info("durable bytes are not in the journal yet", ino=file.ino, reason=error.message)
+                else:
+                    log.error("durable bytes could not be journaled", ino=file.ino, exc_info=error)
                 return
         took_s = trio.current_time() - began_at
         if took_s > LONG_S:

@@ -30,6 +30,7 @@ from pyfuse3 import (
 )
 
 from cloudverge_client.operations.filesystem import Caller, FileSystem, SetattrRequest
+from cloudverge_client.waiting import Rounds
 from cloudverge_mount.kernel.kernelcache import attributes_s
 from cloudverge_mount.kernel.listingsize import ListingSize
 from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S, Lasting
@@ -72,8 +73,15 @@ class PyfuseHandlers(pyfuse3.Operations):
     enable_writeback_cache = False  # the kernel would decide sizes and times
     enable_acl = False
 
-    def __init__(self, files: FileSystem, timeout_s: float, lasting: Lasting | None = None) -> None:
+    def __init__(
+        self,
+        files: FileSystem,
+        timeout_s: float,
+        lasting: Lasting | None = None,
+        progress: Callable[[str], int] = lambda call: 0,
+    ) -> None:
         super().__init__()
+        self._progress = progress
         self._files: FileSystem = files
         self._timeout_s = timeout_s
         self._lasting = lasting or Lasting()
@@ -82,7 +90,9 @@ class PyfuseHandlers(pyfuse3.Operations):
         self._sizes = MappedSizes()
         self._opened: dict[int, tuple[int, int]] = {}  # handle -> inode, flags
         self._read_appenders: dict[int, int] = {}  # handle -> inode, for those with O_RDWR and O_APPEND
-        self._running: set[trio.CancelScope] = set()  # bounded by pyfuse3's max_tasks
+        self._running: dict[
+            trio.CancelScope, tuple[str, float, int | None]
+        ] = {}  # bounded by pyfuse3's max_tasks
         self._is_revoked = False
 
     def revoke(self) -> None:
@@ -96,14 +106,26 @@ class PyfuseHandlers(pyfuse3.Operations):
         """The result of ``call``, which is cancelled when it takes too long. Raises only FUSEError."""
         limit_s = SLOW_REQUEST_TIMEOUT_S if operation in SLOW else self._timeout_s
         with trio.move_on_after(limit_s) as scope:
-            self._running.add(scope)
+            self._running[scope] = operation, limit_s, None
             try:
                 return await call()
             except BaseException as error:
                 refusal = FUSEError(errno_after(error, operation, self._verdict(scope)))
             finally:
-                self._running.discard(scope)
+                del self._running[scope]
         raise refusal
+
+    async def follow_progress(self) -> None:
+        """Extend the limits of calls that advance; runs until cancelled.
+
+        pyfuse3 reports no signals, so nobody could end an open that waits for the upload of another device.
+        """
+        async for _ in Rounds(self._timeout_s / 10):
+            for scope, (operation, limit_s, before) in self._running.items():
+                progress = self._progress(operation)
+                self._running[scope] = operation, limit_s, progress
+                if before not in (None, progress) and operation != "open":
+                    scope.deadline = trio.current_time() + limit_s
 
     def _verdict(self, scope: trio.CancelScope) -> int:
         if self._is_revoked:

@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import Final
 
 import pyfuse3
+import trio
 
 from cloudverge_client.operations.filesystem import FileSystem
 from cloudverge_mount.kernel.mount import KernelMount
@@ -21,7 +22,7 @@ class PyfuseMount(KernelMount):
 
     def __init__(self, files: FileSystem, mountpoint: Path, options: set[str], timeout_s: float) -> None:
         super().__init__(mountpoint, options)
-        self._handlers = PyfuseHandlers(files, timeout_s, self.lasting)
+        self._handlers = PyfuseHandlers(files, timeout_s, self.lasting, lambda call: self._progress(call))
 
     def _attach(self) -> None:
         try:
@@ -32,7 +33,10 @@ class PyfuseMount(KernelMount):
     async def serve(self) -> None:
         """See ``KernelMount``."""
         try:
-            await pyfuse3.main(min_tasks=IDLE_WORKERS_MAX, max_tasks=WORKERS_MAX)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._handlers.follow_progress)
+                await pyfuse3.main(min_tasks=IDLE_WORKERS_MAX, max_tasks=WORKERS_MAX)
+                nursery.cancel_scope.cancel()
         finally:
             self.ended = True
 

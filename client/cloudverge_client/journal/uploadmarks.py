@@ -1,0 +1,85 @@
+"""Tells the servers which closed files they have only in part, so that no other device reads them (invariant I28).
+
+Marks are not in the journal. Each batch states them for the files of its entries (``Batch.uploads``), so most files
+need no further entry. A file that has none after its close gets one that changes nothing.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.outbox import ITEMS_MAX, Item
+from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.operations import Setattr
+
+
+class UploadMarks:
+    """``open_for_writing`` gives the files that other devices may read while they grow."""
+
+    def __init__(self, ledger: Ledger, open_for_writing: Callable[[], set[int]]) -> None:
+        self._ledger, self._open_for_writing = ledger, open_for_writing
+        self._marked: set[int] = set()  # on the servers, perhaps
+        self._due: set[int] = set()
+
+    def begin(self, marked: Iterable[int]) -> None:
+        """The session was opened, and has these marks."""
+        self._marked = set(marked)
+        self._due = self._ledger.pendings.keys() - self._marked
+
+    def closed(self, ino: int) -> None:
+        """A program has closed a file with dirty bytes."""
+        self._due.add(ino)
+
+    @property
+    def is_due(self) -> bool:
+        """Whether ``announce`` may have something to do."""
+        return bool(self._due)
+
+    def announce(self) -> None:
+        """Give each file that was closed an entry, unless it has one to be sent. The mount must hold their leases."""
+        ledger = self._ledger
+        due, self._due = self._due & ledger.pendings.keys(), set()
+        if due:
+            due -= {item.ino for item in ledger.outbox.last(ITEMS_MAX)} | self._open_for_writing()
+        with suppress(CloudVergeError):  # the journal's disk is full; the next Write brings the mark
+            for ino in due:
+                if not ledger.holding.blocks_write(ino):
+                    self.restate(ino)
+
+    def restate(self, ino: int) -> None:
+        """Add an entry that changes nothing, so that a batch states the mark of this file."""
+        row = self._ledger.entries.row(ino)
+        if row is not None and row.nlink:
+            self._ledger.entries.enter(Setattr(row.ino, row.ctime_ns))
+        else:
+            self.forget(ino)
+
+    def forget(self, ino: int) -> None:
+        """This file has no mark of this session."""
+        self._marked.discard(ino)
+
+    def abandoned(self) -> set[int]:
+        """Marked files for which no more bytes will come, because those were lost or set aside."""
+        ledger = self._ledger
+        if len(ledger.outbox):
+            return set()
+        return {ino for ino in self._marked - ledger.pendings.keys() if not ledger.holding.meets(ino)}
+
+    def of_batch(self, items: Sequence[Item]) -> dict[int, int]:
+        """``Batch.uploads`` for the first entries of the outbox."""
+        ledger, inos = self._ledger, {item.ino for item in items}
+        later = {item.ino for item in ledger.outbox.after(len(items)) if item.receipts}
+        sizes = {ino: row.size for ino in inos & later if (row := ledger.entries.row(ino)) is not None}
+        for ino in inos & ledger.pendings.keys():
+            if not ledger.pendings[ino].keeps_contents:
+                sizes[ino] = ledger.pendings[ino].size
+        for ino in self._open_for_writing() if sizes else ():
+            sizes.pop(ino, None)
+        self._marked.update(sizes)
+        return dict.fromkeys(inos & self._marked, 0) | sizes
+
+    def committed(self, stated: dict[int, int], items: Sequence[Item], seqs: Sequence[int]) -> None:
+        """The reply to a batch. The servers skip entries that they have already, and the marks with them."""
+        applied = {item.ino for item, seq in zip(items, seqs, strict=False) if seq}
+        self._marked -= {ino for ino in applied & stated.keys() if not stated[ino]}
+        self._due |= stated.keys() - applied

@@ -1,0 +1,100 @@
+"""Closed files that the servers have only in part (invariant I28). ``journal/uploadmarks`` tells the servers of them.
+
+A program waits for such a file when it opens it. The kernel holds no lock then, whereas a waiting read would hold pages
+that the mount must drop with each part that arrives.
+"""
+
+from functools import partial
+from typing import Final
+
+import trio
+from cachetools import LRUCache
+
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.subscribers import Subscriber
+from cloudverge_client.journal.uploadmarks import UploadMarks
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.runner import Runner
+from cloudverge_client.waiting import Signal
+from cloudverge_protocol.errors import Code, Refused, Unavailable
+from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.inodes import Inode, Upload
+
+PATIENCE_S: Final = 20.0  # without new bytes
+ASK_EVERY_S: Final = 4.0  # the other device then sends this file first
+STALLED_FOR_S: Final = 30.0  # further files of such a device fail at once
+REPORTED_MAX: Final = 64
+
+
+class IncompleteFiles(Subscriber):
+    """``progress`` grows whenever a part of a file has arrived for which a program waits."""
+
+    def __init__(self, ledger: Ledger, runner: Runner, view: InodeView, guard: LeaseGuard) -> None:
+        self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
+        self._changed = Signal()
+        self._wanted: LRUCache[int, None] = LRUCache(REPORTED_MAX)
+        self._stalled: LRUCache[int, tuple[float, int]] = LRUCache(
+            REPORTED_MAX
+        )  # session: until when, and the seq
+        self.progress = 0
+
+    def taken_in(self) -> None:
+        """See ``Subscriber``."""
+        self._changed.notify()
+
+    async def wait(self, row: Inode) -> Inode:
+        """The row of this file once it is complete. Raises Unavailable if nothing arrives, Refused if it is deleted."""
+        contact, deadline = self._ledger.rights.contact, trio.current_time() + PATIENCE_S
+        while (upload := self._view.upload_of(row)) is not None:
+            if not row.nlink:
+                raise Refused(Code.NOT_FOUND, "the file was deleted before it was complete")
+            self._wanted[row.ino] = None
+            if trio.current_time() >= deadline:
+                self._stalled[upload.session] = deadline + STALLED_FOR_S, self._ledger.seq
+            stalled_until, seq = self._stalled.get(upload.session, (0.0, 0))
+            if contact.is_away or (trio.current_time() < stalled_until and seq == self._ledger.seq):
+                raise Unavailable(Code.UNAVAILABLE, _lack(row, upload))
+            with contact.limited(0), trio.move_on_at(deadline):
+                await self._changed.until(partial(self._has_ended, row.ino), ASK_EVERY_S)
+            before, row = row, await self._runner.retry(self._latest, row.ino)
+            if row.version != before.version:
+                deadline = trio.current_time() + PATIENCE_S
+                self.progress += 1
+        return row
+
+    def _latest(self, ino: int) -> Inode:
+        self._guard.check_readable(ino)
+        return self._view.fresh_row(ino)
+
+    def _has_ended(self, ino: int) -> bool:
+        row = self._ledger.entries.row(ino)
+        return row is None or not row.nlink or not row.upload
+
+    def reasons(self) -> dict[InodeId, str]:
+        """The files that programs have wanted, and that are still incomplete."""
+        rows = filter(None, map(self._ledger.entries.row, list(self._wanted)))
+        return {
+            row.ino: _lack(row, upload) for row in rows if row.nlink and (upload := self._view.upload_of(row))
+        }
+
+    async def end_abandoned(self, marks: UploadMarks) -> None:
+        """Remove the marks of this device for which it has no bytes. The files stay as the servers have them."""
+
+        def attempt(ino: int) -> None:
+            upload = self._view.row(ino).upload
+            if upload and Upload.unpack(upload).session != self._ledger.rights.session:
+                return marks.forget(ino)
+            self._guard.check_writable(ino)
+            marks.restate(ino)
+
+        for ino in marks.abandoned():
+            try:
+                await self._runner.change(attempt, ino)
+            except Refused:
+                marks.forget(ino)
+
+
+def _lack(row: Inode, upload: Upload) -> str:
+    device = f"the device {upload.device}" if upload.device else "another device"
+    return f"{device} has not uploaded all of it; the servers have a part of {row.size} bytes"

@@ -1,0 +1,88 @@
+"""Finds each pin again after renames, saves and deletions (invariant I32). No pin ends here."""
+
+import os
+import re
+from collections.abc import Iterable
+from pathlib import PurePosixPath
+from typing import Final
+
+from msgspec.structs import replace
+
+from cloudverge_client.pins.pinlist import Pin
+from cloudverge_client.pins.walking import DEPTH_MAX, Walker
+from cloudverge_protocol.ids import ROOT_INODE
+from cloudverge_protocol.inodes import Inode
+
+SAVE_WITHIN_S: Final = 60.0
+_BACKUP: Final = re.compile(r"^[~#]|(~|___|\.(bak|backup|old|orig|tmp|sw.|\d{1,2}))$", re.IGNORECASE)
+
+
+def is_backup(path: str, moved_to: str) -> bool:
+    """Whether a rename looks like the first step of a save, such as that of ``thesis`` to ``thesis~``. Pure."""
+    return any(map(_BACKUP.search, set(moved_to.split("/")) - set(path.split("/"))))
+
+
+class Following:
+    """For one look at all pins, at the time ``now_s``. The methods raise as those of ``Walker`` do."""
+
+    def __init__(self, walker: Walker, now_s: float) -> None:
+        self._walker, self._now_s = walker, now_s
+        self._steps: dict[tuple[int, str], Inode | None] = {}
+
+    async def follow(self, pins: Iterable[Pin]) -> tuple[Pin, ...]:
+        """The pins as they are now."""
+        found = [each for pin in pins for each in await self._follow(pin)]
+        chosen = {pin.path: pin for pin in found if not pin.former}
+        return tuple(({pin.path: pin for pin in found} | chosen).values())
+
+    async def _follow(self, pin: Pin) -> list[Pin]:
+        if not pin.path:
+            above = await self._path_of(pin.folder, pin.folder)
+            path = str(PurePosixPath(above, pin.name)) if above else await self._path_of(pin.ino, pin.folder)
+            pin = replace(pin, path=path or f"/{pin.name}")
+        if pin.former_until is not None and pin.former_until < self._now_s:
+            pin = replace(pin, former="", former_until=None)
+        here, exists = await self._at(pin.path, pin)
+        if not exists or here.ino != pin.ino:
+            if (moved_to := await self._path_of(pin.ino, pin.folder)) not in ("", pin.path):
+                here = await self._moved(pin, moved_to)
+            elif not exists and pin.former and is_backup(pin.former, pin.path):
+                here, _ = await self._at(pin.former, replace(pin, former=""))
+        if here.former:
+            again, exists = await self._at(here.former, replace(here, former="", former_until=None))
+            if exists:
+                is_left = is_backup(here.former, here.path) or here.former == here.path
+                return [again] if is_left else [again, replace(here, former="", former_until=None)]
+        return [here]
+
+    async def _moved(self, pin: Pin, path: str) -> Pin:
+        former = pin.former if pin.former and is_backup(pin.former, pin.path) else pin.path
+        until = None if is_backup(former, path) else self._now_s + SAVE_WITHIN_S
+        return (await self._at(path, replace(pin, former=former, former_until=until)))[0]
+
+    async def _at(self, path: str, pin: Pin) -> tuple[Pin, bool]:
+        """The pin at this path, and whether the path exists."""
+        folder, name, ino, is_dir = int(ROOT_INODE), "", int(ROOT_INODE), True
+        for step in PurePosixPath(path).parts[1:]:
+            row = None
+            if is_dir:
+                folder, name = ino, step
+                if (folder, name) not in self._steps:
+                    self._steps[folder, name] = await self._walker.at(folder, os.fsencode(name))
+                row = self._steps[folder, name]
+            if row is None:
+                return replace(pin, folder=folder, name=name, path=path), False
+            ino, is_dir = row.ino, row.is_dir
+        return replace(pin, ino=ino, folder=folder, name=name, is_dir=is_dir, path=path), True
+
+    async def _path_of(self, ino: int, last_folder: int) -> str:
+        """Empty if the inode has no name."""
+        names: list[str] = []
+        while ino != ROOT_INODE:
+            row = await self._walker.row_of(ino)
+            place = None if row is None else await self._walker.place_of(row, last_folder)
+            if place is None or len(names) > DEPTH_MAX:
+                return ""
+            ino = place[0]
+            names.append(os.fsdecode(place[1]))
+        return "/" + "/".join(reversed(names))

@@ -1,0 +1,75 @@
+"""Lets other devices use a folder in which a rename waits for its bytes (invariant I29).
+
+The mount keeps the leases of the files and names of that operation, and *lends* the folder. Once the bytes are stored,
+it asks for the folder again. Meanwhile, ``RemoteChanges`` fits the operation to what others do there. Mounts of earlier
+releases know no leases of names, so if one of them takes the new name, there is a conflict copy.
+"""
+
+from typing import Final
+
+import trio
+
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.order import Held
+from cloudverge_client.journal.sender import Shipper
+from cloudverge_client.operations.context import NotHeld
+from cloudverge_client.operations.leaseguard import LeaseGuard, name_unit
+from cloudverge_client.operations.runner import Runner
+from cloudverge_client.servers.soleuse import SoleUse
+from cloudverge_client.waiting import RetryPolicy
+from cloudverge_protocol.touched import names_met
+
+WAITING_MAX: Final = 1500  # operations; a reply to a recall could not name the units of many more
+RETRY: Final = RetryPolicy(0.5, 2.0, retries=lambda error: True)
+
+
+class LentFolders:
+    """Decides what the mount keeps for its waiting operations, and completes them."""
+
+    def __init__(
+        self, ledger: Ledger, runner: Runner, guard: LeaseGuard, leases: SoleUse, shipper: Shipper
+    ) -> None:
+        self._ledger, self._runner, self._guard = ledger, runner, guard
+        self._leases, self._shipper = leases, shipper
+        self._lacks_lease = trio.Event()
+        ledger.entries.may_enter = self._may_enter
+
+    def units_met(self, held: Held) -> set[int]:
+        """All units that a waiting operation changes."""
+        units = {unit for ino in held.met for unit in self._guard.unit_known(ino)}
+        return units.union(name_unit(*place) for place in names_met(held.op))
+
+    def lend(self, held: Held) -> set[int]:
+        """Returns the units that the mount must keep for a waiting operation."""
+        if not self._may_lend(held):
+            return {unit for ino in held.met for unit in self._guard.unit_known(ino)}
+        held.is_lent = True
+        return {key if isinstance(key, int) else name_unit(*key) for key in held.keys}
+
+    def _may_lend(self, held: Held) -> bool:
+        """A guest has no leases of folders. The rules for an operation on a folder read more than its names."""
+        if held.is_lent or self._ledger.rights.confined or len(self._ledger.holding) > WAITING_MAX:
+            return held.is_lent
+        rows = (self._ledger.entries.row(key) for key in held.keys if isinstance(key, int))
+        return not any(row is not None and row.is_dir for row in rows)
+
+    def _may_enter(self, held: Held) -> bool:
+        if self._leases.is_free() or all(map(self._leases.may_change, held.overlap.folders)):
+            return True
+        self._lacks_lease.set()
+        return False
+
+    async def run(self) -> None:
+        """Get folders back for the operations that wait for nothing else; runs until cancelled."""
+        while True:
+            await self._lacks_lease.wait()
+            self._lacks_lease = trio.Event()
+            await RETRY.call(self._runner.retry, self._enter_ready)
+            self._shipper.hurry()
+
+    def _enter_ready(self) -> None:
+        holding = self._ledger.holding
+        self._ledger.entries.release_all(holding.all_ready())
+        for held in holding.all_ready():
+            if held.is_lent and not self._may_enter(held):
+                raise NotHeld(held.overlap.folders)
