@@ -19,8 +19,8 @@ import msgspec
 from cloudverge_chunkserver.datafolder import keep_locked
 from cloudverge_chunkserver.enrolment import TIMEOUT_S, Enrolled, Renewal
 from cloudverge_chunkserver.nodefolder import Node, NodeFolder
-from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, make_error
-from cloudverge_protocol.refusals import read_refusal
+from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
+from cloudverge_protocol.refusals import read_answer
 from cloudverge_wire.listen import TlsFiles, bracketed
 
 PORTS: Final = (7570, 7600)  # those of the further metaservers of cv up
@@ -115,10 +115,7 @@ def _ask(authority: str, token: str, url: str, reply: type[T], body: object = No
             answer = http.request("POST" if body else "GET", url, headers=headers, json=body)
     except httpx.HTTPError as error:
         raise Unavailable(Code.UNREACHABLE, f"{url} cannot be reached: {error}") from None
-    if answer.is_error:
-        said = read_refusal(answer.content)
-        raise make_error(said.code or Code.UNAVAILABLE, said.message)
-    return msgspec.json.decode(answer.content, type=reply)
+    return read_answer(url, answer.status_code, answer.content, reply)
 
 
 def renew(place: NodeFolder, auth_url: str, host: str) -> None:

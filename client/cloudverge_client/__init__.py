@@ -4,8 +4,8 @@ Programs import ``connect``, ``open_space`` and the other names of ``__all__`` f
 loaded at their first use, because commands that need no engine import this package, too.
 
 Reading order, from the user to the servers: fsspec, api, space, history, sharing, pins, operations, journal,
-metadata, filedata, account, servers. ``words`` has texts for people. ``tasks``, ``waiting``, ``localdisk`` and
-``pacing`` are for all. The invariants are in client/README.md.
+metadata, filedata, account, servers. ``words`` has texts for people. ``tasks``, ``waiting``, ``status``,
+``localdisk`` and ``pacing`` are for all. The invariants are in client/README.md.
 """
 
 import importlib

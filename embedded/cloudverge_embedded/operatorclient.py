@@ -6,15 +6,14 @@ from pathlib import Path
 from typing import Annotated, Final, TypeVar
 
 import httpx
-import msgspec
 import typer
 
 from cloudverge_embedded.clusterfile import load_report
 from cloudverge_embedded.folder import Folder, chosen_folder
 from cloudverge_embedded.locks import holder_of
 from cloudverge_embedded.settings import Settings, metaserver_names
-from cloudverge_protocol.errors import Code, Unavailable, make_error
-from cloudverge_protocol.refusals import read_refusal
+from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, make_error
+from cloudverge_protocol.refusals import read_answer
 
 TIMEOUT_S: Final = 10.0
 
@@ -38,16 +37,14 @@ def ask(
             answer = http.request(method, url, json=body, headers=headers)
     except httpx.HTTPError as error:
         raise Unavailable(Code.UNREACHABLE, f"{url} cannot be reached: {error}") from None
-    if answer.is_error:
-        said = read_refusal(answer.content)
-        message = said.message or "the server refused this"
-        if said.code not in (Code.INVALID, Code.NO_SPACE):  # these are about the request, not the server
-            message += f" ({url} answered {answer.status_code})"
-        raise make_error(said.code or Code.UNAVAILABLE, message)
     try:
-        return msgspec.json.decode(answer.content, type=reply)
-    except msgspec.DecodeError as error:
-        raise Unavailable(Code.INTERNAL, f"{url} sent an answer that cannot be read: {error}") from None
+        return read_answer(url, answer.status_code, answer.content, reply)
+    except CloudVergeError as error:
+        if (
+            error.code in (Code.INVALID, Code.NO_SPACE) or url in error.message
+        ):  # the first are about the request
+            raise
+        raise make_error(error.code, f"{error.message} ({url} answered {answer.status_code})") from None
 
 
 class RunningCluster:

@@ -1,16 +1,28 @@
 """Reads the body of a refused HTTP request, ``{"code": NAME, "message": TEXT}``, and messages of pydantic.
 
 All clients use this module, so they treat refusals in the same way. Other bodies (the page of a proxy, an empty body)
-give an empty result, and the caller decides by the status. Pure, never raises.
+count as a server that is away. Only this module decides anything by the words of a refusal. Pure.
 """
 
 import re
-from typing import Final
+from enum import Enum
+from http import HTTPStatus
+from typing import Final, TypeVar
 
 import msgspec
 
-from cloudverge_protocol.errors import Code
+from cloudverge_protocol import errors, jsontext
+from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, make_error
 
+T = TypeVar("T")
+
+_CODE_OF_STATUS: Final = {
+    401: Code.UNAUTHORIZED,
+    403: Code.FORBIDDEN,
+    404: Code.NOT_FOUND,
+    409: Code.EXISTS,
+    429: Code.BUSY,
+}
 _SAID: Final = (
     (r"^Field required$", "is required"),
     (r"^String should match pattern.*", "contains characters that are not allowed"),
@@ -39,6 +51,39 @@ def read_refusal(body: bytes) -> Refusal:
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return Refusal()
     return Refusal(Code.__members__.get(said.code), said.message)
+
+
+def read_answer(server: str, status: int, body: bytes, reply: type[T]) -> T:
+    """The value in an HTTP answer. Raises the error that it stands for. ``server`` names the sender in messages."""
+    if status >= HTTPStatus.BAD_REQUEST:
+        said = read_refusal(body)
+        if said.code is None and not said.message:  # a mount must not believe that its right has ended
+            raise Unavailable(Code.UNAVAILABLE, f"{server} answered {status}")
+        raise make_error(said.code or _CODE_OF_STATUS.get(status, Code.UNAVAILABLE), said.message)
+    try:
+        return jsontext.decode(body, reply)
+    except msgspec.DecodeError as error:
+        raise Unavailable(Code.INTERNAL, f"{server} sent an answer that cannot be read: {error}") from None
+
+
+class SignInStep(Enum):
+    """The refusals after which a sign-in can go on. Released servers tell them apart only by their first words."""
+
+    CODE = errors.NEEDS_CODE
+    ENROLMENT = errors.NEEDS_ENROLMENT
+    PROOF = errors.NEEDS_PROOF
+    ANOTHER_CODE = errors.WRONG_CODE
+    PROVIDER = errors.SUSPENDED
+
+
+def step_after(error: CloudVergeError) -> SignInStep | None:
+    """What auth wants next, if this is such a refusal."""
+    return next((step for step in SignInStep if error.message.startswith(step.value)), None)
+
+
+def has_only_passkeys(error: CloudVergeError) -> bool:
+    """Whether an account that needs ``SignInStep.CODE`` has no authenticator app."""
+    return "passkey" in error.message
 
 
 def plain_complaint(complaint: str) -> str:

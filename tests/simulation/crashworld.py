@@ -8,9 +8,9 @@ from cloudverge_client.space.startup import OwnerPolicy, open_vfs
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.memoryset import MemorySet
-from cloudverge_protocol.operations import ChunkDone, Entry, Link, Rename, Write
+from cloudverge_protocol.operations import ChunkDone, Entry, Link, Rename, Setattr, Write
 from cloudverge_protocol.rules import apply
-from cloudverge_protocol.touched import inodes_met
+from cloudverge_protocol.touched import inodes_met, names_met
 from tests.fixtures.fakebytes import FakeBytes, FakeDisk
 from tests.fixtures.fakespace import FakeMeta, FakeServer, contents_of
 
@@ -161,17 +161,26 @@ class World:
                 assert after >= before, f"{op}: {now!r} misses bytes of {had!r}"
 
     def check_order(self) -> None:
-        """Operations with a common row are committed in order (I1), except writes, which wait for their bytes."""
+        """Operations with a common row are committed in order (I1), except writes, which wait for their bytes.
+
+        Changes of different names in a folder, and of its times, may overtake each other (I29).
+        """
         place = {op: index for index, op in enumerate(self.order)}
-        last: dict[int, tuple[int, object]] = {}
+        last, inside = {}, {}
         for _, op in self.accepted:
             if isinstance(op, Write | ChunkDone):
                 continue
             at = place.get(op, 1 << 60)
-            for ino in inodes_met(op):
-                before = last.get(ino, (-1, None))
-                assert before[0] <= at, f"{op} came before {before[1]}"
-                last[ino] = at, op
+            folders = {getattr(op, field) for field in ("parent", "new_parent") if hasattr(op, field)}
+            is_of_times = isinstance(op, Setattr) and (op.mode, op.uid, op.gid) == (None, None, None)
+            for row in (*inodes_met(op), *names_met(op)):
+                earlier = [*last.get(row, ()), *(() if row in folders else inside.get(row, ()))]
+                for before in earlier:
+                    assert before[0] <= at, f"{op} came before {before[1]}"
+                if row in folders or is_of_times:
+                    inside.setdefault(row, []).append((at, op))
+                else:
+                    last[row] = [(at, op)]
 
     async def content(self, ino: int) -> bytes:
         size = (await self.vfs.getattr(ino)).size

@@ -17,8 +17,9 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Scope
 
 from cloudverge_protocol.clocks import SteadyDate
-from cloudverge_protocol.errors import NEEDS_PROOF, CloudVergeError, Code, Refused, Unavailable
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 from cloudverge_protocol.jsontext import readable
+from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_web.dav.server import Dav
 from cloudverge_web.devices import Devices
 from cloudverge_web.download import status_for
@@ -181,7 +182,7 @@ def answer_errors(api: FastAPI, pages: Pages) -> None:
         status = status or status_for(error)
         if "text/html" not in request.headers.get("accept", ""):
             return PlainTextResponse(readable(error.message), status)
-        if error.message.startswith(NEEDS_PROOF):
+        if step_after(error) is SignInStep.PROOF:
             return RedirectResponse(proof_url(request.url.path), 303)
         heading = HEADINGS.get(status, "This did not work")
         return pages.public("message.html", status, heading=heading, message=error.message)

@@ -10,7 +10,8 @@ from typing import Final
 
 from cloudverge_client.account.credentials import SECRET_BYTES_MAX
 from cloudverge_client.account.credentials import secret_in as secret_in
-from cloudverge_protocol.errors import WRONG_CODE, Code, Denied, Refused
+from cloudverge_protocol.errors import Code, Denied, Refused
+from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_protocol.terminaltext import clean_lines
 from cloudverge_protocol.typed import encoding_of, invitation_in
 
@@ -87,7 +88,7 @@ async def with_either(password: str, use: Callable[[str], Awaitable[None]]) -> N
     try:
         await use(password)
     except Denied as error:
-        if not isinstance(password, _AfterMark) or error.message.startswith(WRONG_CODE):
+        if not isinstance(password, _AfterMark) or step_after(error) is SignInStep.ANOTHER_CODE:
             raise
         await use(MARK + password)
 

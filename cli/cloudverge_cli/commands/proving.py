@@ -16,7 +16,6 @@ from cloudverge_client.account.authserver import Tokens
 from cloudverge_client.account.entrance import Entrance
 from cloudverge_client.account.serverapi import People
 from cloudverge_protocol.errors import (
-    NEEDS_CODE,
     NEEDS_ENROLMENT,
     NEEDS_PROOF,
     Code,
@@ -24,6 +23,7 @@ from cloudverge_protocol.errors import (
     Refused,
     Unavailable,
 )
+from cloudverge_protocol.refusals import SignInStep, has_only_passkeys, step_after
 
 POLL_S: Final = 1.0
 TRIES: Final = 3
@@ -42,9 +42,9 @@ async def by_password(
     try:
         return await with_code("")
     except Denied as error:
-        if not error.message.startswith((NEEDS_CODE, NEEDS_ENROLMENT)):
+        if step_after(error) not in (SignInStep.CODE, SignInStep.ENROLMENT):
             raise
-        is_new, has_app = error.message.startswith(NEEDS_ENROLMENT), "passkey" not in error.message
+        is_new, has_app = step_after(error) is SignInStep.ENROLMENT, not has_only_passkeys(error)
     if not is_new:
         if not has_app:
             say("to use your passkey, run cv login --browser")
@@ -111,7 +111,7 @@ async def proved(people: People, action: Callable[[], Awaitable[T]], *, from_std
     try:
         return await action()
     except Denied as error:
-        if not error.message.startswith(NEEDS_PROOF):
+        if step_after(error) is not SignInStep.PROOF:
             raise
     if (await people.factors()).has_sso:
         raise Denied(Code.FORBIDDEN, f"{NEEDS_PROOF}: run cv login --browser, then repeat it")

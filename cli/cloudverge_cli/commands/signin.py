@@ -33,7 +33,8 @@ from cloudverge_client.account.profiles import Profiles
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.account.tokens import SignIn
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
-from cloudverge_protocol.errors import NEEDS_ENROLMENT, WRONG_CODE, Code, Denied, Refused, Unavailable
+from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
+from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_protocol.typed import invitation_in, is_user
 
 Address = Annotated[
@@ -93,7 +94,7 @@ def signup(
         try:
             await _sign_up(sign_in, password, invite)
         except Denied as error:
-            if not error.message.startswith(NEEDS_ENROLMENT):
+            if step_after(error) is not SignInStep.ENROLMENT:
                 raise
             say(f"the account {sign_in.user} is created; if you stop here, cv login goes on")
             await _with_password(sign_in, password, from_stdin=password_stdin)
@@ -175,7 +176,7 @@ async def _with_made_up_password(sign_in: SignIn) -> bool:
     try:
         await _with_password(sign_in, kept.password, from_stdin=False)
     except Denied as error:
-        if error.code != Code.UNAUTHORIZED or error.message.startswith(WRONG_CODE):
+        if error.code != Code.UNAUTHORIZED or step_after(error) is SignInStep.ANOTHER_CODE:
             raise
         return False  # the user has changed it
     return True

@@ -57,10 +57,6 @@ def problems_of(mount: Status) -> list[str]:
     rules = () if mount.get("is_away") else _RULES  # the rules judge servers, whose state is unknown now
     found = [mount.get("right_ended", ""), *(rule(mount) for rule in rules), *mount["degraded"]]
     found += mount.get("problems", ())  # in the metaserver's words
-    if mount.get("right_ended"):  # the mount has stopped asking, so its last failure says nothing about now
-        found = [
-            each for each in found if not each.startswith("offline since") and "servers are away" not in each
-        ]
     if mount.get("unknown") and not mount.get("right_ended"):
         found.append(f"it is not known yet whether your files can be read: {mount['unknown']}")
     if (backup := backup_state(mount)).is_problem:  # last, because the files themselves are well

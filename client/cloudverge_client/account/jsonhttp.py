@@ -10,22 +10,13 @@ from typing import Final, Self, TypeVar
 from urllib.parse import urlencode
 
 import httpx
-import msgspec
 
 from cloudverge_client.servers.httpways import way_to_servers
 from cloudverge_client.servers.transport import http_fault, reason_of
-from cloudverge_protocol import jsontext
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable, make_error
-from cloudverge_protocol.refusals import read_refusal
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
+from cloudverge_protocol.refusals import read_answer
 
 TIMEOUT_S: Final = 10.0
-_CODE_OF_STATUS: Final = {
-    401: Code.UNAUTHORIZED,
-    403: Code.FORBIDDEN,
-    404: Code.NOT_FOUND,
-    409: Code.EXISTS,
-    429: Code.BUSY,
-}
 
 T = TypeVar("T")
 
@@ -93,23 +84,9 @@ class JsonHttp:
             raise await http_fault(error, self._url) or Unavailable(
                 Code.UNREACHABLE, f"{self._name} cannot be reached: {reason_of(error)}"
             ) from None
-        if answer.status_code >= httpx.codes.BAD_REQUEST:
-            raise _error_in(answer, self._name)
         try:
-            return jsontext.decode(answer.content, reply)
-        except msgspec.DecodeError as error:
-            raise Unavailable(
-                Code.INTERNAL, f"{self._name} sent an answer that cannot be read: {error}"
-            ) from None
-
-
-def _error_in(answer: httpx.Response, name: str) -> CloudVergeError:
-    said = read_refusal(answer.content)
-    if said.code == Code.BAD_REQUEST:
-        return Refused(Code.INVALID, said.message)
-    if said.code is not None:
-        return make_error(said.code, said.message)
-    if not said.message:  # of a proxy whose server is away: a mount must not believe that its right has ended
-        return Unavailable(Code.UNAVAILABLE, f"{name} answered {answer.status_code}")
-    code = _CODE_OF_STATUS.get(answer.status_code, Code.UNAVAILABLE)
-    return make_error(code, said.message)
+            return read_answer(self._name, answer.status_code, answer.content, reply)
+        except CloudVergeError as error:
+            if error.code != Code.BAD_REQUEST:
+                raise
+            raise Refused(Code.INVALID, error.message) from None

@@ -27,15 +27,13 @@ from cloudverge_client.account.credentials import (
 from cloudverge_client.account.entrance import Entrance
 from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.errors import (
-    NEEDS_CODE,
-    NEEDS_ENROLMENT,
-    SUSPENDED,
     CloudVergeError,
     Code,
     Denied,
     ProtocolFault,
     Unavailable,
 )
+from cloudverge_protocol.refusals import SignInStep, step_after
 
 ACCESS_LIFE_MIN_S: Final = 30.0
 LOCK_WAIT_S: Final = 30.0
@@ -177,7 +175,7 @@ class SignIn:
                 if error.code == Code.FORBIDDEN:  # the stored password must not undo a sign-out
                     advice = self._advice(known, error.message)
                     raise Denied(Code.FORBIDDEN, f"{error.message}: {advice}") from None
-                if error.message.startswith(SUSPENDED):
+                if step_after(error) is SignInStep.PROVIDER:
                     raise Suspended(Code.UNAUTHORIZED, error.message) from None
                 if known.spare_token:
                     with suppress(Denied):
@@ -212,7 +210,7 @@ class SignIn:
         try:
             return await self._auth.sign_in(known.user, known.password, self._device)
         except Denied as error:
-            if error.message.startswith((NEEDS_CODE, NEEDS_ENROLMENT)):
+            if step_after(error) in (SignInStep.CODE, SignInStep.ENROLMENT):
                 raise self._signed_out(known, Expired) from None
             raise self._signed_out(known) if error.code == Code.UNAUTHORIZED else error from None
 

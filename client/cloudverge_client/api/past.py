@@ -1,13 +1,20 @@
 """Earlier versions and deleted files of a space. Paths are text, from the root of the space."""
 
 from collections.abc import Sequence
-from typing import Any
 
 from cloudverge_client.space.openspace import OpenSpace
 from cloudverge_client.space.pastrequests import PastRequests
+from cloudverge_client.space.requests import (
+    HistoryRequest,
+    PathRequest,
+    PurgeRequest,
+    RestoreRequest,
+    TrashItem,
+    VersionItem,
+)
 from cloudverge_protocol.inodes import Inode
 
-Item = dict[str, Any]  # with the keys of ``cv history --json`` or ``cv trash --json``; ``item`` is its number
+__all__ = ["Past", "TrashItem", "VersionItem"]
 
 
 class Past:
@@ -15,21 +22,19 @@ class Past:
 
     def __init__(self, space: OpenSpace) -> None:
         self._past = PastRequests(space.vfs, space.meta)
-        self._requests = self._past.handlers
 
-    async def versions(self, path: str) -> list[Item]:
+    async def versions(self, path: str) -> list[VersionItem]:
         """The kept versions of a file, the newest first."""
-        versions: list[Item] = (await self._requests["history"]({"path": path}))["versions"]
-        return versions
+        return (await self._past.history(HistoryRequest(path)))["versions"]
 
-    async def trash(self) -> tuple[list[Item], bool]:
+    async def trash(self) -> tuple[list[TrashItem], bool]:
         """The newest deleted item of each name, and whether these are all."""
-        found = await self._requests["trash"]({"path": "/"})
+        found = await self._past.trash(PathRequest())
         return found["deleted"], found["is_complete"]
 
     async def restore(self, path: str, item: int) -> None:
         """Bring a listed version or deleted item back to its path; with 0, what was lost there last."""
-        await self._requests["restore"]({"path": path, "item": item})
+        await self._past.restore(RestoreRequest(path, item=item))
 
     async def undelete(
         self, items: Sequence[tuple[str, int]], made: dict[int, Inode] | None = None
@@ -43,4 +48,4 @@ class Past:
     async def purge(self, items: Sequence[int]) -> None:
         """Delete these items of the trash for good. Named snapshots keep them."""
         if items:
-            await self._requests["purge"]({"path": "/", "items": list(items)})
+            await self._past.purge(PurgeRequest(items=tuple(items)))

@@ -46,6 +46,7 @@ from cloudverge_client.servers.chunkservers import ChunkClients, Locations
 from cloudverge_client.servers.chunktickets import TicketBook
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.servers.sessioninfo import Rights
+from cloudverge_client.status import Problem, ProblemKind, problems
 from cloudverge_client.tasks import Task
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, NoRoom
@@ -100,7 +101,6 @@ class Content:
         self.discard = self._spill.discard
         self.restore, self.rewritten, self.is_whole = keeper.restore, keeper.rewritten, keeper.is_whole
         self.finish_restore, self.unstored_pieces = keeper.finish_restore, keeper.unstored_pieces
-        self.server_addresses = self._clients.addresses
         self.cached_pieces = self._disk.pieces
         self._uploader = Uploader(
             self._files, meta, rights, self._tickets, self._clients, self._keeper, self._budget, sink,
@@ -146,6 +146,10 @@ class Content:
             Task.UPLOADS.start(nursery, self._uploader.run)
             Task.DOWNLOADS.start(nursery, self._reader.run)
             task_status.started()
+
+    def server_addresses(self) -> list[tuple[str, int]]:
+        """Of the chunkservers that this mount has used."""
+        return self._clients.addresses()
 
     def limit_memory(self, dirty_bytes: int, cache_bytes: int) -> None:
         """Change the limits of the buffers. A process with several spaces divides its memory among them."""
@@ -221,11 +225,15 @@ class Content:
 
     @property
     def notes(self) -> list[str]:
+        """The texts of ``problems``."""
+        return [each.text for each in self.problems()]
+
+    def problems(self) -> list[Problem]:
         """Current problems for ``cv status``, except for bad replicas, which are in ``damage``."""
-        notes = [*self._troubles.notes, self._spill_trouble.reason]
-        if not self._rights.contact.is_away:
-            notes += self._uploader.troubles  # without servers they all have the same cause
-        return [note for note in notes if note]
+        found = problems(ProblemKind.OTHER, *self._troubles.notes)
+        found += problems(ProblemKind.LOCAL_DISK, self._spill_trouble.reason)
+        # Without servers, those of uploads all have the same cause.
+        return found if self._rights.contact.is_away else found + self._uploader.troubles
 
     # --- writing ----------------------------------------------------------------------------------------
 

@@ -12,7 +12,7 @@ another mount afterwards. While the servers are away, the mount works with what 
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import structlog
 import trio
@@ -21,6 +21,7 @@ from cloudverge_client.servers.heldleases import HeldLeases
 from cloudverge_client.servers.lease import boottime
 from cloudverge_client.servers.sessioninfo import Standing
 from cloudverge_client.servers.soleuse import Leaving, SoleUse, Units
+from cloudverge_client.status import MountStatus
 from cloudverge_client.waiting import RetryPolicy, Signal
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE, InodeId, Seq
@@ -396,7 +397,7 @@ class Leases(SoleUse):
         self._heard, self._is_new = 0, True
         self.resume()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> MountStatus:
         """lease (a word), shared_with and waits_for (devices)."""
         lease = "OFFLINE" if self.session.contact.is_away else "SHARING" if self.others else "EXCLUSIVE"
         return {"lease": lease, "shared_with": list(self.others), "waits_for": list(self.waits_for)}

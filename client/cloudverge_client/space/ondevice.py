@@ -6,13 +6,14 @@ Requests and answers have the form of ``pastrequests``.
 import contextlib
 import os
 import stat
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
 from cloudverge_client.filedata.content import Content
 from cloudverge_client.filedata.limits import Limits
@@ -25,7 +26,19 @@ from cloudverge_client.pins.keeper import Keeper
 from cloudverge_client.pins.pinlist import Pin, PinList
 from cloudverge_client.pins.store import KeptStore
 from cloudverge_client.pins.tables import Tables, Version
+from cloudverge_client.space.requests import (
+    Answer,
+    Handler,
+    LimitRequest,
+    PathRequest,
+    PreviousRequest,
+    handler,
+)
 from cloudverge_client.space.vfs import Vfs
+from cloudverge_client.status import (
+    MountStatus,
+    PinStatus,
+)
 from cloudverge_client.tasks import Task
 from cloudverge_client.words.limits import LEAST
 from cloudverge_client.words.pendingwork import size_in_words
@@ -47,12 +60,10 @@ LIMITS: Final = "limits.json"
 SYMLINKS_MAX: Final = 40
 FINISH_S: Final = 2.0
 
-Answer = dict[str, Any]
 
-
-def _shown(request: Answer, path: str = "") -> str:
+def _shown(request: PathRequest, path: str = "") -> str:
     """A path in the space as the user knows it; by default, that of the request."""
-    return str(Path(request.get("mountpoint", "/"), (path or request["path"]).lstrip("/")))
+    return str(Path(request.mountpoint, (path or request.path).lstrip("/")))
 
 
 class OnDevice:
@@ -72,13 +83,13 @@ class OnDevice:
         self._apply_limits()
         vfs.subscribe(self._keeper)
         vfs.xattrs.offer(STATE, self._states.attribute)
-        self.handlers: dict[str, Callable[[Answer], Awaitable[Answer]]] = {
-            "pin": self._pin,
-            "unpin": self._unpin,
-            "pins": self._pins,
-            "previous": self._previous,
-            "evict": self._evict,
-            "limit": self._limit,
+        self.handlers: dict[str, Handler] = {
+            "pin": handler(PathRequest, self._pin),
+            "unpin": handler(PathRequest, self._unpin),
+            "pins": handler(PathRequest, self._pins),
+            "previous": handler(PreviousRequest, self._previous),
+            "evict": handler(PathRequest, self._evict),
+            "limit": handler(LimitRequest, self._limit),
         }
 
     async def run(self) -> None:
@@ -108,15 +119,15 @@ class OnDevice:
     def _is_downloaded(self) -> bool:
         return self._fetcher.is_done and not self._keeper.awaits_uploads
 
-    def status(self) -> Answer:
+    def status(self) -> MountStatus:
         """The keys ``pinned`` and ``limits`` of ``cv status``."""
         left = self._fetcher.left.values()
-        pinned = {
+        pinned: PinStatus = {
             "pins": len(self._keeper.pins.pins),
             "bytes": self._store.size_bytes,
             "files_to_fetch": sum(files for files, _ in left),
             "bytes_to_fetch": sum(size for _, size in left),
-            "is_downloaded": self._is_downloaded,  # as of the last look, which a busy mount repeats all the time
+            "is_downloaded": self._is_downloaded,
             "is_complete": self._is_complete,
         }
         return {"pinned": pinned, "limits": {name: self._limits.get(name, 0) for name in LEAST}}
@@ -144,10 +155,10 @@ class OnDevice:
 
     # --- pins --------------------------------------------------------------------------------------------
 
-    async def _find(self, request: Answer) -> tuple[Pin, Inode]:
+    async def _find(self, request: PathRequest) -> tuple[Pin, Inode]:
         """The pin that the path of the request would get."""
         row, folder, name = await self._vfs.runner.retry(self._vfs.view.row, ROOT_INODE), ROOT_INODE, ""
-        for name in Path(request["path"]).parts:
+        for name in Path(request.path).parts:
             folder, found = (
                 row.ino,
                 await self._vfs.walker.at(row.ino, os.fsencode(name)) if row.is_dir else None,
@@ -156,17 +167,17 @@ class OnDevice:
                 hint = ": earlier states and the trash stay on the servers" if name.startswith(".") else ""
                 raise Refused(Code.NOT_FOUND, f"{_shown(request)} is no file or folder of this space{hint}")
             row = found
-        return Pin(row.ino, folder, name, row.is_dir, str(Path("/", request["path"]))), row
+        return Pin(row.ino, folder, name, row.is_dir, str(Path("/", request.path))), row
 
-    async def _pin(self, request: Answer) -> Answer:
+    async def _pin(self, request: PathRequest) -> Answer:
         """Returns when the files are listed; the status tells when their bytes have arrived."""
         for each in reversed(await self._with_targets(request)):
             await self._pin_path(each)
         return {"done": True}
 
-    async def _with_targets(self, request: Answer) -> list[Answer]:
+    async def _with_targets(self, request: PathRequest) -> list[PathRequest]:
         """The request, and one for each path that its symlink leads to. Raises Refused if that is not in the space."""
-        chain, top = [request], Path(request.get("mountpoint", "/"))
+        chain, top = [request], Path(request.mountpoint)
         while stat.S_ISLNK((row := (await self._find(chain[-1]))[1]).mode):
             target = Path(os.path.normpath(Path(_shown(chain[-1])).parent / os.fsdecode(row.target)))  # noqa: ASYNC240
             if not target.is_relative_to(top) or len(chain) > SYMLINKS_MAX:
@@ -174,10 +185,10 @@ class OnDevice:
                     Code.INVALID,
                     f"{_shown(request)} is a symlink that leads to no file of this space: pin its target",
                 )
-            chain.append(request | {"path": str(target.relative_to(top))})
+            chain.append(replace(request, path=str(target.relative_to(top))))
         return chain
 
-    async def _pin_path(self, request: Answer) -> None:
+    async def _pin_path(self, request: PathRequest) -> None:
         async with self._changing:
             (pin, _), before = await self._find(request), self._keeper.pins.pins
             if any(each.path == pin.path and not each.former for each in before):
@@ -203,11 +214,11 @@ class OnDevice:
                 f"{size_in_words(room)}. Make room, or pin a smaller folder",
             )
 
-    async def _unpin(self, request: Answer) -> Answer:
+    async def _unpin(self, request: PathRequest) -> Answer:
         """Removes the pins below the path, too."""
         async with self._changing:
             pins, held = self._keeper.pins.pins, self._store.size_bytes
-            gone = [each for each in pins if Path(self._path_of(each)).is_relative_to(f"/{request['path']}")]
+            gone = [each for each in pins if Path(self._path_of(each)).is_relative_to(f"/{request.path}")]
             try:
                 pin, _ = await self._find(request)
             except CloudVergeError:
@@ -216,7 +227,7 @@ class OnDevice:
             else:
                 gone = [each for each in pins if self._is_at_or_below(each, pin)]
                 with contextlib.suppress(CloudVergeError):
-                    targets = {str(Path("/", each["path"])) for each in await self._with_targets(request)}
+                    targets = {str(Path("/", each.path)) for each in await self._with_targets(request)}
                     gone += [each for each in pins if each.path in targets and each not in gone]
                 if not gone:
                     raise Refused(
@@ -231,7 +242,7 @@ class OnDevice:
     def _is_at_or_below(self, pin: Pin, other: Pin) -> bool:
         return pin.ino == other.ino or (other.is_dir and self._keeper.is_within(pin.folder, other.ino))
 
-    def _why_pinned(self, request: Answer, pin: Pin) -> str:
+    def _why_pinned(self, request: PathRequest, pin: Pin) -> str:
         over = self._keeper.pin_over(pin.ino) or self._keeper.pin_over(pin.folder)
         if over is None:
             return ""
@@ -240,7 +251,7 @@ class OnDevice:
             return f"{path} is pinned: cv unpin frees its space"
         return f"{path} is in the pinned folder {_shown(request, self._path_of(over))}: use cv unpin on that folder"
 
-    async def _pins(self, request: Answer) -> Answer:
+    async def _pins(self, request: PathRequest) -> Answer:
         """All pins, and some of the files that they lack."""
         pins = [
             {"path": self._path_of(pin), "state": await self._state_of(pin)} for pin in self._keeper.pins.pins
@@ -259,18 +270,21 @@ class OnDevice:
         is_deleted = node is not None and (node.row is None or not node.row.nlink)
         return "deleted" if is_deleted else await self._states.of(pin.ino)
 
-    async def _previous(self, request: Answer) -> Answer:
+    async def _previous(self, request: PreviousRequest) -> Answer:
         """Copy the last whole version of a pinned file to the absolute path ``to``, which must not exist."""
-        path = Path(request["path"])
-        folder, name = (await self._find(request | {"path": str(path.parent)}))[0].ino, os.fsencode(path.name)
+        path = Path(request.path)
+        folder, name = (
+            (await self._find(replace(request, path=str(path.parent))))[0].ino,
+            os.fsencode(path.name),
+        )
         version = None if self._store.is_empty else await self._store.read(lambda t: t.whole_at(folder, name))
         if version is None:
             raise Refused(Code.NOT_FOUND, f"no complete version of {_shown(request)} is kept on this device")
         extents = await self._store.read(lambda tables: tables.extents(version.id))
         try:
-            await self._copy(version, extents, request["to"])
+            await self._copy(version, extents, request.to)
         except OSError as error:
-            raise file_error(error, f"{request['to']} cannot be written") from None
+            raise file_error(error, f"{request.to} cannot be written") from None
         return {"size": version.size, "mtime": version.mtime_ns / 1e9}
 
     async def _copy(self, version: Version, extents: Extents, to: str) -> None:
@@ -294,7 +308,7 @@ class OnDevice:
 
     # --- the cache and the limits ------------------------------------------------------------------------
 
-    async def _evict(self, request: Answer) -> Answer:
+    async def _evict(self, request: PathRequest) -> Answer:
         pin, row = await self._find(request)
         if why := self._why_pinned(request, pin):
             raise Refused(Code.BUSY, why)
@@ -323,8 +337,8 @@ class OnDevice:
             return {}
         return {name: size for name, size in stored.items() if name in LEAST and size >= LEAST[name]}
 
-    async def _limit(self, request: Answer) -> Answer:
-        if changed := {name: int(size) for name, size in request.get("limits", {}).items() if name in LEAST}:
+    async def _limit(self, request: LimitRequest) -> Answer:
+        if changed := {name: int(size) for name, size in request.limits.items() if name in LEAST}:
             try:
                 write_durably(self._folder / LIMITS, jsontext.encode(self._stored_limits() | changed))
             except OSError as error:

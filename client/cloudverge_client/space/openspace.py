@@ -137,7 +137,7 @@ class OpenSpace:
         self._lineage, self._mark = Lineage(folder.path), SeenMark(folder.path)
         self._offline = OfflineNotes(folder.path, use.names)
         self._is_taken = False  # a copy of the folder has continued its session
-        self._is_refused = False  # by auth, at the last request for a ticket
+        self.needs_sign_in = False  # auth has refused the last request for a ticket
         self._is_serving = False
         self._dead_work = ""
 
@@ -221,10 +221,10 @@ class OpenSpace:
     async def _ask_ticket(self) -> Ticket:
         """With an expired sign-in, the servers count as away until ``cv login``."""
         try:
-            ticket, self._is_refused = await self.identity.ticket(), False
+            ticket, self.needs_sign_in = await self.identity.ticket(), False
             return ticket
         except Denied as error:
-            self._is_refused = True
+            self.needs_sign_in = True
             await self._mark.check_servers(self.endpoints)
             if self._use.outlasts_sign_in and isinstance(error, Expired):
                 raise Unavailable(Code.UNREACHABLE, error.message) from None
@@ -367,7 +367,7 @@ class OpenSpace:
 
     def _probes(self) -> list[Probe]:
         """There are none if a person must act first, because no failover would end the wait for a lock."""
-        if self._is_refused or self.session.alone or self.session.contact.needs_operator:
+        if self.needs_sign_in or self.session.alone or self.session.contact.needs_operator:
             return []
         servers = {
             self.endpoints.metaserver,

@@ -1,15 +1,14 @@
 """Requests about the past through the control socket: ``cv history``, ``restore``, ``trash``, ``undo``, ``snapshot``
 and ``purge``.
 
-A request has the name of the command in ``do``. Paths are relative to the mountpoint; in JSON, bytes that are not
-UTF-8 are escaped as in Python file names. Each answer is one JSON object.
+A request has the name of the command in ``do``, and the fields in ``requests``. Each answer is one JSON object.
 """
 
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from functools import partial
-from typing import Any, Final, TypeVar
+from functools import wraps
+from typing import Final, TypeVar
 
 from msgspec.structs import asdict
 
@@ -22,6 +21,23 @@ from cloudverge_client.metadata.momentnames import exact_time, just_before
 from cloudverge_client.metadata.virtualfolders import path_of, snapshots_in
 from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.space.requests import (
+    Answer,
+    Handler,
+    HistoryAnswer,
+    HistoryRequest,
+    PathRequest,
+    PurgeRequest,
+    R,
+    RestoreRequest,
+    RetentionRequest,
+    SnapshotRequest,
+    StateRequest,
+    TrashAnswer,
+    TrashItem,
+    UndoRequest,
+    handler,
+)
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, ProtocolFault, Refused, make_error
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
@@ -36,21 +52,27 @@ LEFT_MAX: Final = 20  # paths in the message of an incomplete restore
 FOR_GUESTS: Final = ("history", "restore", "trash")  # who may change their folder
 _TOLD: Final = {"rewrite": "replace", "link": "restore"}
 
-Answer = dict[str, Any]
 T = TypeVar("T")
 
 
-async def _for_a_guest(handler: Callable[[Answer], Awaitable[Answer]], request: Answer) -> Answer:
+def _explained(
+    method: Callable[["PastRequests", R], Awaitable[T]],
+) -> Callable[["PastRequests", R], Awaitable[T]]:
     """The servers answer a guest as if there were no such folder."""
-    try:
-        return await handler(request)
-    except Refused as error:
-        if error.code != Code.NOT_FOUND:
-            raise
-        raise Refused(
-            Code.NOT_FOUND,
-            "only the owners and editors of a whole space can do this with its earlier states: ask one of them",
-        ) from None
+
+    @wraps(method)
+    async def explained(self: "PastRequests", request: R) -> T:
+        try:
+            return await method(self, request)
+        except Refused as error:
+            if error.code != Code.NOT_FOUND or self.may_use(method.__name__):
+                raise
+            raise Refused(
+                Code.NOT_FOUND,
+                "only the owners and editors of a whole space can do this with its earlier states: ask one of them",
+            ) from None
+
+    return explained
 
 
 class PastRequests:
@@ -60,20 +82,20 @@ class PastRequests:
         self._vfs, self._meta = vfs, meta
         self._space = vfs.ledger.rights.space
         self._files = PastFiles(vfs.ledger, vfs.runner, vfs.view, vfs.names, meta)
-        self.handlers: dict[str, Callable[[Answer], Awaitable[Answer]]] = {
-            "history": self._history,
-            "restore": partial(self._holding, self._restore),
-            "trash": self._trash,
-            "undo": self._undo_or_preview,
-            "snapshot": self._snapshot,
-            "retention": self._retention,
-            "purge": self._purge,
+        self.handlers: dict[str, Handler] = {
+            "history": handler(HistoryRequest, self.history),
+            "restore": handler(RestoreRequest, self.restore),
+            "trash": handler(PathRequest, self.trash),
+            "undo": handler(UndoRequest, self._undo_or_preview),
+            "snapshot": handler(SnapshotRequest, self._snapshot),
+            "retention": handler(RetentionRequest, self._retention),
+            "purge": handler(PurgeRequest, self.purge),
         }
-        if vfs.ledger.rights.confined:
-            own = () if vfs.ledger.rights.read_only else FOR_GUESTS
-            self.handlers |= {
-                name: partial(_for_a_guest, each) for name, each in self.handlers.items() if name not in own
-            }
+
+    def may_use(self, method: str) -> bool:
+        """Whether the servers allow this session the requests of a method."""
+        rights = self._vfs.ledger.rights
+        return not rights.confined or (method in FOR_GUESTS and not rights.read_only)
 
     def _restoring(self, manner: Manner = PLAIN) -> Restoring:
         return self._vfs.restoring(manner)
@@ -104,11 +126,12 @@ class PastRequests:
             return refusal
         return None
 
-    async def _history(self, request: Answer) -> Answer:
-        """With ``keep``, the current version can be restored later, too, even if it lasts only for seconds."""
+    @_explained
+    async def history(self, request: HistoryRequest) -> HistoryAnswer:
+        """The kept versions of a file."""
         await self._vfs.sync()
-        path = _names(request["path"])
-        if request.get("keep") and not self._vfs.ledger.rights.read_only:
+        path = _names(request.path)
+        if request.keep and not self._vfs.ledger.rights.read_only:
             now, folder = await self._files.now(path), await self._files.now(path[:-1])
             if now and folder and not moment_of(now.ino) and not await self._files.is_recorded(now):
                 await self._keep_present(folder.ino)
@@ -129,11 +152,13 @@ class PastRequests:
             ]
         }
 
-    async def _trash(self, request: Answer) -> Answer:
+    @_explained
+    async def trash(self, request: PathRequest) -> TrashAnswer:
+        """What was deleted at or below a path."""
         await self._sync_what_fits()
-        names, reply = _names(request["path"]), await self._meta.trash(Trash(self._space))
+        names, reply = _names(request.path), await self._meta.trash(Trash(self._space))
         folders, below = dict(reply.folders), shown(names)
-        deleted, found = dict.fromkeys(reply.deleted), []
+        deleted, found = dict.fromkeys(reply.deleted), list[TrashItem]()
         if names and not reply.is_complete and (folder := await self._files.now(names)) is not None:
             own = await self._meta.trash(Trash(self._space, folder.ino))
             folders |= dict(own.folders)
@@ -158,15 +183,19 @@ class PastRequests:
 
     # --- restore -----------------------------------------------------------------------------------------
 
-    async def _restore(self, request: Answer) -> Answer:
-        """The state is ``item``, or ``name`` if ``.snapshots`` has it, or the time ``at``, or what was lost last."""
+    @_explained
+    async def restore(self, request: RestoreRequest) -> Answer:
+        """Bring an earlier state back."""
+        return await self._holding(self._restore, request)
+
+    async def _restore(self, request: RestoreRequest) -> Answer:
         await self._keep_present(ROOT_INODE)
-        path, to = _names(request["path"]), None if request.get("to") is None else _names(request["to"])
-        moment = await self._called(request, "at")
+        path, to = _names(request.path), None if request.to is None else _names(request.to)
+        moment = await self._called(request, request.at)
         sources = await self._sources(request, path, moment)
-        is_timed = moment is not None or request.get("at") is not None
+        is_timed = moment is not None or request.at is not None
         is_version = sources[0].path == path and not sources[0].inode.is_dir
-        restoring = self._restoring(Manner(is_timed or is_version, to is None, bool(request.get("item"))))
+        restoring = self._restoring(Manner(is_timed or is_version, to is None, bool(request.item)))
         try:
             left = await restoring.run(await self._jobs(restoring, sources, to, not path))
         finally:
@@ -176,7 +205,7 @@ class PastRequests:
             "restored": restoring.count,
             "paths": [shown(source.path) for source in sources[:SHOWN_MAX]],
             "at": sources[0].at_s or None,
-            "name": request["name"] if moment else "",
+            "name": request.name if moment else "",
             "stayed": restoring.stayed[:SHOWN_MAX],
         }
 
@@ -200,24 +229,26 @@ class PastRequests:
         await self._commit(restoring, "restore", left)
         return restoring.stayed
 
-    async def _called(self, request: Answer, time_key: str) -> Moment | None:
-        name = request.get("name")
-        moment = await self._files.called(_names(request["path"]), os.fsencode(name)) if name else None
-        if name and moment is None and request.get(time_key) is None:
+    async def _called(self, request: StateRequest, time_s: float | None) -> Moment | None:
+        name = request.name
+        moment = await self._files.called(_names(request.path), os.fsencode(name)) if name else None
+        if name and moment is None and time_s is None:
             raise Refused(
                 Code.INVALID,
-                request.get("no_time", f"'{name}' is not a time")
+                (request.no_time or f"'{name}' is not a time")
                 + ". It is not the name of a kept state either: see cv history, cv snapshots or .snapshots",
             )
         return moment
 
-    async def _sources(self, request: Answer, path: tuple[bytes, ...], moment: Moment | None) -> list[Source]:
-        if item := request.get("item"):  # one of those that ``trash`` or ``history`` has listed
+    async def _sources(
+        self, request: RestoreRequest, path: tuple[bytes, ...], moment: Moment | None
+    ) -> list[Source]:
+        if item := request.item:  # one of those that ``trash`` or ``history`` has listed
             source = Source(path, await self._files.listed(item))
         elif moment is not None:
             source = await self._files.in_moment(path, moment)
-        elif request.get("at") is not None:
-            source = await self._files.at(path, request["at"])
+        elif request.at is not None:
+            source = await self._files.at(path, request.at)
         else:
             return await self._files.lost(path)
         return [source if moment_of(source.inode.ino) else await self._files.recorded(source)]
@@ -308,19 +339,21 @@ class PastRequests:
 
     # --- undo --------------------------------------------------------------------------------------------
 
-    async def _undo_or_preview(self, request: Answer) -> Answer:
+    @_explained
+    async def _undo_or_preview(self, request: UndoRequest) -> Answer:
         """A preview copies nothing, so it must not keep the servers from thinning."""
-        if request.get("go"):
+        if request.go:
             return await self._holding(self._undo, request)
         await self._vfs.sync()
         await self._vfs.changes.forget_past()
         return await self._undo(request)
 
-    async def _undo(self, request: Answer) -> Answer:
-        """Without ``go``, only list the steps."""
-        path, moment = _names(request["path"]), await self._called(request, "since")
-        since_s = request["since"] if moment is None else moment.at_s
-        changed = await self._meta.changed_by(ChangedBy(self._space, request["device"], since_s, exact=True))
+    async def _undo(self, request: UndoRequest) -> Answer:
+        path, moment = _names(request.path), await self._called(request, request.since)
+        since_s = request.since if moment is None else moment.at_s
+        if since_s is None:
+            raise Refused(Code.INVALID, "an undo needs the time since which changes count: use --since")
+        changed = await self._meta.changed_by(ChangedBy(self._space, request.device, since_s, exact=True))
         if not changed.now_s:
             raise Refused(
                 Code.NOT_SUPPORTED, "the servers are older than this mount: upgrade them to use cv undo"
@@ -342,7 +375,7 @@ class PastRequests:
             top,
         )
         steps = await undo.plan(changed)
-        answer: Answer = {
+        answer: dict[str, object] = {
             "moment_at": changed.at_s,
             "theirs": len(undo.staying),
             "staying": undo.staying[:SHOWN_MAX],
@@ -350,7 +383,7 @@ class PastRequests:
             "began": exact_time(changed.now_s),
             "caller": changed.caller,
         }
-        if not request.get("go"):
+        if not request.go:
             told = [{"do": _TOLD.get(each.kind, each.kind), "path": each.path} for each in steps[:SHOWN_MAX]]
             return answer | {"steps": told, "failed": await undo.impossible()}
         try:
@@ -384,14 +417,14 @@ class PastRequests:
 
     # --- snapshots and purging ---------------------------------------------------------------------------
 
-    async def _snapshot(self, request: Answer) -> Answer:
-        """Without a name, list the snapshots."""
-        remove = bool(request.get("remove"))
-        name = os.fsencode(request.get("name", ""))
+    @_explained
+    async def _snapshot(self, request: SnapshotRequest) -> Answer:
+        remove = request.remove
+        name = os.fsencode(request.name)
         await (self._vfs.sync() if name and not remove else self._sync_what_fits())
         if name:
             check_name(name)
-        path = _names(request["path"]) if name else ()
+        path = _names(request.path) if name else ()
         folder = await self._snapshot_folder(path, name if remove else b"")
         reply = await self._meta.snapshot(Snapshot(self._space, folder, name, remove=remove))
         folders = dict(reply.folders)
@@ -426,16 +459,17 @@ class PastRequests:
             raise Refused(Code.NOT_FOUND, f"there is no folder {shown(path)}{advice}")
         return found.ino
 
-    async def _retention(self, request: Answer) -> Answer:
-        reply = await self._meta.retention(
-            Retention(self._space, request.get("policy", ""), bool(request.get("dry_run")))
-        )
+    @_explained
+    async def _retention(self, request: RetentionRequest) -> Answer:
+        reply = await self._meta.retention(Retention(self._space, request.policy, request.dry_run))
         return asdict(reply)
 
-    async def _purge(self, request: Answer) -> Answer:
+    @_explained
+    async def purge(self, request: PurgeRequest) -> Answer:
+        """Remove earlier states for good."""
         refusal = await self._sync_what_fits()
-        path = _names(request["path"])
-        if items := request.get("items"):
+        path = _names(request.path)
+        if items := request.items:
             found = set(map(present, items))
         else:
             now = await self._files.now(path)

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import structlog
 import trio
@@ -64,6 +64,7 @@ from cloudverge_client.sharing.remotechanges import RemoteChanges
 from cloudverge_client.sharing.securing import Securing
 from cloudverge_client.sharing.sharedlocks import LockSource, SharedLocks
 from cloudverge_client.sharing.successors import Successors, TranslatedCaches
+from cloudverge_client.status import MountStatus, ProblemKind, listed, problems
 from cloudverge_client.tasks import Task
 from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError
@@ -505,23 +506,25 @@ class Vfs:
         """Wait until all changes so far are durable and committed."""
         await self.barriers.sync()
 
-    def status(self) -> dict[str, Any]:
-        """pending_entries, journal_bytes, open_handles, set_aside, degraded (list of reasons)."""
-        degraded = self.aside.open_reasons()
+    def status(self) -> MountStatus:
+        """The keys about names, the journal and leases."""
         shipping = (
             "" if self.ledger.rights.contact.is_away else self.shipper.trouble
         )  # that is the cause then
-        troubles = shipping, self.writer.trouble, self.ledger.journal.trouble.reason
-        degraded += [trouble for trouble in troubles if trouble]
-        degraded += [OUTDATED] if self.changes.is_outdated else []
-        sharing = self.leases.status() if isinstance(self.leases, Leases) else {}
+        found = [
+            *problems(ProblemKind.NOT_SENT, *self.aside.open_reasons()),
+            *problems(ProblemKind.UPLOAD, shipping),
+            *problems(ProblemKind.LOCAL_DISK, self.writer.trouble, self.ledger.journal.trouble.reason),
+            *problems(ProblemKind.OTHER, OUTDATED if self.changes.is_outdated else ""),
+        ]
+        sharing = self.leases.status() if isinstance(self.leases, Leases) else MountStatus()
         return sharing | {
             "pending_entries": len(self.ledger.outbox) + len(self.ledger.holding),
             "journal_bytes": self.ledger.journal.size_bytes,
             "open_handles": len(self.handles),
             "set_aside": self.aside.count,
             "conflicts": [conflict.in_words() for conflict in self.changes.conflicts.read()],
-            "degraded": degraded,
+            **listed(found),
         }
 
     async def ship_rest(self) -> bool:
@@ -554,7 +557,7 @@ class Vfs:
         """The inodes and names that the kernel must forget, so that no file of the space stays reachable."""
         rows = self.ledger.rows
         names = {name for name, entry in rows.changed_names(ROOT_INODE).items() if entry is not None}
-        names.update(listed[1] for listed in rows.replica.page(ROOT_INODE, 0, ROOT_NAMES_MAX))
+        names.update(row[1] for row in rows.replica.page(ROOT_INODE, 0, ROOT_NAMES_MAX))
         return [ROOT_INODE, *self.handles.inodes()], [(int(ROOT_INODE), name) for name in names]
 
     def abandon(self) -> None:

@@ -3,6 +3,7 @@
 ``process`` says so in the status of a mount, and ``commands`` while a user waits for the upload.
 """
 
+from collections.abc import Mapping
 from typing import Any, Final
 
 UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
@@ -22,7 +23,7 @@ def count_in_words(count: int, thing: str) -> str:
     return f"{count} {thing}" if count == 1 else f"{count} {thing}s"
 
 
-def pending_in_words(status: dict[str, Any]) -> str:
+def pending_in_words(status: Mapping[str, Any]) -> str:
     """The files and changes that the mount has still to upload; empty if there are none."""
     files, entries = status["pending_files"], status["pending_entries"]
     size = size_in_words(status["pending_bytes"])
@@ -31,7 +32,7 @@ def pending_in_words(status: dict[str, Any]) -> str:
     return " and ".join(told)
 
 
-def fetching_in_words(status: dict[str, Any]) -> str:
+def fetching_in_words(status: Mapping[str, Any]) -> str:
     """What the mount has still to download for its pins; empty if it has all."""
     pinned = status.get("pinned", {})
     if pinned.get("files_to_fetch"):
@@ -41,7 +42,7 @@ def fetching_in_words(status: dict[str, Any]) -> str:
     return "" if pinned.get("is_complete", True) else "lists of files"
 
 
-def pinned_in_words(status: dict[str, Any]) -> str:
+def pinned_in_words(status: Mapping[str, Any]) -> str:
     """The state of the pins of a mount; empty if it has none."""
     pinned = status.get("pinned", {})
     if not pinned.get("pins"):

@@ -14,14 +14,13 @@ from typing import Final, TypeVar
 import httpx
 import msgspec
 
-from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, make_error
+from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import GrantId, InodeId, SpaceId
-from cloudverge_protocol.refusals import read_refusal
+from cloudverge_protocol.refusals import read_answer
 from cloudverge_wire.listen import client_tls, trust_for
 
 ASK_WITHIN_S: Final = 5.0
 REPLACED_AT_ONCE: Final = 1000
-_CODE_OF_STATUS: Final = {403: Code.FORBIDDEN, 404: Code.NOT_FOUND, 429: Code.BUSY}
 
 T = TypeVar("T")
 
@@ -137,20 +136,14 @@ class Authority:
             raise Unavailable(Code.TIMEOUT, f"auth at {self._url} did not answer in time") from None
         except httpx.HTTPError as error:
             raise Unavailable(Code.UNREACHABLE, f"auth at {self._url} cannot be reached: {error}") from None
-        if answer.status_code >= httpx.codes.BAD_REQUEST:
-            raise _refusal(answer, self._url)
+        name = f"auth at {self._url}"
         try:
-            return msgspec.json.decode(answer.content, type=reply)
-        except msgspec.DecodeError as error:
-            raise Unavailable(Code.INTERNAL, f"auth at {self._url} answered oddly: {error}") from None
-
-
-def _refusal(answer: httpx.Response, url: str) -> CloudVergeError:
-    said = read_refusal(answer.content)
-    code = said.code or _CODE_OF_STATUS.get(answer.status_code, Code.UNAVAILABLE)
-    if code == Code.UNAUTHORIZED:
-        return Unavailable(Code.UNAVAILABLE, f"auth at {url} does not accept the join token of this server")
-    error = make_error(code, said.message or f"auth at {url} answered {answer.status_code}")
-    seconds = answer.headers.get("retry-after", "")
-    error.retry_after_s = float(seconds) if seconds.isdecimal() else 0.0
-    return error
+            return read_answer(name, answer.status_code, answer.content, reply)
+        except CloudVergeError as error:
+            if error.code == Code.UNAUTHORIZED:
+                raise Unavailable(
+                    Code.UNAVAILABLE, f"{name} does not accept the join token of this server"
+                ) from None
+            seconds = answer.headers.get("retry-after", "")
+            error.retry_after_s = float(seconds) if seconds.isdecimal() else 0.0
+            raise

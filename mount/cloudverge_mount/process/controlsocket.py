@@ -26,6 +26,10 @@ from typing import Any, Final
 import structlog
 import trio
 
+from cloudverge_client.space.requests import Answer, Handler, Request
+from cloudverge_client.status import (
+    MountStatus,
+)
 from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code
 
@@ -34,8 +38,6 @@ PROGRESS_EVERY_S: Final = 0.25
 LIFE_EVERY_S: Final = 5.0
 REQUEST_TIMEOUT_S: Final = 5.0
 
-Status = dict[str, Any]
-Handler = Callable[[Status], Awaitable[Status]]
 _log = structlog.get_logger()
 
 
@@ -48,8 +50,8 @@ class ControlServer:
     def __init__(
         self,
         path: Path,
-        status: Callable[[], Awaitable[Status]],
-        progress: Callable[[], Status],
+        status: Callable[[], Awaitable[MountStatus]],
+        progress: Callable[[], MountStatus],
         sync: Callable[[], Awaitable[None]],
         end: Callable[[], None],
         others: Mapping[str, Handler] | None = None,
@@ -112,7 +114,7 @@ class ControlServer:
         except CloudVergeError as error:
             await _say(stream, {"error": error.message, "code": int(error.code)})
 
-    async def _answer_slowly(self, stream: trio.SocketStream, handler: Handler, request: Status) -> None:
+    async def _answer_slowly(self, stream: trio.SocketStream, handler: Handler, request: Request) -> None:
         """Say from time to time that the mount is working, so that the client does not give up."""
 
         async def show_life() -> None:
@@ -130,7 +132,7 @@ class ControlServer:
         await _say(stream, outcome)
 
     async def _answer_sync(self, stream: trio.SocketStream) -> None:
-        outcome: Status = {"done": True}
+        outcome: Answer = {"done": True}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._show_progress, stream)
             try:
@@ -138,7 +140,7 @@ class ControlServer:
             except CloudVergeError as error:
                 outcome = {"error": error.message, "code": int(error.code)}
             nursery.cancel_scope.cancel()
-        await _say(stream, self._progress() | outcome)
+        await _say(stream, {**self._progress(), **outcome})
 
     async def _show_progress(self, stream: trio.SocketStream) -> None:
         with contextlib.suppress(trio.BrokenResourceError):  # the client has closed the connection
@@ -169,5 +171,5 @@ async def _read_request(stream: trio.SocketStream) -> dict[str, Any]:
     return request if isinstance(request, dict) else {}
 
 
-async def _say(stream: trio.SocketStream, answer: Status) -> None:
+async def _say(stream: trio.SocketStream, answer: Answer) -> None:
     await stream.send_all(json.dumps(answer).encode() + b"\n")

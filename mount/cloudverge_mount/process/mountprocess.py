@@ -19,13 +19,14 @@ from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.space import memory
 from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.entering import Entry
+from cloudverge_client.status import MountStatus
 from cloudverge_client.waiting import Rounds
 from cloudverge_mount.kernel import bindings
 from cloudverge_mount.kernel.directmount import DirectMount
 from cloudverge_mount.kernel.kernelcache import KernelCache
 from cloudverge_mount.kernel.mount import KernelMount, fuse_options
 from cloudverge_mount.process.config import MountConfig
-from cloudverge_mount.process.controlsocket import ControlServer, Status
+from cloudverge_mount.process.controlsocket import ControlServer
 from cloudverge_mount.process.identify import locate, record_of
 from cloudverge_mount.process.runningmounts import (
     MountRecord,
@@ -163,12 +164,12 @@ class MountProcess:
             except (CloudVergeError, OSError) as error:
                 _log.warning("commands cannot find this mount", reason=str(error))
 
-    def _progress(self) -> Status:
+    def _progress(self) -> MountStatus:
         status = self._own.progress()
         status["not_sent"] += [] if self._shares is None else self._shares.not_sent()
         return status
 
-    async def _status(self) -> Status:
+    async def _status(self) -> MountStatus:
         if self._shares is None:
             return await self._own.status()
         return await self._shares.status()

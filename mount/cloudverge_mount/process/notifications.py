@@ -13,10 +13,16 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import structlog
 import trio
+
+from cloudverge_client.status import (
+    MountStatus,
+    ProblemKind,
+    problems_in,
+)
 
 EVERY_S: Final = 5.0
 RETRY_S: Final = 60.0  # after nobody took a notification
@@ -29,20 +35,9 @@ TOLD: Final = "notified"  # the file with the keys of what the user has been tol
 PROGRAMS: Final = "/usr/local/bin:/usr/bin:/bin"  # PATH may name a folder in this mount
 SERVICE: Final = "org.freedesktop.Notifications"
 
-UPLOAD, CONFLICT = "upload", "conflict"
-# Words in the problems of ``cv status``, by kind of stop. A stop is told once, even if its words change.
-STOPS: Final = {
-    "room": ("cannot keep more", "the disk is full"),
-    "sign-in": ("cv login",),
-    "failure": ("accepts no more changes",),
-    UPLOAD: (
-        "uploads do not succeed",
-        "changes are not uploaded yet",
-        "the servers have confirmed no change",
-    ),
-}
-
-Status = Mapping[str, Any]
+UPLOAD, CONFLICT = ProblemKind.UPLOAD, "conflict"
+# A stop of each kind is told once, even if its words change.
+STOPS: Final = (ProblemKind.LOCAL_DISK, ProblemKind.SIGN_IN, ProblemKind.FAILURE, UPLOAD)
 
 _log = structlog.get_logger()
 
@@ -59,7 +54,7 @@ def _key(kind: str, text: str) -> str:
     return f"{kind}-{hashlib.sha256(text.encode(errors='backslashreplace')).hexdigest()[:16]}"
 
 
-def _conflicts(status: Status) -> dict[str, str]:
+def _conflicts(status: MountStatus) -> dict[str, str]:
     found, counts = {}, Counter[str]()
     for text in status["conflicts"]:
         counts[text] += 1  # a later conflict can have the same words
@@ -67,15 +62,14 @@ def _conflicts(status: Status) -> dict[str, str]:
     return found
 
 
-def _stops(status: Status) -> dict[str, str]:
+def _stops(status: MountStatus) -> dict[str, str]:
     if status["right_ended"]:
         return {"right": status["right_ended"]}
     # The next mount has other words for them, but names the same file.
     found = {_key("aside", text.rpartition(" saved in ")[2]): text for text in status["not_sent"]}
-    problems = [text for text in status["degraded"] if text not in status["not_sent"]]
-    for kind, signs in STOPS.items():
-        if texts := [text for text in problems if any(sign in text for sign in signs)]:
-            found[kind] = texts[0]
+    for kind, text in problems_in(status):
+        if kind in STOPS:
+            found.setdefault(kind, text)
     if 0 < status["quota_bytes"] <= status["used_bytes"]:
         found[UPLOAD] = "the quota is used up: delete files, or ask for a larger quota"
     if status["is_away"]:
@@ -83,7 +77,7 @@ def _stops(status: Status) -> dict[str, str]:
     return found
 
 
-def _body(status: Status, texts: list[str], advice: str) -> str:
+def _body(status: MountStatus, texts: list[str], advice: str) -> str:
     lines = [_line(text) for text in texts[:LINES_MAX]]
     lines += [f"and {len(texts) - LINES_MAX} more"] if len(texts) > LINES_MAX else []
     return "\n".join([*lines, f"In {_line(status['mountpoint'])}. {advice}"])
@@ -103,7 +97,7 @@ class Teller:
         self._seen_at: dict[str, float] = {}
         self._failing_since: float | None = None
 
-    def look(self, status: Status, now: float) -> list[Notice]:
+    def look(self, status: MountStatus, now: float) -> list[Notice]:
         """At most one notice about stops, and one about conflicts."""
         stops, conflicts = _stops(status), _conflicts(status)
         self._forget_ended(stops.keys() | conflicts.keys(), now, is_away=status["is_away"])
@@ -142,7 +136,7 @@ class Notifier:
 
     def __init__(
         self,
-        progress: Callable[[], dict[str, Any]],
+        progress: Callable[[], MountStatus],
         folder: Path | None = None,
         environment: Mapping[str, str] = os.environ,
     ) -> None:

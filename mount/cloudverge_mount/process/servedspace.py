@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Self, TypeVar
+from typing import Final, Self, TypeVar
 
 import trio
 
@@ -14,15 +14,23 @@ from cloudverge_client.space.entering import Entry, continued, enter, loss_of
 from cloudverge_client.space.lastsession import LastSession
 from cloudverge_client.space.openspace import OpenSpace, SpaceUse
 from cloudverge_client.space.pastrequests import PastRequests
+from cloudverge_client.space.requests import Handler
 from cloudverge_client.space.salvage import saved_instead
 from cloudverge_client.space.seenmark import SeenMark
 from cloudverge_client.space.startup import OwnerPolicy
+from cloudverge_client.status import (
+    MountStatus,
+    Problem,
+    ProblemKind,
+    listed,
+    problems,
+    problems_in,
+)
 from cloudverge_client.tasks import Task
 from cloudverge_client.words.limits import parse_limits
 from cloudverge_mount.kernel.kernelcache import KernelCache
 from cloudverge_mount.kernel.mount import KernelMount
 from cloudverge_mount.process.config import MountConfig
-from cloudverge_mount.process.controlsocket import Handler, Status
 from cloudverge_mount.process.identify import locate
 from cloudverge_mount.process.inotifyreplay import InotifyReplay
 from cloudverge_mount.process.notifications import Notifier
@@ -32,6 +40,7 @@ from cloudverge_mount.process.takefolder import take_folder_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 
 T = TypeVar("T")
+OF_THE_SERVERS: Final = (ProblemKind.OFFLINE, ProblemKind.SIGN_IN, ProblemKind.UPLOAD)
 
 # Gets a folder as soon as it is ours. Returns limits for those that the mount's options leave open.
 Taken = Callable[[Entry, CacheFolder], Mapping[str, int]]
@@ -60,7 +69,7 @@ class ServedSpace:
         self.entry, self.space = entry, space
         self.is_evicted = False  # the right has ended, and the folder is cleared
         self._servers = ServerList(space.endpoints.tls())
-        self._fuse: Status = {}  # the binding, the reason for it, missing features of the kernel
+        self._fuse: dict[str, object] = {}  # the binding, the reason for it, missing features of the kernel
         self._life: trio.Nursery | None = None
 
     @classmethod
@@ -177,7 +186,7 @@ class ServedSpace:
 
     # --- status ------------------------------------------------------------------------------------------
 
-    async def status(self) -> Status:
+    async def status(self) -> MountStatus:
         """``progress``, and what only the servers know."""
         space = self.space
         if space.session.contact.is_away:
@@ -187,26 +196,32 @@ class ServedSpace:
         except CloudVergeError as error:
             return self.progress() | {"servers": [], "unknown": error.message}
         servers = await self._servers.get(space.endpoints.metaserver_url, ticket)
-        return self.progress() | {"servers": servers} | self._servers.health
+        return {**self.progress(), "servers": servers, **self._servers.health}
 
-    def progress(self) -> Status:
+    def progress(self) -> MountStatus:
         """What this device knows."""
-        space = self.space
-        status = describe(self._config, space.session, space.vfs, space.content)
-        reason = space.eviction.reason
-        status |= {"space": self.entry.space_name, "right_ended": reason, "fuse": self._fuse}
-        others = [
-            each for each in status["degraded"] if each not in reason
-        ]  # which may quote the same refusal
-        saved = [] if reason else saved_instead(space.folder.path)
+        space, ended = self.space, self.space.eviction.reason
+        status = describe(self._config, space)
+        status |= {"space": self.entry.space_name, "right_ended": ended, "fuse": self._fuse}
+        found = [*problems(ProblemKind.FAILURE, *space.failures), *problems_in(status)]
+        if ended:  # the mount has stopped asking, so its last failures say nothing about now
+            found = [each for each in found if each.kind not in OF_THE_SERVERS and each.text not in ended]
+        else:
+            found += self._silent_problems()
+            status |= {} if space.on_device is None else space.on_device.status()
         place = "" if self._config.cache_folder else unsafe_place(space.folder.path)
-        silent = [space.vfs.disk.trouble, space.stalls.reason, *self._unreadable()] if not reason else []
-        if space.on_device is not None and not reason:
-            status |= space.on_device.status()
-            silent += space.on_device.troubles()
-        status["degraded"] = list(filter(None, [*space.failures, *others, *silent, *saved, place, reason]))
-        status["not_sent"] = [*space.vfs.aside.open_reasons(), *saved]
-        return status
+        status["not_sent"] = [each.text for each in found if each.kind is ProblemKind.NOT_SENT]
+        return status | listed([*found, *problems(ProblemKind.OTHER, place, ended)])
+
+    def _silent_problems(self) -> list[Problem]:
+        space = self.space
+        return [
+            *problems(ProblemKind.LOCAL_DISK, space.vfs.disk.trouble),
+            *problems(ProblemKind.UPLOAD, space.stalls.reason),
+            *problems(ProblemKind.UNREADABLE, *self._unreadable()),
+            *problems(ProblemKind.OTHER, *(space.on_device.troubles() if space.on_device else ())),
+            *problems(ProblemKind.NOT_SENT, *saved_instead(space.folder.path)),
+        ]
 
     def _unreadable(self) -> list[str]:
         failed, incomplete = self.space.content.unreadable, self.space.vfs.incomplete.reasons()

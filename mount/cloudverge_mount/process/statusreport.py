@@ -6,15 +6,22 @@ The list of the cluster's servers comes from the metaserver. The mount asks for 
 import os
 import ssl
 import time
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import httpx
 import trio
 
-from cloudverge_client.filedata.content import Content
 from cloudverge_client.servers.contact import Contact
 from cloudverge_client.servers.httpways import way_to_servers
-from cloudverge_client.servers.session import Session
+from cloudverge_client.space.openspace import OpenSpace
+from cloudverge_client.status import (
+    MountStatus,
+    Problem,
+    ProblemKind,
+    listed,
+    problems,
+    problems_in,
+)
 from cloudverge_client.words.pendingwork import pending_in_words
 from cloudverge_mount.process.config import MountConfig
 from cloudverge_protocol.errors import CloudVergeError
@@ -24,37 +31,21 @@ IN_ALL_S: Final = 4.0  # also for a connection through the relay
 FRESH_S: Final = 2.0
 
 
-class Names(Protocol):
-    """The part of ``Vfs`` that the status needs."""
-
-    def status(self) -> dict[str, Any]: ...
-
-
 def resident_bytes() -> int:
     """The memory this process occupies."""
     with open("/proc/self/statm") as file:
         return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
-def reasons(session: Session, content: Content, names: dict[str, Any], pending: str) -> list[str]:
-    """The problems that the mount itself knows, in words; ``pending``: changes that exist on this device only.
-
-    They come from the session, the file contents and the journal (``Vfs.status``). ``mountprocess`` adds failures of
-    background work. ``commands/verdict.py`` chooses the one that ``cv status`` begins with.
-    """
-    found = []
-    if session.trouble:
-        found.append(session.trouble)
-    elif session.contact.is_away:
-        found += [session.contact.shortage] if session.contact.shortage else []
-        found.append(_away(session.contact, pending))
-    found.extend(str(reason) for reason in names.get("degraded", ()))
-    found.extend(
-        f"storage server {seen.server} returned no good copy of chunk {seen.chunk}: {seen.reason}"
-        for seen in content.damage
+def _of_session(space: OpenSpace, pending: str) -> list[Problem]:
+    """``pending``: changes that exist on this device only, in words."""
+    session = space.session
+    if session.trouble or not session.contact.is_away:
+        return problems(ProblemKind.OTHER, session.trouble)
+    away = Problem(
+        ProblemKind.SIGN_IN if space.needs_sign_in else ProblemKind.OFFLINE, _away(session.contact, pending)
     )
-    found.extend(content.notes)
-    return list(dict.fromkeys(found))
+    return [*problems(ProblemKind.LOCAL_DISK, session.contact.shortage), away]
 
 
 def _away(contact: Contact, pending: str) -> str:
@@ -63,32 +54,30 @@ def _away(contact: Contact, pending: str) -> str:
     return f"offline since {since}: {only_here} ({contact.reason})"
 
 
-def describe(config: MountConfig, session: Session, vfs: Names, content: Content) -> dict[str, Any]:
-    """The status of this mount."""
-    names = vfs.status()
-    pending = {
+def describe(config: MountConfig, space: OpenSpace) -> MountStatus:
+    """What the session, the journal and the file contents report."""
+    session, content = space.session, space.content
+    status: MountStatus = {
         "pending_files": content.pending_files,
         "pending_bytes": content.pending_bytes,
-        "pending_entries": names.get("pending_entries", 0),
-    }
-    return pending | {
         "mountpoint": str(config.mountpoint),
         "pid": os.getpid(),
-        "space": int(session.space),
-        "lease": names.get("lease") or session.state,
-        "shared_with": names.get("shared_with", []),
-        "waits_for": names.get("waits_for", []),
+        "lease": session.state,
+        "shared_with": [],
+        "waits_for": [],
         "is_away": session.contact.is_away,
-        "journal_bytes": names.get("journal_bytes", 0),
         "cache_bytes": content.cache_bytes,
         "rss_bytes": resident_bytes(),
         "used_bytes": session.used_bytes,
         "quota_bytes": session.quota_bytes,
-        "conflicts": names.get("conflicts", []),
-        "open_handles": names.get("open_handles", 0),
-        "set_aside": names.get("set_aside", 0),
-        "degraded": reasons(session, content, names, pending_in_words(pending)),
+        **space.vfs.status(),
     }
+    damage = (
+        f"storage server {seen.server} returned no good copy of chunk {seen.chunk}: {seen.reason}"
+        for seen in content.damage
+    )
+    found = [*_of_session(space, pending_in_words(status)), *problems_in(status)]
+    return status | listed([*found, *problems(ProblemKind.OTHER, *damage), *content.problems()])
 
 
 class ServerList:
@@ -98,8 +87,7 @@ class ServerList:
         self._tls = tls
         self._known: list[dict[str, Any]] = []
         self._asked_at = -FRESH_S
-        # Keys of the status. "unknown": why the mount cannot tell whether files can be read.
-        self.health: dict[str, Any] = {"unknown": "the cluster does not name the metaserver's HTTP address"}
+        self.health: MountStatus = {"unknown": "the cluster does not name the metaserver's HTTP address"}
 
     async def get(self, url: str, ticket: str) -> list[dict[str, Any]]:
         """The servers, each with name, state and room; empty if that is not to be had now."""
@@ -121,8 +109,10 @@ class ServerList:
             self.health = {
                 "unknown": "" if told.get("is_known", True) else "not all storage servers have reported yet",
                 "has_unreadable_files": told.get("has_unreadable_files", False),
-                **{key: told[key] for key in ("backup", "is_on_one_disk", "problems") if key in told},
             }
+            for key in ("backup", "is_on_one_disk", "problems"):
+                if key in told:
+                    self.health[key] = told[key]
         except (httpx.HTTPError, trio.TooSlowError, CloudVergeError, ValueError, KeyError, TypeError):
             self._known, self.health = [], {"unknown": "the metaserver did not answer"}
         if not self.health["unknown"]:

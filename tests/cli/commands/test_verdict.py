@@ -2,7 +2,7 @@
 
 import pytest
 
-from cloudverge_cli.commands.verdict import problems_of, verdict
+from cloudverge_cli.commands.verdict import verdict
 
 MIB = 1024 * 1024
 UP = {"name": "chunkserver:1", "state": "up"}
@@ -74,12 +74,3 @@ def test_the_most_important_problem_comes_first(facts, said):
 def test_problems_of_other_mounts_are_counted():
     bad = a_mount(degraded=["the cache folder is full"])
     assert verdict([a_mount(), bad, bad]).text.endswith("the cache folder is full (and 1 more, see below)")
-
-
-def test_a_mount_whose_right_has_ended_does_not_repeat_why_it_was_offline_before():
-    stale = [
-        "offline since 10:00: nothing waits to be sent (sign in)",
-        "not sent: the servers are away: sign in",
-    ]
-    mount = a_mount(right_ended="your right has ended", is_away=True, degraded=[*stale, "the disk is full"])
-    assert problems_of(mount) == ["your right has ended", "the disk is full"]

@@ -111,8 +111,8 @@ async def test_a_deletion_never_overtakes_an_operation_on_its_own_file(mounts):
     mounts.rights.free_bytes = 0
     await mounts.file(1, b".new", b"waits for room")
     await vfs.rename(1, b".new", 1, b"new", 0)
-    await vfs.rename(1, b"old", 1, b"moved", 0)
-    await vfs.unlink(1, b"moved")
+    await vfs.rename(1, b"old", 1, b".new", 0)
+    await vfs.unlink(1, b".new")
     await mounts.ship()
     assert mounts.server.rows.inode(old) is not None
     await mounts.settle()

@@ -126,7 +126,7 @@ async def test_a_write_that_overtook_waiting_operations_keeps_its_times_after_a_
     await mounts.file(folder.ino, b"other", b"dirty")
     ino = (await mounts.file(1, b"f", b"bytes")).ino
     await vfs.rename(folder.ino, b"other", folder.ino, b"held", 0)
-    await vfs.link(ino, folder.ino, b"g")
+    await vfs.link(ino, folder.ino, b"other")
     await vfs.setattr(ino, SetattrRequest(mtime_ns=5, mode=0o4755), root)
     fh = (await vfs.open(ino, os.O_RDWR, user)).fh
     await vfs.write(fh, 0, b"BYTES")
@@ -142,7 +142,7 @@ async def test_a_held_write_that_overtook_a_rename_keeps_its_times_after_a_kill(
     ino = (await mounts.file(1, b"f")).ino
     await mounts.file(folder.ino, b"other", b"dirty")
     await vfs.rename(folder.ino, b"other", folder.ino, b"held", 0)
-    await vfs.link(ino, folder.ino, b"g")
+    await vfs.link(ino, folder.ino, b"other")
     fh = (await vfs.open(ino, os.O_RDWR, root)).fh
     await vfs.write(fh, 0, b"bytes")
     await vfs.rename(1, b"f", 1, b"h", 0)

@@ -45,7 +45,7 @@ async def test_an_incarnation_with_held_writes_is_not_closed(mounts, root) -> No
     vfs = await mounts.start()
     await mounts.file(1, b"a", b"first")
     await vfs.rename(1, b"a", 1, b"b", 0)
-    row = await mounts.file(1, b"c", b"second")
+    row = await mounts.file(1, b"a", b"second")
     vfs.content.store(row.ino)
     assert vfs.ledger.outbox.pushed == 1
     vfs = await mounts.again()

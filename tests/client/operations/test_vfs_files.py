@@ -263,6 +263,7 @@ async def test_fsync_uploads_the_bytes_that_the_file_waits_for(mounts, root, clo
     await mounts.file(1, b"first", b"dirty")
     await vfs.rename(1, b"first", 1, b"moved", 0)
     ino, fh = await opened(mounts)
+    await vfs.link(ino, 1, b"first")
     await vfs.write(fh, 0, b"bytes")
     async with trio.open_nursery() as nursery:
         await nursery.start(_run, vfs)

@@ -199,7 +199,7 @@ async def test_any_signal_ends_the_wait_for_a_lock(kernel, files):
 
 async def test_other_requests_end_when_their_program_is_dying(kernel, files, monkeypatch):
     dying = set()
-    monkeypatch.setattr(timeouts, "is_dying", dying.__contains__)
+    monkeypatch.setattr(timeouts, "is_dying", lambda pid, signals=0: pid in dying)
     kernel.ask(FSYNC, 1, pid=5)
     kernel.ask(FSYNC, 2, pid=6)
     kernel.ask(INTERRUPT, 3, struct.pack("<Q", 1))

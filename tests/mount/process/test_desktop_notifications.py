@@ -7,22 +7,22 @@ from pathlib import Path
 import pytest
 import trio
 
-import cloudverge_client
 from cloudverge_mount.process import notifications
-from cloudverge_mount.process.notifications import ENDED_S, LASTING_S, STOPS, TOLD, Notifier, Teller
+from cloudverge_mount.process.notifications import ENDED_S, LASTING_S, TOLD, Notifier, Teller
 from tests.fixtures.needs import needs
 from tests.fixtures.sessionbus import running, session_bus
 
 WELL = {
-    "mountpoint": "/home/ada/cloud", "conflicts": [], "degraded": [], "not_sent": [], "right_ended": "",
+    "mountpoint": "/home/ada/cloud", "conflicts": [], "degraded": [], "degraded_kinds": [],
+    "not_sent": [], "right_ended": "",
     "is_away": False, "used_bytes": 5, "quota_bytes": 10,
 }  # fmt: skip
 FAILING = ["uploads do not succeed: all storage servers are full"]
-OFFLINE = {"is_away": True, "degraded": ["offline since 10:00: 1 file only on this device (no route)"]}
+OFFLINE = {"is_away": True, "degraded": ["no route"], "degraded_kinds": ["offline"]}
 
 
 def tell(teller, now=0.0, **status):
-    notices = teller.look(WELL | status, now)
+    notices = teller.look(WELL | {"degraded_kinds": ["upload"]} | status, now)
     teller.told.update(*(notice.keys for notice in notices))
     return [f"{notice.summary}\n{notice.body}" for notice in notices]
 
@@ -48,8 +48,8 @@ def test_new_conflicts_are_told_together_and_once():
         {"degraded": ["the servers have confirmed no change for 60 s: cv sync shows the reason"]},
         {"right_ended": "your right to this space has ended: revoked", "degraded": FAILING},
         {"not_sent": ["bytes of a closed file were lost: the disk is full"]},
-        {"is_away": True, "degraded": ["this device cannot keep more changes until the servers are back"]},
-        {"is_away": True, "degraded": ["offline since 10:00: nothing waits (signed out: run cv login)"]},
+        {"is_away": True, "degraded": ["in any words"], "degraded_kinds": ["room"]},
+        {"is_away": True, "degraded": ["in any words"], "degraded_kinds": ["sign-in"]},
     ],
 )
 def test_each_stop_is_told_once(status):
@@ -82,11 +82,6 @@ def test_changes_set_aside_are_not_told_again_in_the_words_of_the_next_mount():
     teller, place = Teller(), "they are saved in /state/1.jsonl: delete this file"
     assert tell(teller, not_sent=[f"2 changes were set aside, first a write; {place}"])
     assert not tell(Teller(teller.told), not_sent=[f"changes were set aside; {place}"])
-
-
-def test_the_client_still_uses_the_words_that_mean_a_stop():
-    source = "".join(path.read_text() for path in Path(cloudverge_client.__file__).parent.rglob("*.py"))
-    assert not [sign for signs in STOPS.values() for sign in signs if sign not in source]
 
 
 @pytest.mark.trio

@@ -12,7 +12,7 @@ from tests.simulation.world import clock, mutations
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--scenario", nargs="+", help="default: all of scenarios.py")
+    parser.add_argument("--scenario", nargs="+", help="also of cases.py; default: all of scenarios.py")
     parser.add_argument("--seed", type=int, default=random.randrange(10**7), help="the first one")
     parser.add_argument("--seeds", type=int, default=1, help="how many")
     parser.add_argument("--minutes", type=float, default=0, help="go on with more seeds for this time")

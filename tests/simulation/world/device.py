@@ -172,6 +172,9 @@ class Device:
     async def unlink(self, path):
         await self.call("unlink", *await self._place(path))
 
+    async def rmdir(self, path):
+        await self.call("rmdir", *await self._place(path))
+
     async def rename(self, path, to):
         await self.call("rename", *await self._place(path), *await self._place(to), 0)
 

@@ -7,6 +7,13 @@ CLIENT = Path(__file__).parents[3] / "client" / "cloudverge_client"
 
 # The file, a text in it, and what replaces this text.
 FIXES = {
+    "upload-marks": ("operations/files.py", "await self._incomplete.wait(row)", "row"),
+    "folder-fsync": (
+        "operations/barriers.py",
+        "await self.fsync(ino)",
+        "await self._on_servers(self.store_all)",
+    ),
+    "failover-locks": ("space/openspace.py", "if self.needs_sign_in or", "if True or"),
     "terms": (
         "servers/leases.py",
         "if reply.term != self.term:\n            return False",

@@ -20,12 +20,13 @@ from cloudverge_client.servers.connection import Connection
 from cloudverge_wire.peer import Peer
 from tests.fixtures.postgres import PostgresServer, find_binaries
 from tests.simulation.world import clock, database, device
+from tests.simulation.world.cases import CASES
 from tests.simulation.world.oracle import Violation
 from tests.simulation.world.scenarios import SCENARIOS
 from tests.simulation.world.world import World
 
 STUCK_AFTER_S = 900
-HUNG_AFTER_S = 45  # of real time
+HUNG_AFTER_S = 240  # of real time
 
 
 class Trace(logging.Handler):
@@ -102,7 +103,7 @@ def _run(scenario, seed, folder, opened, trace):
         async with trio.open_nursery() as nursery:
             try:
                 with trio.fail_after(STUCK_AFTER_S):
-                    await SCENARIOS[scenario](World(seed, folder, opened, trace, nursery))
+                    await (SCENARIOS | CASES)[scenario](World(seed, folder, opened, trace, nursery))
             except Exception as error:
                 end(error)
             end(None)

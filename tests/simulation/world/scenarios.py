@@ -4,6 +4,7 @@ import trio
 
 from tests.simulation.world.oracle import Violation
 from tests.simulation.world.programs import THESIS
+from tests.simulation.world.turns import turns
 
 
 def _on_all(devices, **pauses_s):
@@ -86,4 +87,6 @@ async def pins(world):
         raise Violation("pin lost", error) from None
 
 
-SCENARIOS = {each.__name__: each for each in (slow_upload, restarts, failover, travel, slow_download, pins)}
+SCENARIOS = {
+    each.__name__: each for each in (slow_upload, restarts, failover, travel, turns, slow_download, pins)
+}

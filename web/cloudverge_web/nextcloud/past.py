@@ -14,6 +14,7 @@ from fastapi import APIRouter, Request
 from starlette.responses import Response
 
 from cloudverge_client.api.files import Files, text_of
+from cloudverge_client.api.past import TrashItem, VersionItem
 from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
@@ -95,7 +96,7 @@ async def _listed_item(request: Request, files: Files, found: dict[str, Any]) ->
         return await multistatus(chain([told(here.rpartition("/")[0], path, inode)], members))
 
 
-def _item(here: str, files: Files, deleted: dict[str, Any]) -> tuple[str, dict[str, object]]:
+def _item(here: str, files: Files, deleted: TrashItem) -> tuple[str, dict[str, object]]:
     raw = b"/".join(map(for_apps, os.fsencode(deleted["path"]).split(b"/")))
     name = raw.rpartition(b"/")[2].decode()
     number = int.from_bytes(blake2b(item_key(deleted).encode(), digest_size=7).digest())
@@ -114,7 +115,7 @@ def _item(here: str, files: Files, deleted: dict[str, Any]) -> tuple[str, dict[s
     }
 
 
-def by_second(versions: Sequence[dict[str, Any]]) -> dict[int, dict[str, Any]]:
+def by_second(versions: Sequence[VersionItem]) -> dict[int, VersionItem]:
     """The earlier versions by their time, the newest first. Pure.
 
     Android names a version by its time in seconds. So one that shares its second with an older one gets the next.

@@ -10,7 +10,8 @@ from cloudverge_client.account.serverapi import People
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.protection import backup_state, disk_warning
 from cloudverge_client.words.units import parse_size, quota_in_words, seconds_of
-from cloudverge_protocol.errors import NEEDS_PROOF, CloudVergeError
+from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_web.pages.forms import Form, form_of, outdated
 from cloudverge_web.pages.rendering import Pages, note_for
 from cloudverge_web.views import time_of
@@ -55,7 +56,7 @@ def make_admin_routes(pages: Pages) -> APIRouter:
                 return await pages.page(visit, "deleteuser.html", name=form.text("user"), plan=plan)
             made = await _change(visit.device.people, form)
         except CloudVergeError as error:
-            if error.message.startswith(NEEDS_PROOF):
+            if step_after(error) is SignInStep.PROOF:
                 raise
             return await page(visit, message=error.message)
         return await page(

@@ -12,7 +12,8 @@ from starlette.responses import JSONResponse, RedirectResponse, Response
 
 from cloudverge_client.account.answers import Offer
 from cloudverge_client.account.authserver import Tokens
-from cloudverge_protocol.errors import NEEDS_CODE, NEEDS_ENROLMENT, CloudVergeError, Code, Denied, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
+from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_protocol.typed import user_of
 from cloudverge_web.devices import BROWSER, Devices
 from cloudverge_web.pages.entering import Entering
@@ -118,11 +119,11 @@ def _add_forms(router: APIRouter, entering: Entering) -> None:
         try:
             return await entering.sign_in(request, how, target)
         except CloudVergeError as error:
-            if not error.message.startswith((NEEDS_CODE, NEEDS_ENROLMENT)):
+            if step_after(error) not in (SignInStep.CODE, SignInStep.ENROLMENT):
                 known = {"next": target, "name": form.text("user").strip(), "invite": invite}
                 return await entering.form(request, status_of(error.code), message=error.message, **known)
             offer = (
-                await entrance.offer(user, password) if error.message.startswith(NEEDS_ENROLMENT) else None
+                await entrance.offer(user, password) if step_after(error) is SignInStep.ENROLMENT else None
             )
         step = secrets.token_urlsafe(24)
         waiting[step] = Halfway(user, password, target, offer)

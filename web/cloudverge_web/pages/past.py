@@ -1,7 +1,7 @@
 """The trash, and earlier versions of files."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from fastapi import APIRouter, Request
@@ -22,7 +22,7 @@ LISTED_MAX: Final = 500
 NAMED_MAX: Final = 5
 
 
-def item_key(deleted: dict[str, Any]) -> str:
+def item_key(deleted: Mapping[str, Any]) -> str:
     """An item of the trash, for addresses and forms: its path in hex digits, and its number."""
     return f"{os.fsencode(deleted['path']).hex()}.{deleted['item']}"
 
@@ -83,7 +83,7 @@ async def _change(files: Files, form: Form) -> tuple[str, int]:
         await empty_trash(files)
         return "purged", 1
     if form.text("everything") and not form.has("only"):
-        items = (await files.past.trash())[0]
+        items: Sequence[Mapping[str, Any]] = (await files.past.trash())[0]
     else:
         items = [item_in(key) for key in form.texts("only") or form.texts("item")]
     if not items:
@@ -97,7 +97,7 @@ async def _change(files: Files, form: Form) -> tuple[str, int]:
     return "restored", len(items)
 
 
-def _row(deleted: dict[str, Any]) -> dict[str, str]:
+def _row(deleted: Mapping[str, Any]) -> dict[str, str]:
     path = shown(os.fsencode(deleted["path"]))
     return {
         "path": path,

@@ -27,6 +27,7 @@ from cloudverge_client.servers.chunkservers import ChunkClients
 from cloudverge_client.servers.chunktickets import TicketBook
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.servers.sessioninfo import Rights
+from cloudverge_client.status import Problem, ProblemKind, problems
 from cloudverge_client.tasks import Task
 from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, Unavailable
@@ -186,15 +187,14 @@ class Uploader:
         return sum(lane.progress for lane in self._both)
 
     @property
-    def troubles(self) -> list[str]:
+    def troubles(self) -> list[Problem]:
         """The current problems of uploads, for the user."""
         found = [
             f"the storage servers that can be reached lack bytes of chunk {chunk}: start the others again"
             for chunk in self._yard.incomplete
         ]
-        if self.stall is not None:
-            found.append(f"uploads do not succeed: {self.stall.message}")
-        return found
+        stalled = "" if self.stall is None else f"uploads do not succeed: {self.stall.message}"
+        return problems(ProblemKind.OTHER, *found) + problems(ProblemKind.UPLOAD, stalled)
 
     @property
     def stall(self) -> CloudVergeError | None:

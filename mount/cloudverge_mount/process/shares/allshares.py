@@ -18,12 +18,18 @@ from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.account.identity import Identity
 from cloudverge_client.space.openspace import sole_error
 from cloudverge_client.space.salvage import saved_instead
+from cloudverge_client.status import (
+    MountStatus,
+    ProblemKind,
+    listed,
+    problems,
+    problems_in,
+)
 from cloudverge_mount.kernel.directmount import DirectMount
 from cloudverge_mount.kernel.kernelcache import KernelCache
 from cloudverge_mount.kernel.mountoptions import AUTO_UNMOUNT
 from cloudverge_mount.kernel.watchdog import Watchdog
 from cloudverge_mount.process.config import MountConfig
-from cloudverge_mount.process.controlsocket import Status
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
 from cloudverge_mount.process.servedspace import ServedSpace
 from cloudverge_mount.process.shares import sharelist, siblingfolder
@@ -303,10 +309,10 @@ class AllShares:
         lost = [self._folders.get(each.place) for each in self._names if each.has_ended]
         return [line for folder in lost if folder for line in saved_instead(folder)]
 
-    async def status(self) -> Status:
+    async def status(self) -> MountStatus:
         """That of the user's own space, with a line for each share, and the status of those that have one."""
         self._wish_list()
-        found: dict[Share, Status] = {}
+        found: dict[Share, MountStatus] = {}
 
         async def ask(share: Share) -> None:
             with trio.move_on_after(STATUS_WAIT_S), contextlib.suppress(CloudVergeError):
@@ -321,8 +327,11 @@ class AllShares:
                     nursery.start_soon(ask, share)
             status = await self._own.status()
         states = {each.named.name: "open" if each.served else "idle" for each in shares}
-        status["degraded"] += [why for _, why in self._waiting.values() if why]
-        status["degraded"] += (saved := self.not_sent())
+        waiting, saved = (
+            problems(ProblemKind.OTHER, *(why for _, why in self._waiting.values())),
+            self.not_sent(),
+        )
+        status |= listed([*problems_in(status), *waiting, *problems(ProblemKind.NOT_SENT, *saved)])
         status["not_sent"] += saved
         return status | {
             "shares": [

@@ -23,14 +23,21 @@ from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.entering import Entry
 from cloudverge_client.space.ondevice import LIMITS
 from cloudverge_client.space.openspace import sole_error
+from cloudverge_client.space.requests import Answer, Handler, Request
 from cloudverge_client.space.salvage import saved_instead
 from cloudverge_client.space.unsent import has_unsent
+from cloudverge_client.status import (
+    MountStatus,
+    ProblemKind,
+    listed,
+    problems,
+)
 from cloudverge_mount.kernel.directmount import DirectMount
 from cloudverge_mount.kernel.mount import LONG_S, REQUEST_TIMEOUT_S, fuse_options
 from cloudverge_mount.kernel.mounttable import prepare
 from cloudverge_mount.kernel.watchdog import Watchdog
 from cloudverge_mount.process.config import MountConfig
-from cloudverge_mount.process.controlsocket import ControlServer, Handler, Status
+from cloudverge_mount.process.controlsocket import ControlServer
 from cloudverge_mount.process.runningmounts import MountRecord, runtime_folder
 from cloudverge_mount.process.servedspace import ServedSpace
 from cloudverge_mount.process.shares.idlefiles import IdleFiles
@@ -230,7 +237,7 @@ class Share:
             raise Unavailable(Code.TIMEOUT, f"{self.named.name} is not open: try again")
         return self.served
 
-    async def _answer(self, request: Status) -> Status:
+    async def _answer(self, request: Request) -> Answer:
         served = await self._await_opening()
         if (handler := self._handlers.get(str(request.get("do")))) is None:
             raise ProtocolFault(Code.BAD_REQUEST, f"unknown request {request.get('do')!r}")
@@ -241,25 +248,29 @@ class Share:
             served = await self._await_opening()
             await served.while_open(served.space.sync)
 
-    async def status(self) -> Status:
+    async def status(self) -> MountStatus:
         """As that of a mount. It does not open the share."""
         return self.progress() if self.served is None else await self.served.while_open(self.served.status)
 
-    def progress(self) -> Status:
+    def progress(self) -> MountStatus:
         """See ``status``."""
         if self.served is not None:
             return self.served.progress()
         saved = [] if self.folder is None else saved_instead(self.folder)
         why = "it is being opened" if self.error is None else f"it cannot be opened: {self.error.message}"
+        waiting = f"it has pins or unsent changes, and {why}" if self.has_work else ""
         return {
-            **dict.fromkeys(("pending_files", "pending_bytes", "pending_entries", "cache_bytes"), 0),
+            "pending_files": 0,
+            "pending_bytes": 0,
+            "pending_entries": 0,
+            "cache_bytes": 0,
             "mountpoint": str(self.config.mountpoint),
             "pid": os.getpid(),
             "space": self.named.name,
             "lease": "DORMANT",
             "is_away": self._household.own.space.session.contact.is_away,
             "right_ended": "",
-            "degraded": [*([f"it has pins or unsent changes, and {why}"] if self.has_work else ()), *saved],
+            **listed([*problems(ProblemKind.OTHER, waiting), *problems(ProblemKind.NOT_SENT, *saved)]),
             "not_sent": saved,
         }
 

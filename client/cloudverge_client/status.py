@@ -1,0 +1,95 @@
+"""What a mount reports about itself. The keys are those of ``cv status --json``.
+
+They are typed dictionaries, because commands print the keys of earlier and later mounts, too. It must import quickly.
+"""
+
+from collections.abc import Iterable
+from enum import StrEnum
+from typing import Any, NamedTuple, TypedDict
+
+
+class ProblemKind(StrEnum):
+    """Code decides by the kind of a problem, never by its text."""
+
+    OFFLINE = "offline"
+    SIGN_IN = "sign-in"  # offline until cv login
+    LOCAL_DISK = "room"  # this device cannot store more changes
+    UPLOAD = "upload"  # the servers answer, but take no changes
+    FAILURE = "failure"  # the mount accepts no more changes
+    NOT_SENT = "not-sent"  # changes are in the recovery folder
+    UNREADABLE = "unreadable"
+    OTHER = "other"
+
+
+class Problem(NamedTuple):
+    """``text`` is a sentence for the user."""
+
+    kind: ProblemKind
+    text: str
+
+
+def problems(kind: ProblemKind, *texts: str) -> list[Problem]:
+    """An empty text is no problem."""
+    return [Problem(kind, text) for text in texts if text]
+
+
+class PinStatus(TypedDict):
+    """``is_downloaded``: as of the last look at the pins, which a busy mount repeats all the time."""
+
+    pins: int
+    bytes: int
+    files_to_fetch: int
+    bytes_to_fetch: int
+    is_downloaded: bool
+    is_complete: bool
+
+
+class MountStatus(TypedDict, total=False):
+    """Each part of a mount supplies some keys. ``degraded_kinds`` has the kind of each text in ``degraded``."""
+
+    mountpoint: str
+    pid: int
+    space: str
+    lease: str
+    shared_with: list[str]
+    waits_for: list[str]
+    is_away: bool
+    right_ended: str
+    degraded: list[str]
+    degraded_kinds: list[ProblemKind]
+    not_sent: list[str]
+    conflicts: list[str]
+    set_aside: int
+    open_handles: int
+    pending_files: int
+    pending_bytes: int
+    pending_entries: int
+    journal_bytes: int
+    cache_bytes: int
+    rss_bytes: int
+    used_bytes: int
+    quota_bytes: int
+    pinned: PinStatus
+    limits: dict[str, int]
+    fuse: dict[str, Any]
+    shares: list[dict[str, Any]]
+    shares_note: str
+    share_statuses: list["MountStatus"]
+    # From the metaserver. ``unknown``: why the mount cannot tell whether files can be read.
+    unknown: str
+    servers: list[dict[str, Any]]
+    has_unreadable_files: bool
+    is_on_one_disk: bool
+    backup: dict[str, Any]
+    problems: list[str]
+
+
+def listed(found: Iterable[Problem]) -> MountStatus:
+    """The keys for these problems, with each text once."""
+    kinds = {text: kind for kind, text in found}
+    return {"degraded": list(kinds), "degraded_kinds": list(kinds.values())}
+
+
+def problems_in(status: MountStatus) -> list[Problem]:
+    """The inverse of ``listed``."""
+    return list(map(Problem, status["degraded_kinds"], status["degraded"]))

@@ -1,0 +1,167 @@
+"""Single cases about order and time. Each is a scenario, named as a sentence."""
+
+import os
+from contextlib import contextmanager
+
+import pytest
+import trio
+
+from tests.simulation.world.clock import now
+from tests.simulation.world.programs import LOCK
+
+VIDEO = bytes(range(251)) * 16_000
+CASES = {}
+
+
+def case(function):
+    CASES[function.__name__] = function
+    return function
+
+
+@contextmanager
+def _takes(least_s, most_s):
+    began = now()
+    yield
+    assert least_s <= now() - began <= most_s, f"it took {now() - began:.1f} s"
+
+
+async def _uploading(world, path="videos/video"):
+    """The laptop needs 40 s for a file that it has closed."""
+    laptop, desktop, _ = await world.start()
+    await laptop.write("videos/old", b"the only whole version", syncs=True)
+    laptop.link.bytes_per_s = 100e3
+    await laptop.write(path, VIDEO)
+    return laptop, desktop
+
+
+async def _pins(device):
+    await trio.sleep(3)
+    return {
+        each["path"]: each["state"] for each in (await device.space.on_device.handlers["pins"]({}))["pins"]
+    }
+
+
+@case
+async def a_reader_waits_for_a_closed_file_as_long_as_its_bytes_arrive(world):
+    _, desktop = await _uploading(world)
+    assert (await desktop.stat("videos/video")).size == len(VIDEO)
+    with _takes(35, 50):
+        assert await desktop.read("videos/video") == VIDEO
+
+
+@case
+async def a_reader_learns_which_sleeping_device_has_the_rest(world):
+    laptop, desktop = await _uploading(world)
+    await trio.sleep(10)
+    laptop.link.is_cut = True
+    with _takes(20, 28), pytest.raises(OSError, match="the device laptop"):
+        await desktop.read("videos/video")
+    with _takes(0, 2), pytest.raises(OSError, match="the device laptop"):
+        await desktop.read("videos/video")
+    laptop.link.is_cut, laptop.link.bytes_per_s = False, 20e6
+    await trio.sleep(10)
+    assert await desktop.read("videos/video") == VIDEO
+    assert not desktop.space.vfs.incomplete.reasons()
+
+
+@case
+async def a_waiting_reader_blocks_nothing_and_hears_of_a_deletion(world):
+    laptop, desktop = await _uploading(world)
+
+    async def read():
+        with _takes(5, 12), pytest.raises(FileNotFoundError):
+            await desktop.read("videos/video")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(read)
+        await trio.sleep(5)
+        await desktop.unlink("videos/old")
+        assert await desktop.listdir("videos") == ["video"]
+        await laptop.unlink("videos/video")
+
+
+@case
+async def a_device_that_has_lost_the_rest_of_a_file_releases_the_stored_part(world):
+    laptop, desktop = await _uploading(world)
+    await trio.sleep(10)
+    folder = laptop.space.folder.path
+    await laptop.kill()
+    for path in (folder / "spill").iterdir():
+        path.unlink()
+    await world.mount(laptop)
+    assert "were lost" in "".join(laptop.space.vfs.status()["degraded"])
+    part = await desktop.read("videos/video")
+    assert part
+    assert VIDEO.startswith(part)
+
+
+@case
+async def a_pending_rename_delays_only_its_names_and_the_deletion_of_older_files(world):
+    laptop, desktop = await _uploading(world, "videos/video.part")
+    await laptop.rename("videos/video.part", "videos/video")
+    await laptop.unlink("videos/old")
+    with _takes(0, 10):
+        await desktop.write("videos/theirs", b"small", syncs=True)
+        await laptop.write("videos/scratch", b"small", syncs=True)
+        await laptop.unlink("videos/scratch")
+        await laptop.write("videos/ours", b"small", syncs=True)
+        assert await desktop.listdir("videos") == ["old", "ours", "theirs", "video.part"]
+        assert await laptop.listdir("videos") == ["ours", "theirs", "video"]
+    with _takes(25, 45):
+        await laptop.fsync_folder("videos")
+    assert await desktop.listdir("videos") == ["ours", "theirs", "video"]
+    assert (await world.finish())["videos/video"] == VIDEO
+
+
+@case
+async def a_lock_waits_while_any_server_answers_and_is_granted_if_none_does(world):
+    laptop, *_ = await world.start()
+    async with laptop.open(LOCK, os.O_RDWR) as file:
+        world.cluster.restart("metaserver-1", 40)
+        with _takes(40, 46):
+            await file.flock()
+    async with laptop.open(LOCK, os.O_RDWR) as file:
+        laptop.link.is_cut = True
+        with _takes(4, 8):
+            await file.flock()
+
+
+@case
+async def the_lock_of_a_lost_device_ends_with_its_lease(world):
+    laptop, desktop, _ = await world.start()
+    await trio.sleep(10)
+    async with laptop.open(LOCK, os.O_RDWR) as first, desktop.open(LOCK, os.O_RDWR) as second:
+        await first.flock()
+        laptop.link.is_cut = True
+        with _takes(8, 11.5):
+            await second.flock()
+
+
+@case
+async def a_mount_does_not_go_offline_after_the_metaserver_is_back(world):
+    devices, changes = await world.start(), []
+    for device in devices:
+        device.space.session.contact.on_change(changes.append)
+    world.cluster.restart("metaserver-1", 3.7)
+    await trio.sleep(8)
+    assert not changes
+
+
+@case
+async def a_pin_follows_a_rename_and_outlasts_a_checkout(world):
+    laptop, desktop, _ = await world.start()
+    await desktop.mkdir("pinned/src")
+    await desktop.write("pinned/src/a", b"one", syncs=True)
+    await laptop.stat("pinned/src/a")
+    await laptop.pin("pinned/src/a")
+    await desktop.rename("pinned/src", "pinned/code")
+    assert await _pins(laptop) == {"/pinned/code/a": "pinned"}
+    await desktop.unlink("pinned/code/a")
+    await desktop.rmdir("pinned/code")
+    assert await _pins(laptop) == {"/pinned/code/a": "deleted"}
+    await desktop.mkdir("pinned/code")
+    await desktop.write("pinned/code/a", b"two")
+    assert await _pins(laptop) == {"/pinned/code/a": "pinned"}
+    laptop.link.is_cut = True
+    await trio.sleep(10)
+    assert await laptop.read("pinned/code/a") == b"two"
