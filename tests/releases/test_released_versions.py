@@ -16,6 +16,7 @@ import pytest
 from tests.fixtures.cluster import assert_consistent, program, wait_until
 from tests.fixtures.metaservers import home_of
 from tests.fixtures.serviceusers import assert_unprivileged
+from tests.fixtures.slowuploads import SLOW, check_pending_rename
 from tests.posix.test_beyond_pyfuse3 import AT_FDCWD, called, libc
 from tests.releases.fullhousehold import ARCHIVED, household_of
 from tests.releases.household import QUOTA_BYTES, WITH_ACLS, differences
@@ -135,6 +136,13 @@ def test_a_released_client_works_through_any_metaserver_while_its_space_moves(ho
     with home.laptop.mounted() as cloud:
         assert (cloud / "moved").read_text() == "forwarded"
         assert (cloud / "moved again").read_text() == "after the death of the home"
+
+
+@with_history
+def test_a_released_client_uses_a_folder_in_which_a_rename_of_a_new_one_is_pending(home):
+    with home.laptop.mounted(*SLOW) as new, home.desktop.mounted() as old:
+        check_pending_rename(new, old, home.laptop.cv)
+        shutil.rmtree(new / "downloads")
 
 
 def write_synced(path, text):

@@ -4,6 +4,8 @@ A program waits for such a file when it opens it. The kernel holds no lock then,
 that the mount must drop with each part that arrives.
 """
 
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -25,6 +27,12 @@ PATIENCE_S: Final = 20.0  # without new bytes
 ASK_EVERY_S: Final = 4.0  # the other device then sends this file first
 STALLED_FOR_S: Final = 30.0  # further files of such a device fail at once
 REPORTED_MAX: Final = 64
+NAME_WITHIN_S: Final = 5.0  # the kernel locks the folder against changes during a lookup
+NAME_REPORTED_S: Final = 60.0
+
+
+class NameComing(Exception):
+    """Not an error: a name is missing, but another device has given it to a file that it is still uploading."""
 
 
 class IncompleteFiles(Subscriber):
@@ -37,6 +45,7 @@ class IncompleteFiles(Subscriber):
         self._stalled: LRUCache[int, tuple[float, int]] = LRUCache(
             REPORTED_MAX
         )  # session: until when, and the seq
+        self._names: LRUCache[tuple[int, bytes], float] = LRUCache(REPORTED_MAX)  # and when they were wanted
         self.progress = 0
 
     def taken_in(self) -> None:
@@ -62,6 +71,27 @@ class IncompleteFiles(Subscriber):
                 deadline = trio.current_time() + PATIENCE_S
                 self.progress += 1
         return row
+
+    async def wait_for_name(self, lookup: Callable[[int, bytes], Inode], folder: int, name: bytes) -> Inode:
+        """Repeat an attempt that has raised NameComing. Raises Refused(BUSY) if the name does not come soon."""
+        with trio.move_on_after(NAME_WITHIN_S):
+            while True:
+                await self._changed.until(
+                    lambda: self._ledger.rows.name(folder, name) is not None, NAME_WITHIN_S / 5
+                )
+                with suppress(NameComing):
+                    return await self._runner.retry(lookup, folder, name)
+        self._names[folder, name] = trio.current_time()
+        raise Refused(Code.BUSY, "another device is still uploading the file with this name")
+
+    def missing_names(self) -> list[tuple[int, bytes]]:
+        """The names for which programs have lately waited in vain."""
+        since = trio.current_time() - NAME_REPORTED_S
+        return [
+            place
+            for place, at in self._names.items()
+            if at > since and self._ledger.rows.name(*place) is None
+        ]
 
     def _latest(self, ino: int) -> Inode:
         self._guard.check_readable(ino)

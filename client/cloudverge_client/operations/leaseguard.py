@@ -75,6 +75,10 @@ class LeaseGuard:
             if not leases.may_read(unit):
                 raise NotHeld(read=(unit,))
 
+    def is_reserved(self, folder: int, name: bytes) -> bool:
+        """After ``check_name``: whether the other mount has kept this name."""
+        return not self._leases.is_free() and name_unit(folder, name) in self._leases.known.foreign
+
     def begin_dirty(self, ino: int) -> Pending:
         """The future attributes of a file that will be dirty. Loads its extents first."""
         self.check_writable(ino)

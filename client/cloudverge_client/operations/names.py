@@ -17,6 +17,7 @@ from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.aclupdates import OWNER_ONLY, AccessLists, Inherited
 from cloudverge_client.operations.context import Behaviour
 from cloudverge_client.operations.filesystem import Caller
+from cloudverge_client.operations.incomplete import IncompleteFiles, NameComing
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.keeping import Preserver
 from cloudverge_client.operations.leaseguard import LeaseGuard
@@ -61,7 +62,9 @@ class Names:
         acls: AccessLists,
         preserver: Preserver,
         behaviour: Behaviour,
+        incomplete: IncompleteFiles,
     ) -> None:
+        self._incomplete = incomplete
         self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
         self._content, self._handles, self._leases, self._shipper = content, handles, leases, shipper
         self._aside, self._gate, self._pages, self._orphans = aside, gate, pages, orphans
@@ -70,7 +73,10 @@ class Names:
 
     async def lookup(self, parent: int, name: bytes) -> Inode:
         """The inode of a name."""
-        return await self._runner.retry(self._lookup, parent, name)
+        try:
+            return await self._runner.retry(self._lookup, parent, name)
+        except NameComing:
+            return await self._incomplete.wait_for_name(self._lookup, parent, name)
 
     def _lookup(self, parent: int, name: bytes) -> Inode:
         self._guard.check_readable(parent)
@@ -98,6 +104,8 @@ class Names:
             and name == b".Trash-%d" % self._view.owners.uid
         ):
             return self._view.shown(self._view.fresh_row(TRASH))
+        if self._leases.known.foreign and self._guard.is_reserved(parent, name):
+            raise NameComing
         raise Refused(Code.NOT_FOUND, "no such name")
 
     def _check_apart(self, row: Inode) -> None:

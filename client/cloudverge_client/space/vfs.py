@@ -181,6 +181,7 @@ class Vfs:
             self.acls,
             self.preserver,
             self.behaviour,
+            self.incomplete,
         )
         self.listing = Listing(
             self.ledger,

@@ -41,6 +41,7 @@ from cloudverge_protocol.ids import (
     BATCH_ENTRIES_MAX,
     BATCH_EXTENTS_MAX,
     BATCH_RECEIPTS_MAX,
+    FILE_BYTES_MAX,
     ChunkId,
     EntryNumber,
     Incarnation,
@@ -148,6 +149,8 @@ def check_batch(batch: Batch) -> None:
     ):
         if count > most:
             raise ProtocolFault(Code.BAD_REQUEST, f"a batch of {count} {what}, at most {most}")
+    if batch.uploads and not all(0 <= size <= FILE_BYTES_MAX for _, size in batch.uploads):
+        raise ProtocolFault(Code.BAD_REQUEST, f"an upload must have 0 to {FILE_BYTES_MAX} bytes")
     last: dict[int, int] = {}
     for entry in entries:
         if entry.number <= last.get(entry.incarnation, 0):

@@ -38,6 +38,7 @@ from cloudverge_mount.process.statefolders import unsafe_place, used_folders
 from cloudverge_mount.process.statusreport import ServerList, describe
 from cloudverge_mount.process.takefolder import take_folder_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
+from cloudverge_protocol.ids import InodeId
 
 T = TypeVar("T")
 OF_THE_SERVERS: Final = (ProblemKind.OFFLINE, ProblemKind.SIGN_IN, ProblemKind.UPLOAD)
@@ -207,7 +208,7 @@ class ServedSpace:
         if ended:  # the mount has stopped asking, so its last failures say nothing about now
             found = [each for each in found if each.kind not in OF_THE_SERVERS and each.text not in ended]
         else:
-            found += self._silent_problems()
+            found += self._silent_problems() + self._missing_names(status["shared_with"])
             status |= {} if space.on_device is None else space.on_device.status()
         place = "" if self._config.cache_folder else unsafe_place(space.folder.path)
         status["not_sent"] = [each.text for each in found if each.kind is ProblemKind.NOT_SENT]
@@ -222,6 +223,14 @@ class ServedSpace:
             *problems(ProblemKind.OTHER, *(space.on_device.troubles() if space.on_device else ())),
             *problems(ProblemKind.NOT_SENT, *saved_instead(space.folder.path)),
         ]
+
+    def _missing_names(self, devices: list[str]) -> list[Problem]:
+        if not (places := self.space.vfs.incomplete.missing_names()):
+            return []
+        paths = self.space.vfs.known_paths(InodeId(folder) for folder, _ in places)
+        why = f"{' or '.join(devices) or 'another device'} is still uploading it"
+        texts = (f"{paths.path(*place)} cannot be read yet ({why}): run cv sync there" for place in places)
+        return problems(ProblemKind.UNREADABLE, *texts)
 
     def _unreadable(self) -> list[str]:
         failed, incomplete = self.space.content.unreadable, self.space.vfs.incomplete.reasons()

@@ -7,7 +7,6 @@ from msgspec import Meta
 from cloudverge_protocol.ids import (
     BATCH_ENTRIES_MAX,
     BATCH_RECEIPTS_MAX,
-    FILE_BYTES_MAX,
     ChunkId,
     DentryId,
     EntryNumber,
@@ -34,9 +33,6 @@ class Receipt(Message, frozen=True):
     mac: bytes
 
 
-FileSize = Annotated[int, Meta(ge=0, le=FILE_BYTES_MAX)]
-
-
 class Batch(Message, frozen=True):
     """Entries to apply in order, each once; receipts are counted first.
 
@@ -50,7 +46,7 @@ class Batch(Message, frozen=True):
     receipts: Annotated[tuple[Receipt, ...], Meta(max_length=BATCH_RECEIPTS_MAX)]
     entries: Annotated[tuple[Entry, ...], Meta(max_length=BATCH_ENTRIES_MAX)]
     deletes_later: bool = False  # a deletion waits behind these entries, see ``fulldisk``
-    uploads: Annotated[tuple[tuple[InodeId, FileSize], ...], Meta(max_length=BATCH_ENTRIES_MAX)] = ()
+    uploads: Annotated[tuple[tuple[InodeId, int], ...], Meta(max_length=BATCH_ENTRIES_MAX)] = ()
 
 
 class BatchReply(Message, frozen=True):

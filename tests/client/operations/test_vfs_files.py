@@ -348,3 +348,17 @@ async def test_the_kernel_drops_its_pages_at_the_next_open_after_a_direct_write(
     kept = [(await vfs.open(ino, os.O_RDONLY, ROOT)).keep_cache for _ in range(2)]
     assert kept == [False, True]
     assert (await vfs.open(vfs.handles.file(buffered).ino, os.O_RDONLY, ROOT)).keep_cache
+
+
+async def test_the_fsync_of_a_folder_waits_only_for_its_own_renames(mounts, root) -> None:
+    vfs = await mounts.start()
+    notes = (await vfs.mkdir(1, b"notes", 0o755, root)).ino
+    elsewhere, unnamed = await mounts.file(1, b"part", b"bulk"), await mounts.file(notes, b"video", b"bulk")
+    await vfs.rename(1, b"part", 1, b"video", 0)
+    saved = await mounts.file(notes, b"new", b"text")
+    await vfs.rename(notes, b"new", notes, b"note", 0)
+    await vfs.fsyncdir(0, notes)
+    assert mounts.server.rows.dentry(notes, b"note").ino == saved.ino
+    assert mounts.server.rows.dentry(notes, b"video").ino == unnamed.ino
+    assert contents_of(mounts.server, mounts.disk, saved.ino) == b"text"
+    assert vfs.ledger.pendings.keys() == {elsewhere.ino, unnamed.ino}

@@ -107,7 +107,7 @@ async def test_a_folder_that_was_not_opened_is_listed_as_one_that_was(mounts, ro
         await vfs.unlink(folder, part[0][0]) if part[0][0] != b"." else None
     assert len(listed) == 602
     assert await vfs.listdir(folder, listed[9][2], 20) == await vfs.readdir(fh, listed[9][2], 20)
-    await vfs.fsyncdir(0)
+    await vfs.fsyncdir(0, 1)
 
 
 async def test_abandoned_listings_do_not_keep_memory_for_ever(mounts, root) -> None:

@@ -107,7 +107,9 @@ async def a_pending_rename_delays_only_its_names_and_the_deletion_of_older_files
         await laptop.write("videos/ours", b"small", syncs=True)
         assert await desktop.listdir("videos") == ["old", "ours", "theirs", "video.part"]
         assert await laptop.listdir("videos") == ["ours", "theirs", "video"]
-    with _takes(25, 45):
+    with pytest.raises(OSError, match="still uploading"):
+        await desktop.read("videos/video")
+    with _takes(20, 40):
         await laptop.fsync_folder("videos")
     assert await desktop.listdir("videos") == ["ours", "theirs", "video"]
     assert (await world.finish())["videos/video"] == VIDEO

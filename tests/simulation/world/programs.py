@@ -1,5 +1,6 @@
 """What people run on their devices. Each method is one round of a program, which tells the oracle what it sees."""
 
+import errno
 import itertools
 import os
 from contextlib import contextmanager, suppress
@@ -83,8 +84,11 @@ class Programs:
     async def _read(self, paths):
         if paths:
             path, began, data = self._chance.choice(paths), now(), None
-            with suppress(FileNotFoundError):
+            try:
                 data = await self.device.read(path)
+            except OSError as error:
+                if error.errno not in (errno.ENOENT, errno.EBUSY):  # EBUSY: its rename is pending
+                    raise
             self._oracle.read(self._name, path, began, data)
 
     async def read_document(self):

@@ -1,0 +1,93 @@
+"""One device uploads slowly while others use its space. The simulation has the cases about time."""
+
+import errno
+import json
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.fixtures.cluster import program, try_program, wait_until
+from tests.fixtures.slowuploads import SLOW, VIDEO, check_pending_rename, finish_upload
+
+pytestmark = pytest.mark.posix
+
+
+@pytest.fixture
+def devices(cluster):
+    slow = cluster.mount(*SLOW)
+    return slow, cluster.mount(user=slow.user)
+
+
+def is_waited_for(mount, name):
+    return any(f"/{name} cannot be read yet (the device " in each for each in mount.status()["degraded"])
+
+
+def test_a_closed_file_is_whole_or_unreadable_on_another_device(devices, tmp_path):
+    slow, other = devices
+    (slow / "video").write_bytes(VIDEO)
+    wait_until(lambda: (other / "video").stat().st_size == len(VIDEO), 30, "the close is known")
+    with subprocess.Popen(["cp", other / "video", tmp_path / "copy"]) as copying:
+        wait_until(lambda: is_waited_for(other, "video"), 30, "the status names the device")
+        (other / "small").write_text("goes on")
+        assert sorted(os.listdir(other.path)) == ["small", "video"]
+        finish_upload(slow.path)
+    assert copying.returncode == 0
+    assert (tmp_path / "copy").read_bytes() == VIDEO
+    assert not is_waited_for(other, "video")
+
+
+def test_ctrl_c_ends_the_wait_and_truncate_accepts_the_part_of_a_lost_device(devices):
+    slow, other = devices
+    (slow / "video").write_bytes(VIDEO)
+    wait_until(lambda: (other / "video").stat().st_size == len(VIDEO), 30, "the close is known")
+    code = "import signal, sys; signal.signal(signal.SIGINT, lambda *_: sys.exit(7)); open(sys.argv[1])"
+    with subprocess.Popen([sys.executable, "-c", code, other / "video"]) as reading:
+        wait_until(lambda: is_waited_for(other, "video"), 30, "the program waits")
+        reading.send_signal(signal.SIGINT)
+        assert reading.wait(30) == 7
+    wait_until(lambda: "part of 0 bytes" not in str(other.status()["degraded"]), 30, "a part has arrived")
+    slow.kill()
+    with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+        (other / "video").read_bytes()
+    subprocess.run(["truncate", "-s", "1000", other / "video"], check=True)
+    assert (other / "video").read_bytes() == VIDEO[:1000]
+
+
+def test_a_pending_rename_blocks_nothing_else_in_its_folder(devices):
+    check_pending_rename(devices[0].path, devices[1].path)
+
+
+def test_a_pin_stays_with_its_path_and_covers_the_target_of_a_symlink(cluster):
+    def pinned():
+        rows = json.loads(program("cv", "pin", "--json"))
+        return {Path(each["path"]).name for each in rows if Path(each["path"]).is_relative_to(mount.path)}
+
+    mount = cluster.mount()
+    (mount / "2026").mkdir()
+    (mount / "current").symlink_to("2026")
+    (mount / "outside").symlink_to("/etc")
+    (mount / "thesis").write_text("one")
+    program("cv", "pin", mount / "thesis", f"{mount.path}/current/")
+    assert pinned() == {"thesis", "current", "2026"}
+    assert "pin its target" in try_program("cv", "pin", mount / "outside").stderr
+    program("cv", "unpin", mount / "current")
+    (mount / "thesis").rename(mount / "thesis~")
+    wait_until(lambda: pinned() == {"thesis~"}, 30, "the pin keeps the only version")
+    (mount / "thesis").write_text("two")
+    wait_until(lambda: pinned() == {"thesis"}, 30, "the pin returns to its path")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can make a mount namespace")
+def test_cvumount_refuses_while_a_container_has_a_file_open(cluster):
+    mount = cluster.mount()
+    script = """findmnt -rn -t fuse.cloudverge -o TARGET | grep -vxF "$1" | xargs -r umount -lc
+        exec 3>> "$1/log"; echo ready; read -r; echo two >&3"""
+    command = ["unshare", "-m", "bash", "-c", script, "-", mount.path]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as container:
+        container.stdout.readline()
+        assert "is in use" in try_program("cvumount", mount.path).stderr
+    assert (mount / "log").read_text() == "two\n"
