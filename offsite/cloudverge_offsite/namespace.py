@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from cloudverge_metaserver.database.rows import unpack_extents
 from cloudverge_offsite.tables import NULL, Dump, bytes_in, scratch_database, text_in
 from cloudverge_protocol.ids import ID_MAX, NAME_MAX, ROOT_INODE
-from cloudverge_protocol.inodes import Extent
+from cloudverge_protocol.inodes import Extent, Upload
 from cloudverge_protocol.ranges import Ranges, common
 
 NAMED_MAX: Final = 1000
@@ -116,20 +116,26 @@ def _is_usable(name: str) -> bool:
 
 
 class Namespace:
-    """The trees of some spaces, each at a seq; ``ID_MAX``: the present."""
+    """The trees of some spaces, each at a seq; ``ID_MAX``: the present.
+
+    ``uploads``: the marks of the files that were incomplete, by space and inode.
+    """
 
     def __init__(self, dump: Dump, seqs: Mapping[int, int]) -> None:
         self._database = database = scratch_database(_SCHEMA)
+        self.uploads: dict[tuple[int, int], Upload] = {}
         prefixes = ("meta.", "meta.past_") if min(seqs.values(), default=ID_MAX) < ID_MAX else ("meta.",)
         columns = {
-            prefix + table: ("space", "version", "until", *names)
+            prefix + table: ("space", "version", "until", "upload", *names)
             for table, names in _TABLES.items()
             for prefix in prefixes
         }
-        for name, (space, version, until, *fields) in dump.rows(columns):
+        for name, (space, version, until, upload, *fields) in dump.rows(columns):
             seq = seqs.get(int(space), -1)
             if int(version) > seq or (until != NULL and int(until) <= seq):
                 continue
+            if upload != NULL and (mark := bytes_in(upload)):
+                self.uploads[int(space), int(fields[0])] = Upload.unpack(mark)
             table = name.removeprefix("meta.").removeprefix("past_")
             pairs = zip(_TABLES[table], fields, strict=True)
             row = [int(space), *(bytes_in(field) if each in _BINARY else int(field) for each, field in pairs)]

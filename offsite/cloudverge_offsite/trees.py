@@ -65,6 +65,10 @@ class TreeWriter:
             own.touch(0o600)
             os.truncate(own, node.size)
             return False
+        if upload := self._namespace.uploads.get((node.space, node.ino)):
+            self._fault(
+                name, f"is incomplete: the device {upload.device} was still uploading it during this backup"
+            )
         with self._noting(name, "cannot be created"):
             if stat.S_ISDIR(node.mode):
                 os.mkdir(name, 0o700, dir_fd=here)

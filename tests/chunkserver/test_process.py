@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,6 +10,7 @@ import pytest
 
 from cloudverge_auth.keys import SigningKey
 from tests.fixtures.chunkprocess import JOIN_TOKEN, ChunkProcess, Registrar
+from tests.fixtures.waiting import wait_until
 
 
 @pytest.fixture
@@ -24,13 +24,6 @@ def process(tmp_path: Path, registrar: Registrar) -> Iterator[ChunkProcess]:
     made = ChunkProcess(tmp_path, registrar)
     yield made
     made.stop()
-
-
-def wait_until(true, within_s: float = 60.0) -> None:
-    deadline = time.monotonic() + within_s
-    while not true():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 def test_a_chunkserver_registers_sends_heartbeats_and_stops_cleanly(process, registrar):

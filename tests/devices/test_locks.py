@@ -12,7 +12,6 @@ import pytest
 from tests.devices.test_programs import at_once
 
 ROUNDS = 25
-FREE_WITHIN_S = 12.5  # a session lasts for 10 s
 
 COUNT = """
 import fcntl, os, struct, sys
@@ -94,9 +93,7 @@ def test_the_lock_of_a_device_that_is_killed_is_free_soon(pair, start):
     pair.ann.sync()
     assert has_lock(start(HOLD, pair.ann / "f"))
     pair.ann.kill()
-    began_s = time.monotonic()
-    assert has_lock(start(HOLD, pair.bob / "f"))
-    assert time.monotonic() - began_s < FREE_WITHIN_S
+    assert has_lock(start(HOLD, pair.bob / "f"))  # the simulation checks how soon
 
 
 @pytest.mark.parametrize("journal", ["delete", "truncate"])

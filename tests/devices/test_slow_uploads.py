@@ -31,10 +31,12 @@ def test_a_closed_file_is_whole_or_unreadable_on_another_device(devices, tmp_pat
     (slow / "video").write_bytes(VIDEO)
     wait_until(lambda: (other / "video").stat().st_size == len(VIDEO), 30, "the close is known")
     with subprocess.Popen(["cp", other / "video", tmp_path / "copy"]) as copying:
-        wait_until(lambda: is_waited_for(other, "video"), 30, "the status names the device")
-        (other / "small").write_text("goes on")
-        assert sorted(os.listdir(other.path)) == ["small", "video"]
-        finish_upload(slow.path)
+        try:
+            wait_until(lambda: is_waited_for(other, "video"), 30, "the status names the device")
+            (other / "small").write_text("goes on")
+            assert sorted(os.listdir(other.path)) == ["small", "video"]
+        finally:
+            finish_upload(slow.path)
     assert copying.returncode == 0
     assert (tmp_path / "copy").read_bytes() == VIDEO
     assert not is_waited_for(other, "video")
@@ -46,9 +48,12 @@ def test_ctrl_c_ends_the_wait_and_truncate_accepts_the_part_of_a_lost_device(dev
     wait_until(lambda: (other / "video").stat().st_size == len(VIDEO), 30, "the close is known")
     code = "import signal, sys; signal.signal(signal.SIGINT, lambda *_: sys.exit(7)); open(sys.argv[1])"
     with subprocess.Popen([sys.executable, "-c", code, other / "video"]) as reading:
-        wait_until(lambda: is_waited_for(other, "video"), 30, "the program waits")
-        reading.send_signal(signal.SIGINT)
-        assert reading.wait(30) == 7
+        try:
+            wait_until(lambda: is_waited_for(other, "video"), 30, "the program waits")
+            reading.send_signal(signal.SIGINT)
+            assert reading.wait(30) == 7
+        finally:
+            reading.kill()
     wait_until(lambda: "part of 0 bytes" not in str(other.status()["degraded"]), 30, "a part has arrived")
     slow.kill()
     with pytest.raises(OSError, match=os.strerror(errno.EIO)):

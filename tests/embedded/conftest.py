@@ -8,6 +8,7 @@ import pytest
 from cloudverge_embedded.children import Fleet
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.plan import ChildSpec, Finished, ReadyFile
+from tests.fixtures.waiting import wait_until
 
 READY = """
 import json, os, sys, time
@@ -66,10 +67,11 @@ def wait_for() -> Callable[..., None]:
     """Ticks a fleet until a condition holds."""
 
     def wait(fleet: Fleet, condition: Callable[[], object], limit_s: float = 15) -> None:
-        deadline = time.monotonic() + limit_s
-        while not condition():
-            assert time.monotonic() < deadline, "the condition did not come true in time"
-            fleet.tick(time.monotonic())
-            time.sleep(0.01)
+        def holds_or_tick() -> object:
+            if not (holds := condition()):
+                fleet.tick(time.monotonic())
+            return holds
+
+        wait_until(holds_or_tick, limit_s, every_s=0.01)
 
     return wait

@@ -7,13 +7,13 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from cloudverge_embedded.locks import holder_of
 from cloudverge_embedded.processes import Identity
+from tests.fixtures.waiting import wait_until
 
 SERVER = """
 import argparse, json, os, signal, socket, sys
@@ -93,17 +93,6 @@ def running(tmp_path_factory, stand_ins):
     made.run("down")
 
 
-@pytest.fixture
-def wait_until() -> Callable[..., None]:
-    def wait(condition: Callable[[], object], limit_s: float = 20) -> None:
-        deadline = time.monotonic() + limit_s
-        while not condition():
-            assert time.monotonic() < deadline, "the condition did not come true in time"
-            time.sleep(0.05)
-
-    return wait
-
-
 def pids(report: dict) -> dict[str, int | None]:
     return {server["name"]: server["pid"] for server in report["servers"]}
 
@@ -142,7 +131,7 @@ def test_up_returns_its_output_closed_so_that_a_pipe_ends(cv):
 
 
 @pytest.mark.parametrize("name", ["auth", "chunkserver-2", "postgres"])
-def test_a_killed_child_is_restarted_on_its_port_and_the_file_tells_its_pid(running, wait_until, name):
+def test_a_killed_child_is_restarted_on_its_port_and_the_file_tells_its_pid(running, name):
     before = running.up()
     os.kill(pids(before)[name], signal.SIGKILL)
     wait_until(lambda: pids(running.file)[name] not in (None, pids(before)[name]))
@@ -153,7 +142,7 @@ def test_a_killed_child_is_restarted_on_its_port_and_the_file_tells_its_pid(runn
     }
 
 
-def test_with_restart_never_a_killed_child_comes_back_only_with_up(cv, wait_until):
+def test_with_restart_never_a_killed_child_comes_back_only_with_up(cv):
     before = cv.up("--chunkservers", "2", "--restart", "never")
     os.kill(pids(before)["metaserver-1"], signal.SIGKILL)
     wait_until(lambda: pids(cv.file)["metaserver-1"] is None)
@@ -165,7 +154,7 @@ def test_with_restart_never_a_killed_child_comes_back_only_with_up(cv, wait_unti
     assert after["restart"] == "never"
 
 
-def test_children_die_with_a_killed_supervisor_and_up_starts_anew(cv, wait_until):
+def test_children_die_with_a_killed_supervisor_and_up_starts_anew(cv):
     before = cv.up("--chunkservers", "2")
     os.kill(before["supervisor_pid"], signal.SIGKILL)
     wait_until(lambda: not any(Identity.of(pid) for pid in pids(before).values()))
@@ -201,7 +190,7 @@ def test_a_child_that_cannot_start_is_named_with_its_log_and_nothing_is_left(cv)
     cv.up()
 
 
-def test_an_endpoint_changed_for_a_proxy_survives_a_restarted_child(running, wait_until):
+def test_an_endpoint_changed_for_a_proxy_survives_a_restarted_child(running):
     before = running.up()
     changed = before | {"metaserver_frames": "127.0.0.1:1"}
     (running.root / "cluster.json").write_text(json.dumps(changed))
@@ -210,7 +199,7 @@ def test_an_endpoint_changed_for_a_proxy_survives_a_restarted_child(running, wai
     assert running.file["metaserver_frames"] == "127.0.0.1:1"
 
 
-def test_the_cluster_lives_on_when_its_file_cannot_be_written(running, wait_until):
+def test_the_cluster_lives_on_when_its_file_cannot_be_written(running):
     before = running.up()
     (running.root / "cluster.json").unlink()
     (running.root / "cluster.json").mkdir()

@@ -25,7 +25,8 @@ from cloudverge_protocol.messages import (
     Tree,
 )
 from cloudverge_protocol.operations import ChunkDone, Unlink
-from tests.fixtures.metamachine import JOIN_TOKEN, Machine, Running, running_machine, until
+from tests.fixtures.metamachine import JOIN_TOKEN, Machine, Running, running_machine
+from tests.fixtures.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.faults]
 

@@ -4,9 +4,10 @@ import json
 import signal
 import subprocess
 import sys
-import time
 
 import pytest
+
+from tests.fixtures.waiting import wait_until
 
 SERVER = """
 import asyncio, contextlib, sys
@@ -55,18 +56,11 @@ def start(tmp_path, monkeypatch):
         process.communicate()
 
 
-def wait_for(path):
-    deadline = time.monotonic() + 20
-    while not path.exists():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
-
-
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_server_writes_its_ready_file_and_stops_on_a_signal(start, tmp_path, number):
     ready = tmp_path / "ready"
     process = start("--ready-file", str(ready), "--port", "7", "--insecure")
-    wait_for(ready)
+    wait_until(ready.exists)
     assert json.loads(ready.read_text()) == {
         "http": "http://127.0.0.1:1",
         "frames": "127.0.0.1:2",
@@ -85,7 +79,7 @@ def test_a_server_writes_its_ready_file_and_stops_on_a_signal(start, tmp_path, n
 def test_options_take_precedence_over_environment_variables(start, tmp_path):
     ready = tmp_path / "ready"
     process = start("--port", "8", CLOUDVERGE_DEMO_PORT="7", CLOUDVERGE_DEMO_READY_FILE=str(ready))
-    wait_for(ready)
+    wait_until(ready.exists)
     process.terminate()
     assert json.loads(process.communicate(timeout=10)[1])["port"] == 8
 
@@ -93,7 +87,7 @@ def test_options_take_precedence_over_environment_variables(start, tmp_path):
 def test_the_log_level_can_be_set(start, tmp_path):
     ready = tmp_path / "ready"
     process = start("--ready-file", str(ready), CLOUDVERGE_LOG="error")
-    wait_for(ready)
+    wait_until(ready.exists)
     process.terminate()
     assert process.communicate(timeout=10)[1] == ""
 

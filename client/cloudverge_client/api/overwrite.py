@@ -32,7 +32,7 @@ def overwrite(
         length = min(step, new.size - at)
         accept(CloneRange(new.ino, at, length, old.ino, at, now_ns))
         accept(PunchHole(new.ino, at, length, now_ns))
-    if new.size < old.size:
+    if new.size < old.size or ledger.is_marked(old.ino):
         accept(Truncate(old.ino, new.size, now_ns))
     accept(Setattr(old.ino, now_ns, mtime_ns=mtime_ns))
 

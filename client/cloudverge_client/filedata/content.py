@@ -338,11 +338,11 @@ class Content:
 
     # --- barriers ---------------------------------------------------------------------------------------
 
-    async def upload(self, ino: InodeId) -> None:
+    async def upload(self, ino: InodeId, *, may_give_up: bool = False) -> None:
         """Wait until the journal names all current bytes of ``ino``. If this fails, they stay dirty: try again."""
         file = self._files.get(ino)
         if file is not None:
-            await self._uploader.flush(file, self._seq)
+            await self._uploader.flush(file, self._seq, may_give_up=may_give_up)
 
     def hurry(self, ino: InodeId) -> None:
         """See ``FileData``."""

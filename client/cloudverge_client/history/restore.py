@@ -496,7 +496,7 @@ def same_contents(ledger: Ledger, content: FileData, then: Inode, now: Inode) ->
     """Whether two files have the same bytes or target. An attempt for ``Runner.retry``."""
     if not (then.is_file and now.is_file):
         return _special(then) == _special(now)
-    if then.size != now.size or content.is_dirty(now.ino):
+    if then.size != now.size or content.is_dirty(now.ino) or ledger.is_marked(now.ino):
         return False
     local = ledger.local
     regions = {*local.regions(then.ino), *local.regions(now.ino)}

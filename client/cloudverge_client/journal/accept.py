@@ -147,6 +147,11 @@ class Ledger:
                 place = InodeId(0) if above is None else above.parent
         return chain
 
+    def is_marked(self, ino: int) -> bool:
+        """Whether a file has an upload mark. Whoever replaces its contents must end that, with a Truncate."""
+        row = self.entries.row(ino)
+        return row is not None and bool(row.upload)
+
     def wants_stored(self, ino: int) -> bool:
         """Whether dirty bytes of this file must be uploaded before any of them is cut off.
 

@@ -58,12 +58,25 @@ class Held:
     ``keys``: the rows that it has to itself. ``is_lent``: another mount may have the folders that it shares.
     """
 
-    __slots__ = ("followers", "hold", "is_lent", "item", "keys", "met", "op", "overlap", "preds", "sources")
+    __slots__ = (
+        "followers",
+        "hold",
+        "is_lent",
+        "item",
+        "keys",
+        "locked",
+        "met",
+        "op",
+        "overlap",
+        "preds",
+        "sources",
+    )
 
     def __init__(
         self, hold: int, op: Operation, met: tuple[int, ...], item: Item = PLAIN, overlap: Overlap = EXCLUSIVE
     ) -> None:
         self.overlap, self.keys, self.is_lent = overlap, _keys(op, met, overlap), False
+        self.locked: tuple[int, ...] = ()  # see ``LentFolders.accepted``
         self.hold = hold
         self.op = op
         self.met = met

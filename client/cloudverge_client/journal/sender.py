@@ -172,7 +172,7 @@ class Shipper:
             self._busy.release()
 
     def closed(self, ino: int) -> None:
-        """A program has closed a file with dirty bytes."""
+        """The last writer has closed a file with dirty bytes."""
         if self._marks is not None:
             self._marks.closed(ino)
             self._work.set()

@@ -16,7 +16,7 @@ from cloudverge_protocol.operations import CloneRange, PunchHole, Setattr, Trunc
 class Pending:
     """The future attributes of one file. None: as in the row."""
 
-    __slots__ = ("ctime_ns", "growth", "keeps_contents", "mode", "mtime_ns", "size", "writers")
+    __slots__ = ("closed_size", "ctime_ns", "growth", "keeps_contents", "mode", "mtime_ns", "size", "writers")
 
     def __init__(self, size: int) -> None:
         self.size = size
@@ -24,6 +24,7 @@ class Pending:
         self.ctime_ns: int | None = None
         self.mode: int | None = None
         self.growth = 0
+        self.closed_size = 0  # when its last writer closed it
         self.keeps_contents = False  # the dirty bytes are the stored ones (``defragment``)
         self.writers = 0  # writes that wait for room, and need this object also if the file becomes clean
 

@@ -10,6 +10,7 @@ from contextlib import suppress
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.outbox import ITEMS_MAX, Item
 from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import Setattr
 
 
@@ -25,10 +26,22 @@ class UploadMarks:
         """The session was opened, and has these marks."""
         self._marked = set(marked)
         self._due = self._ledger.pendings.keys() - self._marked
+        for ino in self._ledger.pendings.keys() - self._open_for_writing():
+            self._ledger.pendings[ino].closed_size = self._ledger.pendings[ino].size
 
     def closed(self, ino: int) -> None:
-        """A program has closed a file with dirty bytes."""
+        """The last writer has closed a file with dirty bytes."""
+        pending = self._ledger.pendings[ino]
+        pending.closed_size = pending.size
         self._due.add(ino)
+
+    def _growing(self) -> set[int]:
+        """The open files, without those that still lack bytes of an earlier close."""
+        pendings, dirty = self._ledger.pendings, self._ledger.writes.content.dirty_ranges
+        closed = {
+            ino: pendings[ino].closed_size if ino in pendings else 0 for ino in self._open_for_writing()
+        }
+        return {ino for ino, size in closed.items() if not size or not dirty(InodeId(ino), 0, size)}
 
     @property
     def is_due(self) -> bool:
@@ -40,7 +53,7 @@ class UploadMarks:
         ledger = self._ledger
         due, self._due = self._due & ledger.pendings.keys(), set()
         if due:
-            due -= {item.ino for item in ledger.outbox.last(ITEMS_MAX)} | self._open_for_writing()
+            due -= {item.ino for item in ledger.outbox.last(ITEMS_MAX)} | self._growing()
         with suppress(CloudVergeError):  # the journal's disk is full; the next Write brings the mark
             for ino in due:
                 if not ledger.holding.blocks_write(ino):
@@ -73,7 +86,7 @@ class UploadMarks:
         for ino in inos & ledger.pendings.keys():
             if not ledger.pendings[ino].keeps_contents:
                 sizes[ino] = ledger.pendings[ino].size
-        for ino in self._open_for_writing() if sizes else ():
+        for ino in self._growing() if sizes else ():
             sizes.pop(ino, None)
         self._marked.update(sizes)
         return dict.fromkeys(inos & self._marked, 0) | sizes

@@ -121,7 +121,7 @@ class Barriers:
             if not waiting:
                 return
             for ino in sorted({ino for one in with_earlier(waiting) for ino in one.sources}):
-                await self._content.upload(InodeId(ino))
+                await self._content.upload(InodeId(ino), may_give_up=not waits_for_leases)
             await self._gate.passed()
             self._ledger.writes.retry()
             for one in with_earlier(waiting):

@@ -42,6 +42,7 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
 
 SETID: Final = stat.S_ISUID | stat.S_ISGID
+TO_RESIZE: Final = os.O_WRONLY | os.O_NONBLOCK  # as truncate(1) opens a file; it need not be complete
 CREATE_TRIES: Final = 10
 DROP_WAIT_S: Final = 5.0
 
@@ -134,7 +135,7 @@ class Files:
     async def open(self, ino: int, flags: int, ctx: Caller) -> Opened:
         """Open a file. O_TRUNC empties it, and clears setuid and setgid like a write."""
         row = await self._runner.retry(self._row_to_open, ino)
-        if row.upload and not flags & (os.O_WRONLY | os.O_TRUNC):
+        if row.upload and not flags & os.O_TRUNC and flags & TO_RESIZE != TO_RESIZE:
             row = await self._incomplete.wait(row)
         row = self._view.shown(row)
         if not row.is_file:
@@ -172,9 +173,10 @@ class Files:
     async def release(self, fh: int, flock_owner: int = 0) -> None:
         """Close a handle. Its locks end, also that of ``flock_owner``."""
         await self._locking.unlock_released(fh)
-        if (handle := self._handles.find(fh)) and handle.writable and handle.ino in self._ledger.pendings:
-            self._shipper.closed(handle.ino)
-        ino = InodeId(self._handles.close_file(fh))
+        handle, ino = self._handles.find(fh), InodeId(self._handles.close_file(fh))
+        written = handle.ino if handle and handle.writable else 0
+        if written in self._ledger.pendings and (ino or not self._handles.has_writer(written)):
+            self._shipper.closed(written)
         if ino:
             self._appends.closed(ino)
             self._orphans.reap(ino)

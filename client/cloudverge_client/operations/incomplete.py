@@ -32,7 +32,7 @@ NAME_REPORTED_S: Final = 60.0
 
 
 class NameComing(Exception):
-    """Not an error: a name is missing, but another device has given it to a file that it is still uploading."""
+    """Not an error: another device has changed a name, but that waits for an upload."""
 
 
 class IncompleteFiles(Subscriber):
@@ -55,7 +55,10 @@ class IncompleteFiles(Subscriber):
     async def wait(self, row: Inode) -> Inode:
         """The row of this file once it is complete. Raises Unavailable if nothing arrives, Refused if it is deleted."""
         contact, deadline = self._ledger.rights.contact, trio.current_time() + PATIENCE_S
-        while (upload := self._view.upload_of(row)) is not None:
+        first, first_size = self._view.upload_of(row), row.size
+        while first is not None and (upload := self._view.upload_of(row)) is not None:
+            if first.size <= row.size < upload.size and row.size > first_size:
+                break  # programs keep appending and closing, and all that this one could expect is there
             if not row.nlink:
                 raise Refused(Code.NOT_FOUND, "the file was deleted before it was complete")
             self._wanted[row.ino] = None
@@ -76,13 +79,12 @@ class IncompleteFiles(Subscriber):
         """Repeat an attempt that has raised NameComing. Raises Refused(BUSY) if the name does not come soon."""
         with trio.move_on_after(NAME_WITHIN_S):
             while True:
-                await self._changed.until(
-                    lambda: self._ledger.rows.name(folder, name) is not None, NAME_WITHIN_S / 5
-                )
+                with trio.move_on_after(NAME_WITHIN_S / 5):
+                    await self._changed.wait()
                 with suppress(NameComing):
                     return await self._runner.retry(lookup, folder, name)
         self._names[folder, name] = trio.current_time()
-        raise Refused(Code.BUSY, "another device is still uploading the file with this name")
+        raise Refused(Code.BUSY, "another device has changed this name, and is still uploading")
 
     def missing_names(self) -> list[tuple[int, bytes]]:
         """The names for which programs have lately waited in vain."""

@@ -87,6 +87,8 @@ class Names:
             row = self._view.fresh_row(entry.ino)
             if row.parent != parent or entry.ino in self._leases.known.foreign:
                 self._check_apart(row)
+                if self._leases.has_new_lock() and self._guard.is_reserved(parent, name):
+                    raise NameComing  # the last owner of the lock may have replaced or deleted this file
             return self._view.shown(row)
         if name == b"." or name == b"..":
             row = self._view.row(parent)

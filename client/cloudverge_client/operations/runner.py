@@ -30,6 +30,7 @@ from cloudverge_protocol.ids import InodeId
 T = TypeVar("T")
 
 RESTART_S: Final = 12.0  # a lease that cannot be renewed ends earlier
+SERVED_S: Final = 1.0  # a connection that is lost after this time belongs to another restart
 RETRY: Final = RetryPolicy(0.2)
 ROOM_PATIENCE_S: Final = 25.0
 IDS_AT_ONCE: Final = 2  # the most that one operation needs
@@ -73,7 +74,7 @@ class Runner:
     async def retry(self, attempt: Callable[..., T], *arguments: object) -> T:
         """Run ``attempt(*arguments)``, and again after it was missing something. Suspends only in that case."""
         give_up_at: float | None = None
-        stored = 0
+        stored, changed = 0, set[int]()
         committed, was_granted = set[int](), False  # see ``SoleUse.acquire``
         for _ in range(TRIES_MAX):
             if self._gate.closed is not None:
@@ -86,7 +87,13 @@ class Runner:
                 with self._ledger.cover.preparing() if was_granted else nullcontext():
                     await self._ask(self._loader.load, missing)
             except NotHeld as missing:
-                committed.update(await self._ask(self._leases.acquire, missing.change, missing.read) or ())
+                changed.update(
+                    missing.change
+                )  # one at a time, two mounts would take them from each other for ever
+                committed.update(
+                    await self._ask(self._leases.acquire, changed if missing.change else (), missing.read)
+                    or ()
+                )
                 was_granted = True
             except NotFresh as waiting:
                 await waiting.event.wait()
@@ -112,11 +119,14 @@ class Runner:
         contact, failed_at = self._ledger.rights.contact, float("inf")
         was_away = contact.is_away
         while True:
+            asked_at = trio.current_time()
             try:
                 return await ask(*arguments)
             except Unavailable as error:
                 if contact.is_away and not was_away:
                     return None
+                if error.code == Code.UNREACHABLE and trio.current_time() > asked_at + SERVED_S:
+                    failed_at = float("inf")
                 failed_at = min(failed_at, trio.current_time())
                 is_over = trio.current_time() > failed_at + RESTART_S
                 if was_away or is_over or error.code == Code.INTERNAL:

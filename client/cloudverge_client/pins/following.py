@@ -44,7 +44,7 @@ class Following:
             pin = replace(pin, former="", former_until=None)
         here, exists = await self._at(pin.path, pin)
         if not exists or here.ino != pin.ino:
-            if (moved_to := await self._path_of(pin.ino, pin.folder)) not in ("", pin.path):
+            if (moved_to := await self._new_path(pin)) not in ("", pin.path):
                 here = await self._moved(pin, moved_to)
             elif not exists and pin.former and is_backup(pin.former, pin.path):
                 here, _ = await self._at(pin.former, replace(pin, former=""))
@@ -55,6 +55,10 @@ class Following:
                 return [again] if is_left else [again, replace(here, former="", former_until=None)]
         return [here]
 
+    async def _new_path(self, pin: Pin) -> str:
+        row = await self._walker.row_of(pin.ino)
+        return "" if row is None or row.nlink < pin.links else await self._path_of(pin.ino, pin.folder)
+
     async def _moved(self, pin: Pin, path: str) -> Pin:
         former = pin.former if pin.former and is_backup(pin.former, pin.path) else pin.path
         until = None if is_backup(former, path) else self._now_s + SAVE_WITHIN_S
@@ -62,7 +66,7 @@ class Following:
 
     async def _at(self, path: str, pin: Pin) -> tuple[Pin, bool]:
         """The pin at this path, and whether the path exists."""
-        folder, name, ino, is_dir = int(ROOT_INODE), "", int(ROOT_INODE), True
+        folder, name, ino, is_dir, links = int(ROOT_INODE), "", int(ROOT_INODE), True, 1
         for step in PurePosixPath(path).parts[1:]:
             row = None
             if is_dir:
@@ -72,8 +76,8 @@ class Following:
                 row = self._steps[folder, name]
             if row is None:
                 return replace(pin, folder=folder, name=name, path=path), False
-            ino, is_dir = row.ino, row.is_dir
-        return replace(pin, ino=ino, folder=folder, name=name, is_dir=is_dir, path=path), True
+            ino, is_dir, links = row.ino, row.is_dir, 1 if row.is_dir else row.nlink
+        return replace(pin, ino=ino, folder=folder, name=name, is_dir=is_dir, path=path, links=links), True
 
     async def _path_of(self, ino: int, last_folder: int) -> str:
         """Empty if the inode has no name."""

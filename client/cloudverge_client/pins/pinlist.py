@@ -29,6 +29,7 @@ class Pin(msgspec.Struct, frozen=True):
     name: str  # as in Python file names
     is_dir: bool
     path: str = ""  # begins with a slash; earlier releases did not store it
+    links: int = 1  # of a file: with fewer, its name was deleted, not renamed
     former: str = ""
     former_until: float | None = None
 

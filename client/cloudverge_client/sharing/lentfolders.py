@@ -12,31 +12,53 @@ import trio
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.order import Held
 from cloudverge_client.journal.sender import Shipper
+from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.operations.context import NotHeld
 from cloudverge_client.operations.leaseguard import LeaseGuard, name_unit
+from cloudverge_client.operations.locktable import MountLocks
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.servers.soleuse import SoleUse
 from cloudverge_client.waiting import RetryPolicy
+from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.operations import Operation
 from cloudverge_protocol.touched import names_met
 
 WAITING_MAX: Final = 1500  # operations; a reply to a recall could not name the units of many more
 RETRY: Final = RetryPolicy(0.5, 2.0, retries=lambda error: True)
 
 
-class LentFolders:
+class LentFolders(Subscriber):
     """Decides what the mount keeps for its waiting operations, and completes them."""
 
     def __init__(
-        self, ledger: Ledger, runner: Runner, guard: LeaseGuard, leases: SoleUse, shipper: Shipper
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        guard: LeaseGuard,
+        leases: SoleUse,
+        shipper: Shipper,
+        locks: MountLocks,
     ) -> None:
+        self._locks = locks
         self._ledger, self._runner, self._guard = ledger, runner, guard
         self._leases, self._shipper = leases, shipper
         self._lacks_lease = trio.Event()
         ledger.entries.may_enter = self._may_enter
 
+    def accepted(self, op: Operation) -> None:
+        """A deletion that waits also keeps the files that are locked in its folder.
+
+        Otherwise, sqlite on another device would get the lock, find the journal, and roll a committed transaction back.
+        """
+        if self._ledger.holding.held and self._locks.rules:
+            held = next(reversed(self._ledger.holding.held.values()))
+            if held.op is op and held.overlap.after is not None:
+                rows = (self._ledger.entries.row(key.ino) for key, _ in self._locks.rules.owners())
+                held.locked = tuple({row.ino for row in rows if row and row.parent in held.overlap.folders})
+
     def units_met(self, held: Held) -> set[int]:
         """All units that a waiting operation changes."""
-        units = {unit for ino in held.met for unit in self._guard.unit_known(ino)}
+        units = {unit for ino in (*held.met, *held.locked) for unit in self._guard.unit_known(ino)}
         return units.union(name_unit(*place) for place in names_met(held.op))
 
     def lend(self, held: Held) -> set[int]:
@@ -44,7 +66,11 @@ class LentFolders:
         if not self._may_lend(held):
             return {unit for ino in held.met for unit in self._guard.unit_known(ino)}
         held.is_lent = True
-        return {key if isinstance(key, int) else name_unit(*key) for key in held.keys}
+        has = self._leases.known.may_change
+        locked = {
+            ino for ino in held.locked if any(has(InodeId(unit)) for unit in self._guard.unit_known(ino))
+        }
+        return locked | {key if isinstance(key, int) else name_unit(*key) for key in held.keys}
 
     def _may_lend(self, held: Held) -> bool:
         """A guest has no leases of folders. The rules for an operation on a folder read more than its names."""

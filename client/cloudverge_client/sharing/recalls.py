@@ -44,6 +44,7 @@ STORE_RETRY: Final = RetryPolicy(0.2)
 TURN_S: Final = 0.05  # a mount may use a new lease for this time
 IDLE_S: Final = 0.002  # but not longer than it has something to do
 PREPARE_S: Final = 0.5  # an operation may load rows for this time before it uses a new lease
+RECONCILE_S: Final = 3.0  # the same for a lent folder, which takes more round trips
 REST_AFTER_S: Final = 60.0  # without a request, if other devices use the space
 LOOK_EVERY_S: Final = 1.0
 HELD_MAX: Final = 4000  # units; with more, the mount returns those that it does not use
@@ -213,7 +214,8 @@ class Recalls:
 
     async def _use_turn(self) -> None:
         """Let waiting operations use a lease that has just arrived, so that each mount gets some work done."""
-        await self._ledger.cover.prepared(PREPARE_S)
+        has_lent = any(held.is_lent for held in self._ledger.holding.held.values())
+        await self._ledger.cover.prepared(RECONCILE_S if has_lent else PREPARE_S)
         await self._leases.turn_ended(TURN_S, IDLE_S)
 
     async def take_in(self, seq: int, changes: Sequence[Change]) -> None:
@@ -310,7 +312,9 @@ class Recalls:
         else:
             async with trio.open_nursery() as nursery:
                 for ino in files:
-                    nursery.start_soon(self._try, partial(self._content.upload, InodeId(ino)))
+                    nursery.start_soon(
+                        self._try, partial(self._content.upload, InodeId(ino), may_give_up=True)
+                    )
         behind = self._ledger.holding.behind(slow)
         if waiting := [held for held in self._waiting(leaving) if held not in behind]:
             await self._try(partial(self._barriers.entered, waiting, waits_for_leases=False))

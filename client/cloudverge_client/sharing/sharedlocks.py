@@ -11,6 +11,7 @@ During a failover, requests wait. Programs that have a lock go on, and their cha
 *linger* until these changes are committed: the next owner must see them.
 """
 
+import math
 from collections.abc import Callable, Collection, Iterator
 from contextlib import nullcontext, suppress
 from itertools import islice, starmap
@@ -47,6 +48,7 @@ WAIT_S: Final = 5.0  # until the metaserver answers a request that waits
 WAITING_MAX: Final = 64  # requests that wait at the metaserver at the same time
 OWNERS_AT_ONCE: Final = 40  # in one report
 RETRY: Final = RetryPolicy(0.2)
+WHILE_BUSY: Final = RetryPolicy(0.2, retries=lambda error: error.code == Code.BUSY)
 PATIENCE_S: Final = 25.0  # for the metaserver, of requests that do not wait for other programs
 LINGER_S: Final = 10.0  # after the servers are back
 SQLITE_SHARED: Final = 0x4000_0002  # locked during a transaction, and in WAL mode while the database is open
@@ -217,7 +219,9 @@ class SharedLocks:
                         self._asked[number] = key, claim.owner
                     reply = await self._ask(key, claim, number, waits=waits)
                 if reply.is_granted:
-                    await self._runner.retry(self._check_latest, key.ino)
+                    await WHILE_BUSY.within(math.inf if waits else 0).call(
+                        self._runner.retry, self._check_latest, key.ino
+                    )
                     if self._asked.pop(number, None) and reply.term == self._leases.term:
                         is_settled = self.own.rules.attempt(key, claim)
                         self._leases.note_lock(is_held=True)

@@ -267,7 +267,7 @@ class OnDevice:
 
     async def _state_of(self, pin: Pin) -> str:
         node = self._vfs.ledger.rows.node(pin.ino)
-        is_deleted = node is not None and (node.row is None or not node.row.nlink)
+        is_deleted = node is not None and (node.row is None or node.row.nlink < pin.links)
         return "deleted" if is_deleted else await self._states.of(pin.ino)
 
     async def _previous(self, request: PreviousRequest) -> Answer:

@@ -29,12 +29,12 @@ ASKED_TO_END: Final = sum(1 << (each - 1) for each in (signal.SIGHUP, signal.SIG
 class Wait:
     """A request that waits. ``verdict`` is the errno with which it was cancelled, or 0."""
 
-    __slots__ = ("progress", "request", "scope", "since", "verdict")
+    __slots__ = ("began", "progress", "request", "scope", "since", "verdict")
 
     def __init__(self, request: Request, scope: trio.CancelScope) -> None:
         self.request = request
         self.scope = scope
-        self.since = monotonic()
+        self.began = self.since = monotonic()
         self.progress: int | None = None  # at the last look
         self.verdict = 0
 
@@ -106,7 +106,7 @@ class Timeouts:
 
     def _look(self, now: float) -> None:
         for wait in self._signalled:
-            is_long_open = wait.request.opcode == Opcode.OPEN and now > wait.since + WATCH_S
+            is_long_open = wait.request.opcode in (Opcode.OPEN, Opcode.CREATE) and now > wait.began + WATCH_S
             if is_dying(wait.request.pid, KILLED | ASKED_TO_END if is_long_open else KILLED):
                 wait.cancel(EINTR)
         for wait in self._waits.values():

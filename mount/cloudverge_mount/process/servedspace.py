@@ -240,7 +240,7 @@ class ServedSpace:
         return [
             *(f"{paths.of(ino)} could not be read ({why}): see cv doctor" for ino, why in failed.items()),
             *(
-                f"{paths.of(ino)} cannot be read yet ({why}): run cv sync there"
+                f"/{paths.of(ino)} cannot be read yet ({why}): run cv sync there"
                 for ino, why in incomplete.items()
             ),
         ]

@@ -16,7 +16,7 @@ from cloudverge_client.filedata.limits import Budgets
 from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.errors import ChunkFault
 from cloudverge_protocol.ids import BLOCK_BYTES
-from tests.client.waiting import until
+from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.trio
 
@@ -158,7 +158,7 @@ async def test_a_huge_file_that_is_read_fast_is_cached_only_in_part(tmp_path, nu
     whole = 4 * SEGMENT_BYTES // MIB  # a quarter of the cache
     for chunk in range(whole + 120):
         cache.offer(run(chunk), depth=chunk * MIB)
-        await until(lambda: not cache.queue.size_bytes, 20)  # a full queue drops bytes
+        await until(lambda: not cache.queue.size_bytes)  # a full queue drops bytes
     assert all(cache.has(chunk, 0) for chunk in range(whole))
     assert cache.held_bytes <= whole * (MIB + 1000) + writequeue.STREAM_BURST_BYTES + MIB
     cache.close()

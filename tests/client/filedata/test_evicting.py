@@ -12,6 +12,7 @@ from cloudverge_client.filedata.download import segments
 from cloudverge_client.filedata.limits import MIB, Budgets, Limits
 from cloudverge_client.filedata.ranges import Ranges
 from tests.client.filedata.conftest import INO, asked, name_file, store
+from tests.fixtures.waiting import until
 
 CACHES = Budgets(disk_cache_bytes=256 * MIB)
 SIZES = (1000, 70_000, 3 * MIB + 17, 5000, 200_000, 300, 9000)
@@ -29,12 +30,6 @@ async def saved(mount, sizes=SIZES, first=INO):
 
 def on_disk(tmp_path):
     return b"".join(path.read_bytes() for path in sorted((tmp_path / "cache" / "blocks").iterdir()))
-
-
-async def until(condition):
-    with trio.fail_after(10):
-        while not condition():  # noqa: ASYNC110
-            await trio.sleep(0.01)
 
 
 pairs = st.tuples(st.integers(0, 20), st.integers(0, 20))

@@ -12,7 +12,7 @@ from cloudverge_client.filedata.limits import Budgets
 from cloudverge_protocol.errors import ChunkFault, Code, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES
 from cloudverge_protocol.messages import FrameType
-from tests.client.waiting import until
+from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.trio
 
@@ -256,7 +256,7 @@ async def test_the_disk_cache_serves_the_next_mount(open_mount, tmp_path):
     async with open_mount(CACHES) as mount:
         await stored(mount, data)
         assert await mount.names.read(INO) == data
-        await until(lambda: not mount.content._disk.queue.size_bytes, 20)
+        await until(lambda: not mount.content._disk.queue.size_bytes)
         mount.content._cache.clear()
         before = len(reads(mount))
         assert await mount.names.read(INO) == data

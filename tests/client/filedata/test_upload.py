@@ -9,7 +9,7 @@ import trio
 from cloudverge_client.filedata.limits import Budgets
 from cloudverge_protocol.errors import Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import FILE_BYTES_MAX
-from tests.client.waiting import until
+from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.trio
 

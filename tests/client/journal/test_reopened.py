@@ -5,7 +5,7 @@ import trio
 
 from cloudverge_client.space.vfs import OUTDATED
 from cloudverge_protocol.operations import Create, Entry
-from tests.client.waiting import until
+from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.trio
 
@@ -40,6 +40,6 @@ async def test_a_session_opened_again_reports_a_problem_until_changes_by_others_
         by_another(mounts, Create(1, b"theirs", 5000, 5001, 0o100600, 1, 1, 5))
         mounts.rights.reopen()
         assert vfs.status()["degraded"] == [OUTDATED]
-        await until(lambda: not vfs.status()["degraded"], 10)
+        await until(lambda: not vfs.status()["degraded"])
         assert await mounts.names(1) == [b".", b"..", b"theirs"]
         nursery.cancel_scope.cancel()

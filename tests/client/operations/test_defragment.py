@@ -8,9 +8,9 @@ import trio
 from cloudverge_client.operations import contentport, defragment
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import Code, Unavailable
-from tests.client.waiting import until
 from tests.fixtures.fakespace import assert_same, contents_of
 from tests.fixtures.openfiles import ROOT, content_of, opened
+from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.trio
 

@@ -9,8 +9,9 @@ from cloudverge_metaserver.access import revocations as module
 from cloudverge_metaserver.access.authserver import Authority
 from cloudverge_metaserver.access.revocations import Revocations
 from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
-from tests.fixtures.metamachine import JOIN_TOKEN, until
+from tests.fixtures.metamachine import JOIN_TOKEN
 from tests.fixtures.standinauth import Link, StandInAuth, stand_in_auth
+from tests.fixtures.waiting import until
 from tests.fixtures.wiring import ignore
 
 pytestmark = pytest.mark.anyio

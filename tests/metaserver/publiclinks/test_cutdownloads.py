@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from cloudverge_metaserver.publiclinks import streaming as download
-from tests.fixtures.metamachine import until
+from tests.fixtures.waiting import until
 from tests.metaserver.publiclinks.conftest import MIB, Slow, large_file, slow
 
 pytestmark = [pytest.mark.anyio, pytest.mark.faults]

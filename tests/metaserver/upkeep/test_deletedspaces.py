@@ -11,8 +11,9 @@ from cloudverge_metaserver.upkeep import deletedspaces as module
 from cloudverge_metaserver.upkeep.deletedspaces import Purger
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.operations import Setxattr, Unlink
-from tests.fixtures.metamachine import JOIN_TOKEN, Running, running_machine, until
+from tests.fixtures.metamachine import JOIN_TOKEN, Running, running_machine
 from tests.fixtures.standinauth import stand_in_auth
+from tests.fixtures.waiting import until
 from tests.metaserver.conftest import NOW_NS, Mount, World, keep_history
 
 pytestmark = pytest.mark.anyio

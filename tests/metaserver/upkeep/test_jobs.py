@@ -7,7 +7,7 @@ import pytest
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.jobs import Abandoned, Job
 from cloudverge_metaserver.wakeups import Wakeups
-from tests.fixtures.metamachine import until
+from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -13,7 +13,7 @@ from cloudverge_metaserver.upkeep.serverremoval import Removal
 from cloudverge_protocol.errors import ChunkFault, Code
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.messages import FrameType, ReplicaVerified
-from tests.fixtures.metamachine import until
+from tests.fixtures.waiting import until
 from tests.metaserver.upkeep.test_repair import LENGTH, seal
 from tests.metaserver.upkeep.test_spreading import Machine
 

@@ -6,7 +6,9 @@ from contextlib import contextmanager
 import pytest
 import trio
 
+from cloudverge_client.api.overwrite import overwrite
 from tests.simulation.world.clock import now
+from tests.simulation.world.device import CALLER
 from tests.simulation.world.programs import LOCK
 
 VIDEO = bytes(range(251)) * 16_000
@@ -150,6 +152,14 @@ async def a_mount_does_not_go_offline_after_the_metaserver_is_back(world):
 
 
 @case
+async def a_read_waits_for_a_metaserver_that_restarts(world):
+    _, desktop, _ = await world.start()
+    async with desktop.open(LOCK) as file:
+        world.cluster.restart("metaserver-1", 2)
+        assert await file.read() == b"0"
+
+
+@case
 async def a_pin_follows_a_rename_and_outlasts_a_checkout(world):
     laptop, desktop, _ = await world.start()
     await desktop.mkdir("pinned/src")
@@ -167,3 +177,64 @@ async def a_pin_follows_a_rename_and_outlasts_a_checkout(world):
     laptop.link.is_cut = True
     await trio.sleep(10)
     assert await laptop.read("pinned/code/a") == b"two"
+
+
+@case
+async def a_pin_does_not_move_to_another_link_of_a_deleted_name(world):
+    laptop, *_ = await world.start()
+    file, folder = await laptop.stat("pinned/thesis"), await laptop.stat("pinned")
+    await laptop.call("link", file.ino, folder.ino, b"link")
+    await laptop.pin("pinned/thesis")
+    await laptop.unlink("pinned/thesis")
+    assert await _pins(laptop) == {"/pinned/thesis": "deleted"}
+
+
+@case
+async def a_closed_file_stays_incomplete_when_its_device_opens_it_again(world):
+    laptop, desktop = await _uploading(world)
+    async with laptop.open("videos/video", os.O_RDWR):
+        assert await desktop.read("videos/video") == VIDEO
+
+
+@case
+async def the_part_of_a_sleeping_device_can_be_replaced_but_not_appended_to(world):
+    laptop, desktop = await _uploading(world)
+    await trio.sleep(3)
+    laptop.link.is_cut = True
+    with pytest.raises(OSError, match="the device laptop"):
+        async with desktop.open("videos/video", os.O_WRONLY | os.O_APPEND):
+            pass
+    fs, old = desktop.space.vfs, await desktop.stat("videos/video")
+    fh, new = await desktop.call("tmpfile", old.parent, 0o644, os.O_RDWR, CALLER)
+    await desktop.call("write", fh, 0, VIDEO[:1_000_000])
+    await desktop.call("fsync", fh, False)
+    rows = fs.view.row(old.ino), fs.view.row(new.ino)
+    await fs.runner.change(overwrite, fs.ledger, fs.guard, fs.preserver, *rows, 1)  # as a browser's upload
+    assert await world.devices[2].read("videos/video") == VIDEO[:1_000_000]
+
+
+@case
+async def the_next_owner_of_a_lock_never_reads_a_file_that_the_last_one_has_replaced(world):
+    laptop, desktop = await _uploading(world, "videos/part")
+    await laptop.rename("videos/part", "videos/video")
+    async with laptop.open(LOCK, os.O_RDWR) as lock:
+        await lock.flock()
+        await laptop.write("videos/new", b"the next version")
+        await laptop.rename("videos/new", "videos/old")
+    async with desktop.open(LOCK, os.O_RDWR) as lock:
+        await lock.flock()
+        with pytest.raises(OSError, match="still uploading"):
+            await desktop.read("videos/old")
+
+
+@case
+async def a_database_stays_locked_until_its_journal_is_deleted_on_the_servers(world):
+    laptop, desktop = await _uploading(world, "videos/part")
+    async with laptop.open("videos/old", os.O_RDWR) as database:
+        await database.flock()
+        await laptop.write("videos/old-journal", b"earlier pages", syncs=True)
+        await laptop.rename("videos/part", "videos/video")
+        await laptop.unlink("videos/old-journal")
+    async with desktop.open("videos/old", os.O_RDWR) as database:
+        await database.flock()
+        assert await desktop.listdir("videos") == ["old", "video"]

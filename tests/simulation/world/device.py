@@ -175,8 +175,8 @@ class Device:
     async def rmdir(self, path):
         await self.call("rmdir", *await self._place(path))
 
-    async def rename(self, path, to):
-        await self.call("rename", *await self._place(path), *await self._place(to), 0)
+    async def rename(self, path, to, *, replaces=True):
+        await self.call("rename", *await self._place(path), *await self._place(to), int(not replaces))
 
     async def stat(self, path):
         return await self.call("getattr", await self._inode(path))

@@ -10,7 +10,8 @@ import trio
 from tests.simulation.world.clock import now
 from tests.simulation.world.oracle import SMALL_BYTES, Save
 
-FOLDERS = ("documents", "videos", "databases", "claims", "locks", "counters", "pinned")
+CLAIMS = ("claims-1", "claims-2", "claims-3")
+FOLDERS = ("documents", "videos", "databases", *CLAIMS, "locks", "counters", "pinned")
 LOCK, COUNTER, THESIS = "locks/lock", "counters/counter", "pinned/thesis"
 
 
@@ -99,10 +100,21 @@ class Programs:
 
     async def claim(self):
         """All devices try the same names, as with lock files."""
-        path = f"claims/{int(now() * 2)}"
+        path = f"{self._chance.choice(CLAIMS)}/{int(now() * 2)}"
         with suppress(FileExistsError):
             async with self.device.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL):
                 self._oracle.created(self._name, path)
+
+    async def deliver(self):
+        """As a mail program does: a message gets the first free number, once it is whole."""
+        folder = self._chance.choice(CLAIMS)
+        part = f"{folder}/{self._name}-{self._chance.randrange(10**9)}"
+        await self.device.write(part, self._chance.randbytes(60_000))
+        taken = [name for name in await self.device.listdir(folder) if name.startswith("mail-")]
+        for number in itertools.count(len(taken)):
+            with suppress(FileExistsError):
+                await self.device.rename(part, f"{folder}/mail-{number}", replaces=False)
+                return self._oracle.created(self._name, f"{folder}/mail-{number}")
 
     async def count(self):
         async with self.device.open(LOCK, os.O_RDWR) as lock:

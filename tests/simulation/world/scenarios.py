@@ -38,10 +38,12 @@ async def slow_download(world):
 
 async def restarts(world):
     """Leases change hands all the time, and the metaserver keeps forgetting them."""
-    await world.start()
-    faults = [*[world.restart_metaserver] * 4, world.drop_connections, world.restart_chunkserver]
+    for device in await world.start():
+        device.link.bytes_per_s = 100e3
+    faults = [*[world.restart_metaserver] * 6, world.drop_connections, world.restart_chunkserver]
+    mail = _on_all([*world.programs(), *world.programs()], deliver=3)
     await world.play(
-        25, _on_all(world.programs(), claim=0.3, count=4, edit=4, read_document=4), faults, (1, 3)
+        30, mail | _on_all(world.programs(), claim=2, count=8, edit=8, read_document=8), faults, (2, 4)
     )
     await world.finish()
 

@@ -32,6 +32,7 @@ log = structlog.get_logger(__name__)
 READ_TIMEOUT_S = 4.0  # without progress, of one replica
 PATIENCE_S = 10.0  # a read may have waited for a fetch ahead of need before
 RETRY = RetryPolicy(0.1, 1.0)
+LOCATING = RETRY.within(PATIENCE_S)
 HEDGE_AT_LEAST_S = 0.04
 HEDGE_FACTOR = 4.0
 LOOK_EVERY_S = 0.02
@@ -106,7 +107,8 @@ class Sources:
 
     async def _read(self, chunk: ChunkId, start: int, end: int, need: int, purpose: str) -> Run:
         deadline = trio.current_time() + PATIENCE_S
-        places = await self._locations.of(chunk)
+        may_wait = purpose != AHEAD and not self._contact.is_away  # for a metaserver that restarts
+        places = await (LOCATING.call(self._locations.of, chunk) if may_wait else self._locations.of(chunk))
         failures = 0
         while True:
             run, errors = await self._try_each(places, chunk, start, end, need, purpose)

@@ -157,13 +157,15 @@ class Uploader:
 
     # --- waiting ----------------------------------------------------------------------------------------
 
-    async def flush(self, file: DirtyFile, seq: int) -> None:
+    async def flush(self, file: DirtyFile, seq: int, *, may_give_up: bool = False) -> None:
         """Wait until the journal names all bytes of ``file`` up to write number ``seq``. Raises the reason if not."""
         if self._rests.pop(file, 0):
             self.settle((file,))
         lane = self.hurry(file)
         refusals, progress = self.refusals, lane.progress
-        if file.unsent and lane.name is LaneName.SMALL:
+        if (
+            file.unsent and lane.name is LaneName.SMALL and not may_give_up
+        ):  # a cancelled append ends its chunk
             await lane.ship_now()
         deadline = trio.current_time() + PATIENCE_S
         while not file.settled_through(seq):
