@@ -147,7 +147,8 @@ def _check_unused(record: MountRecord) -> None:
 def _has_open_files(record: MountRecord) -> bool:
     """The kernel would unmount it although a container, which has a mount table of its own, has files open."""
     with contextlib.suppress(CloudVergeError):
-        return any(answer.get("open_handles") for answer in ask(Path(record.socket), "progress"))
+        status = next(ask(Path(record.socket), "progress"))
+        return bool(status.get("open_handles")) and not status["right_ended"]  # then it hears of no close
     return False
 
 

@@ -203,6 +203,10 @@ class Leases(SoleUse):
                 raise Unavailable(Code.UNAVAILABLE, error.message) from None
             if reply.term != asked:
                 self.begin_term(reply.term)
+            elif reply.once and reply.waits_for and self.has_new_lock() and left_s > PATIENCE_S / 2:
+                await (
+                    REPORT_RETRY.pause()
+                )  # the slow holder may have had this lock, and changed what it protects
             elif await self._take(reply):
                 return reply.once
 
