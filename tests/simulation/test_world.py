@@ -38,7 +38,7 @@ def test_a_minute_of_seeds_passes_and_a_seed_gives_the_same_trace_again():
 @pytest.mark.parametrize(
     ("fix", "scenario", "violation"),
     [
-        ("terms", "restarts", "double lease"),
+        ("terms", "crossing_leases", "double lease"),
         ("upload-marks", "slow_upload", "cut short"),
         ("folder-fsync", "slow_upload", "small work waited"),
         ("failover-locks", "failover", "double lock"),

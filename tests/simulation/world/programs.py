@@ -105,9 +105,9 @@ class Programs:
             async with self.device.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL):
                 self._oracle.created(self._name, path)
 
-    async def deliver(self):
+    async def deliver(self, folder=None):
         """As a mail program does: a message gets the first free number, once it is whole."""
-        folder = self._chance.choice(CLAIMS)
+        folder = folder or self._chance.choice(CLAIMS)
         part = f"{folder}/{self._name}-{self._chance.randrange(10**9)}"
         await self.device.write(part, self._chance.randbytes(60_000))
         taken = [name for name in await self.device.listdir(folder) if name.startswith("mail-")]

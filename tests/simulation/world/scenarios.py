@@ -3,7 +3,7 @@
 import trio
 
 from tests.simulation.world.oracle import Violation
-from tests.simulation.world.programs import THESIS
+from tests.simulation.world.programs import CLAIMS, THESIS
 from tests.simulation.world.turns import turns
 
 
@@ -45,6 +45,28 @@ async def restarts(world):
     await world.play(
         30, mail | _on_all(world.programs(), claim=2, count=8, edit=8, read_document=8), faults, (2, 4)
     )
+    await world.finish()
+
+
+async def crossing_leases(world):
+    """Two devices want each other's folders, and the metaserver restarts at about that time."""
+
+    async def soon(least_s, most_s, action, *arguments):
+        await trio.sleep(world.chance.uniform(least_s, most_s))
+        await action(*arguments)
+
+    for device in await world.start():
+        device.link.bytes_per_s = 40e3
+    for _ in range(5):
+        (one, other), (here, there) = world.chance.sample(world.programs(), 2), world.chance.sample(CLAIMS, 2)
+        await one.deliver(here)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(soon, 0, 0.2, other.deliver, here)
+            nursery.start_soon(soon, 0, 0.5, one.deliver, there)
+            nursery.start_soon(soon, 0, 1, world.restart_metaserver)
+            nursery.start_soon(soon, 1, 3, other.deliver, there)
+        await one.device.sync()
+        await other.device.sync()
     await world.finish()
 
 
@@ -90,5 +112,6 @@ async def pins(world):
 
 
 SCENARIOS = {
-    each.__name__: each for each in (slow_upload, restarts, failover, travel, turns, slow_download, pins)
+    each.__name__: each
+    for each in (slow_upload, restarts, crossing_leases, failover, travel, turns, slow_download, pins)
 }
