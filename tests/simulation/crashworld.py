@@ -3,6 +3,8 @@
 import stat
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from cloudverge_client.journal.records import ENTRY, HELD, WRITE, HeldRecord, WriteRecord
 from cloudverge_client.space.startup import OwnerPolicy, open_vfs
 from cloudverge_protocol.codec import decode
@@ -32,6 +34,11 @@ class World:
         self.floor: dict[int, bytes] = {}  # bytes that must survive a kill
         self.since: dict[int, list[bytes]] = {}  # later contents, which may survive a kill in part
         self.handles: dict[int, int] = {}  # inode -> fh
+        self.corrections = set()  # of the times of folders in which an operation was overtaken
+        self.shared, self.blurred = (
+            set(),
+            set(),
+        )  # folders with waiting operations; those of them from before a kill
         self.vfs = None
 
     def clock(self) -> int:
@@ -76,6 +83,7 @@ class World:
         self.note_recovered()
 
     def note_recovered(self) -> None:
+        self.blurred |= self.shared
         known = {position for position, _ in self.accepted}
         for found in self.journal.scan(0):
             if found.end not in known and found.end > self.seen_end:
@@ -93,7 +101,11 @@ class World:
             op = decode(Entry, bytes(decode(WriteRecord, payload).entry)).op
         elif kind == HELD:
             op = decode(HeldRecord, payload).op
-        if op is not None:
+            self.shared.update(decode(HeldRecord, payload).shared)
+        is_of_times = isinstance(op, Setattr) and op.mtime_ns is not None and op.ino in self.shared
+        if is_of_times and any(getattr(each, "now_ns", 0) == op.now_ns for _, each in self.accepted):
+            self.corrections.add(op)
+        elif op is not None:
             self.accepted.append((position, op))
         self.seen_end = position
 
@@ -151,7 +163,9 @@ class World:
 
     def committing(self, entry) -> None:
         op = entry.op
-        assert op not in self.order or isinstance(op, Write), f"committed twice: {op}"
+        assert op not in self.order or isinstance(op, Write) or op in self.corrections, (
+            f"committed twice: {op}"
+        )
         self.order.append(op)
         _, had = self.had.get(op.dentry, (0, None)) if isinstance(op, Rename | Link) else (0, None)
         if had is not None:
@@ -168,7 +182,7 @@ class World:
         place = {op: index for index, op in enumerate(self.order)}
         last, inside = {}, {}
         for _, op in self.accepted:
-            if isinstance(op, Write | ChunkDone):
+            if isinstance(op, Write | ChunkDone) or op in self.corrections:
                 continue
             at = place.get(op, 1 << 60)
             folders = {getattr(op, field) for field in ("parent", "new_parent") if hasattr(op, field)}
@@ -251,7 +265,14 @@ class World:
             }
         return seen
 
+    def sharpened(self, row, want):
+        """After a kill, a folder can have the times of an overtaken operation, but no later ones."""
+        if row.ino in self.blurred and row.ctime_ns <= want.ctime_ns:
+            return replace(row, mtime_ns=want.mtime_ns, ctime_ns=want.ctime_ns)
+        return row
+
     def same(self, row, want) -> None:
+        row = self.sharpened(row, want)
         stable = ("ino", "uid", "gid", "nlink", "rdev", "parent", "entries", "target", "btime_ns")
         if row.ino not in self.vfs.ledger.pendings:
             stable += ("size", "mtime_ns", "ctime_ns", "mode")

@@ -179,8 +179,12 @@ class Entries:
 
     def _restate_folders(self, held: Held) -> None:
         for folder in set(held.overlap.folders).intersection(inodes_met(held.op)):
-            row = None if self.holding.meets(folder) else self.row(folder)
-            if row is not None and row.ctime_ns != getattr(held.op, "now_ns", 0):
+            row = None if self.holding.is_changed_inside(folder) else self.row(folder)
+            now_ns = getattr(held.op, "now_ns", 0)
+            if row is not None and (row.mtime_ns, row.ctime_ns) != (
+                getattr(held.op, "mtime_ns", now_ns),
+                now_ns,
+            ):
                 self.enter(Setattr(row.ino, row.ctime_ns, mtime_ns=row.mtime_ns))
 
     def restate_due(self) -> None:

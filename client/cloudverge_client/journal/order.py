@@ -170,6 +170,10 @@ class Holding:
         """Whether a waiting operation touches this inode."""
         return ino in self._last or ino in self._inside
 
+    def is_changed_inside(self, folder: int) -> bool:
+        """Whether a waiting operation that shares this folder will set its times."""
+        return any(folder in inodes_met(held.op) for held in self._inside.get(folder, ()))
+
     def holds(self, held: Held) -> bool:
         """Whether this operation still waits."""
         return self.held.get(held.hold) is held

@@ -6,6 +6,7 @@ import fcntl
 import itertools
 import os
 import shutil
+import socket
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
@@ -17,6 +18,7 @@ from cloudverge_client.account.identity import TicketKeeper
 from cloudverge_client.filedata.limits import Budgets
 from cloudverge_client.operations.filesystem import Caller, Lock
 from cloudverge_client.servers import connection, dialing
+from cloudverge_client.space import openspace
 from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.openspace import OpenSpace, SpaceUse
 from cloudverge_client.space.startup import OwnerPolicy
@@ -50,6 +52,7 @@ def use_network(network):
         return False
 
     dialing.connect, connection.speaks_tls = connect, speaks_tls
+    socket.gethostname, openspace.software = current_name, str  # their lengths would change the trace
 
 
 def current_name():
