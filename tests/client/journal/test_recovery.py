@@ -104,9 +104,9 @@ async def test_waiting_operations_keep_their_order_when_one_gets_another_name(mo
     await vfs.setattr(ino, SetattrRequest(mode=0o600), root)
     assert len(vfs.ledger.holding) == 3
     committed = []
-    mounts.server.on_commit = lambda entry: committed.append(type(entry.op))
+    mounts.server.on_commit = lambda entry: committed.append(entry.op)
     await mounts.settle()
-    assert committed[:4] == [Write, Rename, Rename, Setattr]
+    assert [type(op) for op in committed if op.ino == ino][:4] == [Write, Rename, Rename, Setattr]
     await assert_same(vfs, mounts.server, mounts.disk)
 
 

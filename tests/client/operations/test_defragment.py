@@ -45,7 +45,7 @@ async def idle(vfs, monkeypatch, *, within_s=5.0):
     monkeypatch.setattr(defragment, "LOOK_EVERY_S", 0.01)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(vfs._defragment.run)
-        await until(lambda: not vfs.fragments, within_s)
+        await until(lambda: not vfs.fragments, "the regions are rewritten", within_s)
         await trio.sleep(0.1)
         nursery.cancel_scope.cancel()
 
@@ -98,7 +98,7 @@ async def test_what_a_program_does_meanwhile_counts(mounts, scattered, monkeypat
 async def test_nothing_is_rewritten_on_a_slow_line(mounts, scattered, monkeypatch):
     ino, _, _ = scattered
     monkeypatch.setattr(mounts.vfs.content, "upload_bytes_per_s", 1e6)
-    with pytest.RaisesGroup(trio.TooSlowError):
+    with pytest.RaisesGroup(pytest.RaisesExc(AssertionError, match="not within")):
         await idle(mounts.vfs, monkeypatch, within_s=0.3)
     await mounts.settle()
     assert extents(mounts, ino) > 60

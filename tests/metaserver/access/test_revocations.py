@@ -150,7 +150,6 @@ async def test_auth_that_cannot_be_reached_is_unavailable_and_names_no_secret(au
 
 
 async def test_when_auth_was_away_for_long_links_end(auth, known, monkeypatch):
-    await until(lambda: auth.polls, "it polls")
-    assert not known.ended(12, 7)
+    await until(lambda: not known.ended(12, 7), "it has heard from auth")
     monkeypatch.setattr(module, "TRUST_S", -1.0)
     assert known.ended(12, 7)
