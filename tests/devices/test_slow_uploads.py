@@ -62,6 +62,19 @@ def test_ctrl_c_ends_the_wait_and_truncate_accepts_the_part_of_a_lost_device(dev
     assert (other / "video").read_bytes() == VIDEO[:1000]
 
 
+def test_a_backup_does_not_wait_for_an_upload_and_its_export_names_the_file(make_cluster, tmp_path):
+    cluster = make_cluster(1, 1)
+    cluster.up()
+    (cluster.mount(*SLOW) / "video").write_bytes(VIDEO)
+    wait_until(lambda: cluster.sql("select from meta.inodes where upload <> ''"), 30, "the close is known")
+    program("cv", "backup", "--dir", cluster.home, "--to", place := cluster.new_path("backups"))
+    done = try_program(
+        "cv", "export", next(place.iterdir()), "--chunks", cluster.home, "--to", tmp_path / "out"
+    )
+    assert done.returncode == 1
+    assert "is incomplete: the device" in done.stdout + done.stderr
+
+
 def test_a_pending_rename_blocks_nothing_else_in_its_folder(devices):
     check_pending_rename(devices[0].path, devices[1].path)
 

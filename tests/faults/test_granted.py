@@ -6,6 +6,7 @@ import sqlite3
 import subprocess
 import time
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -113,13 +114,15 @@ def test_a_guest_whose_session_ends_though_it_was_renewed_keeps_all_changes(clus
         (theirs / f"new{number}").write_bytes(os.urandom(50_000))
         (theirs / f"file{number % SMALL_FILES}").write_text(f"by bob {number}")
         if number % 20 == 10:
-            assert cluster.sql(
+            end_session = partial(
+                cluster.sql,
                 """with ended as (delete from meta.leases l using meta.sessions s where l.session = s.session
                     and s.space = $1 and s.grant_id <> 0 returning l.incarnation)
                     update meta.incarnations set fenced_at = now() where incarnation in (select * from ended)
                     returning 1""",
                 ann.space,
             )
+            wait_until(end_session, 60, "the guest has a session again, which is ended")
             (mine / "private" / f"meanwhile{number}").write_text("by ann")
     there = contents(theirs.path)
     theirs.sync()
