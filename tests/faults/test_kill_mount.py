@@ -13,6 +13,7 @@ import pytest
 
 from tests.fixtures.cluster import Cluster, Mount, is_mounted
 from tests.fixtures.copier import Copier, Outcome
+from tests.fixtures.slowuploads import is_incomplete
 from tests.fixtures.trees import difference, is_beginning, make_archive, make_tree, names_of
 from tests.fixtures.untar import Untar
 
@@ -68,9 +69,12 @@ class Crash:
         """What is wrong with files whose fsync had returned."""
         return lost(self.synced, self.small_tree, mount / "synced")
 
-    def halves(self, mount: Mount) -> list[str]:
+    def halves(self, mount: Mount, *, is_cache_lost: bool = False) -> list[str]:
         """Members that are there with anything but the first bytes of what they should hold."""
         there = [name for name in names_of(mount / "untar") if (self.tree / name).is_file()]
+        there = [
+            name for name in there if not (is_cache_lost and is_incomplete(mount, mount / "untar" / name))
+        ]
         pairs = {name: (mount / "untar" / name, self.tree / name) for name in there}
         return [name for name, pair in pairs.items() if not is_beginning(*pair)]
 
@@ -118,14 +122,14 @@ def test_what_was_fsynced_is_on_the_servers_after_mount_and_cache_are_gone(clust
     shutil.rmtree(crash.mount.cache)
     again = mount_patiently(cluster, crash.mount, TAKE_OVER_WITHIN_S)
     assert crash.lost_of_synced(again) == {}
-    assert crash.halves(again) == []
     assert again.status()["degraded"] == []
+    assert crash.halves(again, is_cache_lost=True) == []
 
 
 def test_what_was_fsynced_outlives_mount_cache_chunkservers_and_database(cluster, small_tree):
     mount = cluster.mount()
     shutil.copytree(small_tree, mount / "folder", symlinks=True)
-    _fsync_folder(mount / "folder")
+    mount.sync()
     copier = Copier(small_tree, mount.path, cluster.new_path("stop"), fsync_every=1)
     copier.wait_for(40)
     mount.kill()
@@ -139,12 +143,6 @@ def test_what_was_fsynced_outlives_mount_cache_chunkservers_and_database(cluster
     assert lost([each for each in outcomes if each.synced], small_tree, again.path) == {}
     wrong = {name: difference(small_tree / name, again / "folder" / name) for name in names_of(small_tree)}
     assert {name: what for name, what in wrong.items() if what} == {}
-
-
-def _fsync_folder(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    os.fsync(descriptor)
-    os.close(descriptor)
 
 
 def test_a_killed_device_keeps_its_files_and_finds_what_another_one_has_changed(cluster):

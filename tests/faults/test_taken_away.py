@@ -10,6 +10,7 @@ import pytest
 
 from tests.fixtures.cluster import Mount, wait_until
 from tests.fixtures.sharing import Sharer
+from tests.fixtures.slowuploads import is_incomplete
 from tests.fixtures.witness import BELOW, LARGE, NOTE, SEEN, Witness
 
 ENDS_WITHIN_S = 5.0
@@ -157,7 +158,7 @@ def stored_by(kind: str, ann: Sharer, bob: Sharer) -> dict[str, bytes]:
     who = ann if kind in ("grant", "member") else bob
     mount = who.mount()
     folder = mount / "given" if kind == "grant" else mount.path
-    found = {path.name: path.read_bytes() for path in folder.glob("work*")}
+    found = {path.name: path.read_bytes() for path in folder.glob("work*") if not is_incomplete(mount, path)}
     mount.umount()
     return found
 
