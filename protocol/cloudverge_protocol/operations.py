@@ -270,3 +270,8 @@ class LogEntry(msgspec.Struct, frozen=True, array_like=True):
     incarnation: Incarnation
     number: EntryNumber
     op: Operation
+
+
+def sets_only_mtime(op: Setattr) -> bool:
+    """After changes of the names in a folder, this is how a mount corrects its time if they came in another order."""
+    return op.mtime_ns is not None and (op.mode, op.uid, op.gid, op.atime_ns) == (None,) * 4

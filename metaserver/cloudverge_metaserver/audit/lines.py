@@ -33,7 +33,9 @@ from cloudverge_protocol.operations import (
     Truncate,
     Unlink,
     Write,
+    sets_only_mtime,
 )
+from cloudverge_protocol.touched import names_met
 
 TOGETHER_S: Final = 60.0
 HASH_BYTES: Final = 32
@@ -88,10 +90,12 @@ class Gathering:
         self.lines: list[Line] = []
         self._successors: dict[InodeId, InodeId] = {}
         self._open: dict[tuple[SessionId, InodeId], Line] = {}  # lines that may get more operations
+        self._folders: set[tuple[SessionId, int]] = set()  # with changed names
 
     def add(self, seq: int, session: SessionId, at: datetime, op: Operation) -> None:
         """Add the next operation."""
         tell = _TELLERS.get(type(op))
+        self._folders.update((session, folder) for folder, _ in names_met(op))
         if tell is not None:
             tell(self, Line(seq, seq, at, session, "", InodeId(0)), op)
 
@@ -166,6 +170,8 @@ class Gathering:
 
     def _setattr(self, line: Line, op: Setattr) -> None:
         if op.mode is None and op.uid is None and op.gid is None and op.mtime_ns is None:
+            return
+        if sets_only_mtime(op) and (line.session, op.ino) in self._folders:
             return
         details = self._together(line, "changed", op.ino)
         if op.mode is not None:

@@ -24,6 +24,7 @@ from cloudverge_protocol.operations import (
     Truncate,
     Unlink,
     Write,
+    sets_only_mtime,
 )
 
 Name = tuple[InodeId, bytes]
@@ -43,10 +44,15 @@ class UndoLog:
         self.moved: set[InodeId] = set()  # others have changed their names later
         self._edited: dict[InodeId, int] = {}
         self._mtimes: dict[InodeId, int] = {}
+        self._turns: dict[InodeId, bool] = {}  # of folders: whether the last change of a name is undone
 
     def add(self, op: Operation, seq: int, *, is_undone: bool) -> None:
         """The next operation."""
         edited, names = edited_by(op), _names(op)
+        if isinstance(op, Setattr) and sets_only_mtime(op) and self._turns.get(edited) == is_undone:
+            edited = NONE  # it is a part of those changes
+        self._turns.pop(edited, None)
+        self._turns.update((folder, is_undone) for folder, _ in names)
         if is_undone:
             self._undone(op, seq, edited, names)
         else:
