@@ -32,7 +32,10 @@ CHANGE = """
         insert into meta.moments (space, number, seq, at)
         select space, moment_number + 1, seq, to_timestamp($5::float8) from meta.spaces where space = $1
     ), inodes as (
-        insert into meta.past_inodes select i.*, s.seq + 1, false, to_timestamp($5::float8)
+        insert into meta.past_inodes (
+            space, ino, mode, uid, gid, nlink, size, atime_ns, mtime_ns, ctime_ns, btime_ns, rdev, parent, entries,
+            target, version, hole_bytes, upload, until, deleted, ended_at
+        ) select i.*, s.seq + 1, false, to_timestamp($5::float8)
         from meta.inodes i, meta.spaces s where i.space = $1 and i.ino in (select ino from chosen) and s.space = $1
     ), extents as (
         insert into meta.past_extents select e.*, s.seq + 1, false, to_timestamp($5::float8)

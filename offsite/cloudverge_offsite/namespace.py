@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from cloudverge_metaserver.database.rows import unpack_extents
 from cloudverge_offsite.tables import NULL, Dump, bytes_in, scratch_database, text_in
 from cloudverge_protocol.ids import ID_MAX, NAME_MAX, ROOT_INODE
-from cloudverge_protocol.inodes import Extent, Upload
+from cloudverge_protocol.inodes import Extent, Upload, is_cut_short
 from cloudverge_protocol.ranges import Ranges, common
 
 NAMED_MAX: Final = 1000
@@ -135,7 +135,9 @@ class Namespace:
             if int(version) > seq or (until != NULL and int(until) <= seq):
                 continue
             if upload != NULL and (mark := bytes_in(upload)):
-                self.uploads[int(space), int(fields[0])] = Upload.unpack(mark)
+                size = int(fields[_TABLES["inodes"].index("size")])
+                if seq == ID_MAX or is_cut_short(mark, size):
+                    self.uploads[int(space), int(fields[0])] = Upload.unpack(mark)
             table = name.removeprefix("meta.").removeprefix("past_")
             pairs = zip(_TABLES[table], fields, strict=True)
             row = [int(space), *(bytes_in(field) if each in _BINARY else int(field) for each, field in pairs)]

@@ -67,7 +67,7 @@ class TreeWriter:
             return False
         if upload := self._namespace.uploads.get((node.space, node.ino)):
             self._fault(
-                name, f"is incomplete: the device {upload.device} was still uploading it during this backup"
+                name, f"is incomplete: the device {upload.device} was still uploading it at that time"
             )
         with self._noting(name, "cannot be created"):
             if stat.S_ISDIR(node.mode):

@@ -5,30 +5,42 @@ a change is a new value (``msgspec.structs.replace``).
 """
 
 import stat
-from typing import NamedTuple, Self
+import struct
+from typing import Final, NamedTuple, Self
 
 import msgspec
 
 from cloudverge_protocol.ids import ROOT_INODE, ChunkId, DentryId, InodeId, Seq
 
+_UPLOAD: Final = struct.Struct(">QQ?")
+
 
 class Upload(NamedTuple):
-    """Marks a closed file that the servers have only in part. ``device`` has the rest, of ``size`` bytes in all."""
+    """Marks a closed file that the servers have only in part. ``device`` has the rest, of ``size`` bytes in all.
+
+    ``is_log``: programs append to it.
+    """
 
     session: int
     size: int
+    is_log: bool
     device: str
 
     def pack(self) -> bytes:
         """The session comes first, because SQL compares it."""
-        return self.session.to_bytes(8) + self.size.to_bytes(8) + self.device.encode(errors="replace")
+        return _UPLOAD.pack(self.session, self.size, self.is_log) + self.device.encode(errors="replace")
 
     @classmethod
     def unpack(cls, packed: bytes) -> Self:
         """The inverse of ``pack``."""
-        return cls(
-            int.from_bytes(packed[:8]), int.from_bytes(packed[8:16]), packed[16:].decode(errors="replace")
-        )
+        session, size, is_log = _UPLOAD.unpack_from(packed)
+        return cls(session, size, is_log, packed[_UPLOAD.size :].decode(errors="replace"))
+
+
+def is_cut_short(mark: bytes, size: int) -> bool:
+    """Whether an earlier state of a file lacks its end. A busy log always does, and is still useful."""
+    upload = Upload.unpack(mark) if mark else None
+    return upload is not None and size < upload.size and not upload.is_log
 
 
 class Inode(msgspec.Struct, frozen=True, array_like=True, gc=False):

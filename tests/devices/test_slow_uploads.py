@@ -75,6 +75,29 @@ def test_a_backup_does_not_wait_for_an_upload_and_its_export_names_the_file(make
     assert "is incomplete: the device" in done.stdout + done.stderr
 
 
+def test_an_earlier_state_never_gives_a_part_of_a_file_as_the_whole(devices):
+    slow, other = devices
+    (slow / "video").write_bytes(VIDEO)
+    with open(slow / "log", "ab") as log:
+        log.write(VIDEO)
+    wait_until(lambda: (other / "log").stat().st_size == len(VIDEO), 30, "the closes are known")
+    done = try_program("cv", "snapshot", other.path, "early")
+    assert (done.returncode, "1 of the files in this snapshot cannot be read" in done.stderr) == (0, True)
+    finish_upload(slow.path)
+    for mount in devices:
+        with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+            (mount / ".snapshots/early/video").read_bytes()
+    assert VIDEO.startswith((other / ".snapshots/early/log").read_bytes())
+    versions = json.loads(program("cv", "history", "--json", other / "video"))
+    assert [each["size"] for each in versions] == [len(VIDEO)]
+    restore = "cv", "restore", other / "video", "--at", "early"
+    assert "the present one stays" in try_program(*restore).stderr
+    assert (other / "video").read_bytes() == VIDEO
+    done = try_program(*restore, "--to", other / "part")
+    assert (done.returncode, "only a part of it is back" in done.stderr) == (5, True)
+    assert VIDEO.startswith((other / "part").read_bytes())
+
+
 def test_a_pending_rename_blocks_nothing_else_in_its_folder(devices):
     check_pending_rename(devices[0].path, devices[1].path)
 

@@ -28,6 +28,7 @@ from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.attributes import Attributes
 from cloudverge_client.operations.barriers import Barriers
 from cloudverge_client.operations.copyrange import Copying
+from cloudverge_client.operations.incomplete import CutShort
 from cloudverge_client.operations.inheritance import changes_to, traits_of
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.keeping import Preserver
@@ -116,6 +117,7 @@ class Restoring:
         self._reused: set[int] = set()  # existing files among these copies
         self._links: dict[int, dict[bytes, InodeId]] = {}  # of deleted folders, to files that exist
         self._logs: set[Place] = set()  # names of logs that are restored, too
+        self._parts: list[tuple[Job, CloudVergeError]] = []  # files that are back without their end
 
     def note(self, parent: int, name: bytes) -> None:
         """This name has changed."""
@@ -166,7 +168,7 @@ class Restoring:
             left += [(job, Refused(Code.TOO_MANY_LINKS, MANY_LINKS)) for job in incomplete]
         except CloudVergeError as error:
             left += [(job, error) for job in waiting or self._folders.values()]
-        return left
+        return left + self._parts
 
     async def _load_links(self, source: int) -> bool:
         """Returns whether all are known."""
@@ -193,6 +195,9 @@ class Restoring:
         """Returns the jobs below a folder."""
         (source, parent, name, path) = job
         row = await self._runner.retry(self._view.row, source)
+        if row.upload and moment_of(source):
+            await self._put_part(row, job)
+            return []
         if parent in self._new_folders and row.nlink == 1 and not row.is_dir and source not in self._copies:
             self._copies[source] = await self._make(source, parent, name)  # most files: nothing to compare
             self._changed.add(parent)
@@ -235,6 +240,13 @@ class Restoring:
         ]
         self._note_logs(jobs)
         return jobs
+
+    async def _put_part(self, row: Inode, job: Job) -> None:
+        """A part of a file may be all that there is, but it must replace nothing."""
+        if await self._runner.retry(self._there, job.parent, job.name) is not None:
+            raise CutShort("the present one stays")
+        await self.put_file(row, job.parent, job.name)
+        self._parts.append((job, CutShort("only a part of it is back")))
 
     def _note_logs(self, jobs: Iterable[Job]) -> None:
         self._logs.update((job.parent, job.name) for job in jobs if job.name.endswith(LOGS))

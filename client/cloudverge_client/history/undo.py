@@ -200,10 +200,14 @@ class Undo:
     async def _then(self, ino: int) -> Inode | None:
         """The earlier state. If the inode was only deleted, the trash has it, too."""
         moment, is_edited = self._states.get(ino, (0, True))
-        then = await self._row(at_moment(ino, moment)) if moment else None
+        then = await self._whole(at_moment(ino, moment)) if moment else None
         if then is None and not is_edited and await self._row(ino) is None:
-            return await self._row(at_moment(ino, DELETED))
+            return await self._whole(at_moment(ino, DELETED))
         return then
+
+    async def _whole(self, ino: int) -> Inode | None:
+        row = await self._row(ino)
+        return None if row is None or row.upload else row
 
     def _path(self, parent: int, name: bytes) -> str:
         for _ in range(DEPTH_MAX):

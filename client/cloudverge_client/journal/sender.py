@@ -26,7 +26,7 @@ from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.fulldisk import FullDisk
 from cloudverge_client.journal.outbox import Item, entry_of
 from cloudverge_client.journal.records import ACKED, AckedRecord, encode
-from cloudverge_client.journal.uploadmarks import UploadMarks
+from cloudverge_client.journal.uploadmarks import Mark, UploadMarks
 from cloudverge_client.waiting import RetryPolicy, Signal
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable, make_error
 from cloudverge_protocol.fulldisk import is_batch_refusal
@@ -57,7 +57,7 @@ class RawBatch(Message, frozen=True):
     receipts: tuple[Receipt, ...]
     entries: tuple[msgspec.Raw, ...]
     deletes_later: bool = False
-    uploads: tuple[tuple[int, int], ...] = ()
+    uploads: tuple[Mark, ...] = ()
 
 
 class BatchTarget(Protocol):
@@ -171,10 +171,10 @@ class Shipper:
         finally:
             self._busy.release()
 
-    def closed(self, ino: int) -> None:
+    def closed(self, ino: int, *, is_log: bool) -> None:
         """The last writer has closed a file with dirty bytes."""
         if self._marks is not None:
-            self._marks.closed(ino)
+            self._marks.closed(ino, is_log=is_log)
             self._work.set()
 
     def _has_marks_due(self) -> bool:
@@ -223,7 +223,7 @@ class Shipper:
 
     async def _send(self, items: Sequence[Item]) -> BatchReply:
         rights = self._ledger.rights
-        uploads = {} if self._marks is None else self._marks.of_batch(items)
+        uploads = () if self._marks is None else self._marks.of_batch(items)
         batch = RawBatch(
             rights.session,
             rights.incarnation,
@@ -231,7 +231,7 @@ class Shipper:
             _receipts_of(items),
             tuple(msgspec.Raw(item.raw) for item in items),
             self._disk.deletes_after(len(items)),
-            tuple(uploads.items()),
+            uploads,
         )
         try:
             reply = await self._meta.batch(cast("Batch", batch))

@@ -16,7 +16,17 @@ from cloudverge_protocol.operations import CloneRange, PunchHole, Setattr, Trunc
 class Pending:
     """The future attributes of one file. None: as in the row."""
 
-    __slots__ = ("closed_size", "ctime_ns", "growth", "keeps_contents", "mode", "mtime_ns", "size", "writers")
+    __slots__ = (
+        "closed_size",
+        "ctime_ns",
+        "growth",
+        "is_log",
+        "keeps_contents",
+        "mode",
+        "mtime_ns",
+        "size",
+        "writers",
+    )
 
     def __init__(self, size: int) -> None:
         self.size = size
@@ -25,6 +35,7 @@ class Pending:
         self.mode: int | None = None
         self.growth = 0
         self.closed_size = 0  # when its last writer closed it
+        self.is_log = False  # that writer had opened it with O_APPEND
         self.keeps_contents = False  # the dirty bytes are the stored ones (``defragment``)
         self.writers = 0  # writes that wait for room, and need this object also if the file becomes clean
 

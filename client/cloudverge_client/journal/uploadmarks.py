@@ -13,6 +13,8 @@ from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import Setattr
 
+Mark = tuple[int, int, bool]  # see ``Batch.uploads``
+
 
 class UploadMarks:
     """``open_for_writing`` gives the files that other devices may read while they grow."""
@@ -29,10 +31,10 @@ class UploadMarks:
         for ino in self._ledger.pendings.keys() - self._open_for_writing():
             self._ledger.pendings[ino].closed_size = self._ledger.pendings[ino].size
 
-    def closed(self, ino: int) -> None:
+    def closed(self, ino: int, *, is_log: bool) -> None:
         """The last writer has closed a file with dirty bytes."""
         pending = self._ledger.pendings[ino]
-        pending.closed_size = pending.size
+        pending.closed_size, pending.is_log = pending.size, is_log
         self._due.add(ino)
 
     def _growing(self) -> set[int]:
@@ -78,7 +80,7 @@ class UploadMarks:
             return set()
         return {ino for ino in self._marked - ledger.pendings.keys() if not ledger.holding.meets(ino)}
 
-    def of_batch(self, items: Sequence[Item]) -> dict[int, int]:
+    def of_batch(self, items: Sequence[Item]) -> tuple[Mark, ...]:
         """``Batch.uploads`` for the first entries of the outbox."""
         ledger, inos = self._ledger, {item.ino for item in items}
         later = {item.ino for item in ledger.outbox.after(len(items)) if item.receipts}
@@ -89,10 +91,11 @@ class UploadMarks:
         for ino in self._growing() if sizes else ():
             sizes.pop(ino, None)
         self._marked.update(sizes)
-        return dict.fromkeys(inos & self._marked, 0) | sizes
+        logs = {ino for ino in inos & ledger.pendings.keys() if ledger.pendings[ino].is_log}
+        return tuple((ino, sizes.get(ino, 0), ino in logs) for ino in inos & self._marked)
 
-    def committed(self, stated: dict[int, int], items: Sequence[Item], seqs: Sequence[int]) -> None:
+    def committed(self, stated: Sequence[Mark], items: Sequence[Item], seqs: Sequence[int]) -> None:
         """The reply to a batch. The servers skip entries that they have already, and the marks with them."""
         applied = {item.ino for item, seq in zip(items, seqs, strict=False) if seq}
-        self._marked -= {ino for ino in applied & stated.keys() if not stated[ino]}
-        self._due |= stated.keys() - applied
+        self._marked -= applied & {ino for ino, size, _ in stated if not size}
+        self._due |= {ino for ino, _, _ in stated} - applied

@@ -176,7 +176,7 @@ class Files:
         handle, ino = self._handles.find(fh), InodeId(self._handles.close_file(fh))
         written = handle.ino if handle and handle.writable else 0
         if written in self._ledger.pendings and (ino or not self._handles.has_writer(written)):
-            self._shipper.closed(written)
+            self._shipper.closed(written, is_log=bool(handle and handle.append))
         if ino:
             self._appends.closed(ino)
             self._orphans.reap(ino)

@@ -22,6 +22,7 @@ from cloudverge_client.waiting import Signal
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode, Upload
+from cloudverge_protocol.moments import moment_of
 
 PATIENCE_S: Final = 20.0  # without new bytes
 ASK_EVERY_S: Final = 4.0  # the other device then sends this file first
@@ -29,6 +30,13 @@ STALLED_FOR_S: Final = 30.0  # further files of such a device fail at once
 REPORTED_MAX: Final = 64
 NAME_WITHIN_S: Final = 5.0  # the kernel locks the folder against changes during a lookup
 NAME_REPORTED_S: Final = 60.0
+
+
+class CutShort(Refused):
+    """An earlier state has only a part of a file."""
+
+    def __init__(self, consequence: str) -> None:
+        super().__init__(Code.DAMAGED, f"the upload of the file had not ended at that time, so {consequence}")
 
 
 class NameComing(Exception):
@@ -54,6 +62,8 @@ class IncompleteFiles(Subscriber):
 
     async def wait(self, row: Inode) -> Inode:
         """The row of this file once it is complete. Raises Unavailable if nothing arrives, Refused if it is deleted."""
+        if moment_of(row.ino):
+            raise CutShort("it cannot be read: cv restore --to NEW gives the stored part")
         contact, deadline = self._ledger.rights.contact, trio.current_time() + PATIENCE_S
         first, first_size = self._view.upload_of(row), row.size
         while first is not None and (upload := self._view.upload_of(row)) is not None:

@@ -4,6 +4,7 @@ It looks at everything once after a start, and then only at folders in which som
 the bytes. Symlinks are not followed, and ``.snapshots`` is in no listing.
 """
 
+import math
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
@@ -28,6 +29,7 @@ from cloudverge_protocol.touched import Touched, inodes_met
 
 CHANGED_MAX: Final = 20_000  # inodes; after more, everything is looked at
 GATHER_S: Final = 0.1
+TIDY_S: Final = 60.0
 RETRY: Final = RetryPolicy(2.0)
 REST: Final = 3  # times as long as the last round took,
 REST_MAX_S: Final = 5.0  # but at most this
@@ -51,6 +53,7 @@ class Keeper(Subscriber):
         self._incomplete: set[int] = set()  # folders with files that other devices are uploading
         self._losses = store.losses
         self._has_news = True
+        self._tidy_at = math.inf  # a look without a change frees the versions that downloads have replaced
         self._looking = trio.Lock()
         self._wake = trio.Event()
         self.wanted = trio.Event()
@@ -132,7 +135,7 @@ class Keeper(Subscriber):
     async def run(self) -> None:
         """Runs until cancelled."""
         while True:
-            self._wake, began_at = trio.Event(), trio.current_time()
+            self._wake, began_at, self._tidy_at = trio.Event(), trio.current_time(), math.inf
             try:
                 if not self.is_current or not self._store.is_empty:
                     await self.look()
@@ -141,7 +144,7 @@ class Keeper(Subscriber):
                 self.trouble = error.message
             self.progress.notify()
             await trio.sleep(min(REST_MAX_S, max(GATHER_S, REST * (trio.current_time() - began_at))))
-            while self.is_current and not self._wake.is_set():
+            while self.is_current and not self._wake.is_set() and trio.current_time() < self._tidy_at:
                 with trio.move_on_after(RETRY.pause_s()):  # the store does not tell of a loss
                     await self._wake.wait()
             if self.trouble:
@@ -182,6 +185,10 @@ class Keeper(Subscriber):
         if before - folders or not before:
             self._has_news = True
             await self._store.write(lambda tables: tables.drop_folders_but(folders))
+        if await self._store.write(Tables.may_have_replaced):
+            if not (self._ledger.rights.contact.is_away or self.awaits_uploads):
+                await self._store.write(partial(Tables.drop_replaced, now_ns=time.time_ns()))
+            self._tidy_at = trio.current_time() + TIDY_S
         # A file that has just left one folder may be in another one that was looked at too early.
         dropped = (
             earlier if self._changed or self._is_all_changed else await self._store.write(Tables.dropped)

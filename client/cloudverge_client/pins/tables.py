@@ -3,6 +3,8 @@
 - A *piece* is a range of a chunk, with its checksum. Pieces never overlap, and never become stale (I4).
 - A *version* is the size and the extents that the file at a place had. It is WANTED until all its bytes are pieces, and
   then WHOLE. A place has at most one of each, so the last whole version stays until the next one has arrived.
+- A program that empties a file may take long to write it again. So a version whose file got shorter is REPLACED, and
+  stays while that file only grows, until ``drop_replaced``.
 - A version that is not needed any more is first DROPPED, and keeps its pieces until ``sweep``. So a file that has only
   moved is not fetched again.
 
@@ -17,11 +19,13 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from cloudverge_protocol.checksum import crc32c
+from cloudverge_protocol.extents import clip
 from cloudverge_protocol.ids import ChunkId
 from cloudverge_protocol.inodes import Extent, Extents
 
 PIECE_BYTES: Final = 64 * 1024
-WANTED, WHOLE, DROPPED = 0, 1, 2
+WRITING_NS: Final = 120 * 10**9  # a file with such a young mtime may still grow
+WANTED, WHOLE, DROPPED, REPLACED = 0, 1, 2, 3
 
 _SCHEMA: Final = """
 pragma page_size = 16384;
@@ -45,6 +49,12 @@ create index if not exists extent_by_chunk on extent (chunk, start, length);
 """
 _AMONG: Final = f"chunk = ?1 and start > ?2 - {PIECE_BYTES} and start < ?3 and start + length > ?2"
 _VERSION: Final = "select id, folder, name, ino, size, mtime_ns, digest from version"
+_DROP_REPLACED: Final = f"""
+    update version set state = {DROPPED} where state <> {WHOLE} and state = {REPLACED} and not exists (
+        select 1 from version n where n.folder = version.folder and n.name = version.name
+            and (n.state = {WANTED} or (n.state = {WHOLE} and n.mtime_ns between ? and ?))
+    )
+"""  # noqa: S608
 
 
 class Damaged(Exception):
@@ -148,11 +158,19 @@ class Tables:
         return None if row is None else Version(*row)
 
     def whole_at(self, folder: int, name: bytes) -> Version | None:
-        """The last version at this place of which all bytes are here."""
-        return self._at(folder, name, WHOLE)
+        """The last version at this place of which all bytes are here, unless a program may not have finished it."""
+        whole, wanted = self._at(folder, name, WHOLE), self._at(folder, name, WANTED)
+        if whole is not None and (wanted is None or self._continues(whole, wanted)):
+            return self._at(folder, name, REPLACED) or whole
+        return whole
+
+    def _continues(self, older: Version, newer: Version) -> bool:
+        """Whether a file has only grown."""
+        start = clip(self.extents(newer.id), 0, older.size)
+        return older.ino == newer.ino and older.size < newer.size and tuple(start) == self.extents(older.id)
 
     def whole(self) -> list[Version]:
-        """The same for all places."""
+        """The newest version of each place of which all bytes are here."""
         return list(map(Version._make, self._run(f"{_VERSION} where state = {WHOLE}")))
 
     def newest_in(self, folder: int) -> dict[bytes, tuple[int, bytes]]:
@@ -200,8 +218,12 @@ class Tables:
     def _settle(self, version: Version) -> bool:
         if any(True for extent in self.extents(version.id) for _ in self._gaps(extent)):
             return False
-        if (older := self.whole_at(version.folder, version.name)) is not None:
-            self._set_state([older.id], DROPPED)
+        if (older := self._at(version.folder, version.name, WHOLE)) is not None:
+            replaced = self._at(version.folder, version.name, REPLACED)
+            if replaced is not None and not self._continues(older, version):
+                self._set_state([replaced.id], DROPPED)
+            is_shorter = version.ino == older.ino and version.size < older.size
+            self._set_state([older.id], REPLACED if is_shorter else DROPPED)
         self._set_state([version.id], WHOLE)
         return True
 
@@ -241,6 +263,15 @@ class Tables:
         with self._link:
             gone = [row for row in self._run("select distinct folder from version") if row[0] not in kept]
             self._link.executemany(f"update version set state = {DROPPED} where folder = ?", gone)  # noqa: S608
+
+    def drop_replaced(self, now_ns: int) -> None:
+        """The same for replaced versions whose file has stopped growing."""
+        with self._link:
+            self._run(_DROP_REPLACED, (now_ns - WRITING_NS, now_ns + WRITING_NS))
+
+    def may_have_replaced(self) -> bool:
+        """Whether there are replaced versions, or wanted ones that can replace others."""
+        return bool(self._run(f"{_VERSION} where state <> {WHOLE} and state <> {DROPPED} limit 1").fetchall())
 
     def dropped(self) -> list[int]:
         """The ids of all dropped versions."""

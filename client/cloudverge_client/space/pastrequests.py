@@ -20,6 +20,7 @@ from cloudverge_client.journal.merging.programfiles import LOGS
 from cloudverge_client.metadata.momentnames import exact_time, just_before
 from cloudverge_client.metadata.virtualfolders import path_of, snapshots_in
 from cloudverge_client.operations.filesystem import Caller
+from cloudverge_client.operations.incomplete import CutShort
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.space.requests import (
     Answer,
@@ -299,10 +300,14 @@ class PastRequests:
         if left:
             paths = ", ".join(sorted(job.path for job, _ in left)[:LEFT_MAX])
             more = f" and {len(left) - LEFT_MAX} more" if len(left) > LEFT_MAX else ""
+            is_cut = isinstance(left[-1][1], CutShort)
+            advice = (
+                "cv history lists the whole versions" if is_cut else "Remove the cause, then run it again"
+            )
             raise make_error(
                 left[-1][1].code,
                 f"the {what} is incomplete: {left[-1][1].message}. {restoring.count} files and folders are back,"
-                f" {len(left)} are left: {paths}{more}. Remove the cause, then run it again",
+                f" {len(left)} are left: {paths}{more}. {advice}",
             )
 
     async def _is_folder(self, restoring: Restoring, path: tuple[bytes, ...], is_needed: bool) -> bool:

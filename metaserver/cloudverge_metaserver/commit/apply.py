@@ -149,7 +149,7 @@ def check_batch(batch: Batch) -> None:
     ):
         if count > most:
             raise ProtocolFault(Code.BAD_REQUEST, f"a batch of {count} {what}, at most {most}")
-    if batch.uploads and not all(0 <= size <= FILE_BYTES_MAX for _, size in batch.uploads):
+    if batch.uploads and not all(0 <= size <= FILE_BYTES_MAX for _, size, _ in batch.uploads):
         raise ProtocolFault(Code.BAD_REQUEST, f"an upload must have 0 to {FILE_BYTES_MAX} bytes")
     last: dict[int, int] = {}
     for entry in entries:

@@ -39,7 +39,7 @@ from cloudverge_metaserver.commit.apply import (
 from cloudverge_metaserver.commit.history import replaced
 from cloudverge_metaserver.commit.load import TooMuch, load_batch, presumed_absent
 from cloudverge_metaserver.commit.manyextents import commit_writes
-from cloudverge_metaserver.commit.preserving import committable, record, unrecorded
+from cloudverge_metaserver.commit.preserving import committable, first_part, record, unrecorded
 from cloudverge_metaserver.commit.recentrows import WEIGH_EVERY, Kept, KeptSpaces
 from cloudverge_metaserver.commit.workingset import usage_of
 from cloudverge_metaserver.commit.write import (
@@ -111,7 +111,7 @@ async def commit_batch(
     check_writer(identity)
     check_batch(batch)
     if (count := committable(batch.entries)) < len(batch.entries):
-        batch = replace(batch, entries=batch.entries[:count])  # the mount sends the rest again
+        batch = first_part(batch, count)  # the mount sends the rest again
     if identity.is_confined:
         async with turn:
             return await _commit_confined(database, identity, batch, open_elsewhere)

@@ -28,7 +28,8 @@ PIECES_PER_S: Final = 800  # about one MiB in a minute
 Key = TypeVar("Key", InodeId, Name, Region, Attribute)
 Ended = dict[Key, tuple[Seq, bool]]  # the seq that ends a row, and whether its file was deleted
 
-_INODES: Final = f"""insert into meta.past_inodes select i.*, k.until, k.deleted, (select now())
+_INODES: Final = f"""insert into meta.past_inodes ({KEPT_COLUMNS}, until, deleted, ended_at)
+    select i.*, k.until, k.deleted, (select now())
     from unnest({{0}}::bigint[], {{1}}::bigint[], {{2}}::boolean[]) k(ino, until, deleted)
     cross join lateral (select {KEPT_COLUMNS} from meta.inodes where space = $1 and ino = k.ino offset 0) i
 """  # noqa: S608  # a list of columns

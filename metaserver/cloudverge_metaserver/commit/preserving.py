@@ -13,11 +13,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+import msgspec
+
 from cloudverge_metaserver.access.admission import Admitted
 from cloudverge_metaserver.commit.workingset import BatchSet
 from cloudverge_metaserver.database.past import moment_now
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.messages import Batch
 from cloudverge_protocol.operations import Entry, Operation, Rmdir, Setattr, Truncate, preserved_by
 from cloudverge_protocol.touched import inodes_met
 
@@ -44,6 +47,14 @@ def committable(entries: Sequence[Entry]) -> int:
             # Deleting a tree changes each folder before it removes it, and can still be one batch.
             changed.update((getattr(entry.op, "ino", ino),) if ino else inodes_met(entry.op))
     return len(entries)
+
+
+def first_part(batch: Batch, count: int) -> Batch:
+    """The first entries. A file is whole if the next entry about it preserves it: its mark is of a later save. Pure."""
+    following = {getattr(entry.op, "ino", 0): entry.op for entry in reversed(batch.entries[count:])}
+    whole = {preserved_by(op) for op in following.values() if isinstance(op, Setattr | Truncate)}
+    uploads = tuple(each for each in batch.uploads if each[0] not in whole)
+    return msgspec.structs.replace(batch, entries=batch.entries[:count], uploads=uploads)
 
 
 def unrecorded(ops: Sequence[Operation], ws: BatchSet, admitted: Admitted) -> dict[InodeId, bool]:

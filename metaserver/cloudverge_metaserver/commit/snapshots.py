@@ -4,6 +4,7 @@ from typing import Final
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past
+from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.keptstates import (
     Losses,
@@ -17,6 +18,7 @@ from cloudverge_metaserver.database.places import deleted_with_snapshots, places
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
 from cloudverge_protocol.ids import SpaceId
+from cloudverge_protocol.inodes import Upload, is_cut_short
 from cloudverge_protocol.messages import Named, Retention, RetentionReply, Snapshot, SnapshotsReply
 from cloudverge_protocol.retention import DEFAULT, merged
 from cloudverge_protocol.rules.checks import check_name, shown
@@ -46,6 +48,9 @@ _ALL: Final = """
     select s.folder, s.name, extract(epoch from meta.date_of(s.made_at))::float8 as at_s, s.made_by
     from meta.snapshots s
     where s.space = $1 order by s.made_at desc
+"""
+_UPLOADING: Final = """
+    select ino, size, upload from meta.inodes where space + 0 = $1 and upload <> '' and nlink > 0 limit 5000
 """
 
 
@@ -93,6 +98,7 @@ class Snapshots:
                 await self._remove(connection, identity, message)
             elif message.name:
                 await self._add(connection, identity, message)
+                warning = "; ".join(filter(None, (await _unfinished(connection, message), warning)))
             rows = await connection.fetch(_ALL, message.space)
             folders = await places_of(connection, message.space, list({row["folder"] for row in rows}))
             folders += tuple((await deleted_with_snapshots(connection, message.space)).items())
@@ -119,3 +125,17 @@ class Snapshots:
         author = identity.name, identity.role == "owner"
         if not await connection.fetchval(_ADD, space, message.folder, message.name, number, *author):
             raise Refused(Code.EXISTS, f"there is a snapshot {shown(message.name)} of this folder already")
+
+
+async def _unfinished(connection: Connection, message: Snapshot) -> str:
+    """A warning if the new snapshot has files only in part. It is not refused: a sleeping device would stop all."""
+    rows = await connection.fetch(_UPLOADING, message.space)
+    marks = {ino: mark for ino, size, mark in rows if is_cut_short(mark, size)}
+    files = await inside(connection, message.space, message.folder, marks)
+    if not files:
+        return ""
+    devices = " and ".join(sorted({Upload.unpack(marks[ino]).device for ino in files}))
+    return (
+        f"{len(files)} of the files in this snapshot cannot be read, because their upload from {devices} has not"
+        " ended: run cv sync there, and then take another snapshot"
+    )

@@ -230,13 +230,13 @@ class BatchSet:
         self._put(self.inodes, inode.ino, inode)
         self._put(self.changed_inodes, inode.ino, self._seq)
 
-    def mark_uploads(self, uploads: Iterable[tuple[InodeId, int]], session: int, device: str) -> None:
+    def mark_uploads(self, uploads: Iterable[tuple[InodeId, int, bool]], session: int, device: str) -> None:
         """See ``Batch.uploads``. Only files that the batch has changed count, because it had the right to."""
-        for ino, size in uploads:
+        for ino, size, is_log in uploads:
             inode = self.inodes.get(ino)
             if ino in self.changed_inodes and inode is not None and inode.is_file:
                 self.inodes[ino] = replace(
-                    inode, upload=Upload(session, size, device).pack() if size else b""
+                    inode, upload=Upload(session, size, is_log, device).pack() if size else b""
                 )
 
     def drop_inode(self, ino: InodeId) -> None:

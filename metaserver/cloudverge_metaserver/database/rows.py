@@ -27,9 +27,7 @@ INODE_FIELDS: Final = (
 DENTRY_FIELDS: Final = ("parent", "name", "ino", "kind", "dentry", "version")
 
 INODE: Final = ", ".join(f"i.{field}" for field in INODE_FIELDS)
-# Earlier states have no upload marks. ``KEPT_COLUMNS`` are those that ``meta.past_inodes`` has, too.
-PAST_INODE: Final = INODE.replace("i.upload", "''::bytea")
-KEPT_COLUMNS: Final = ", ".join(("space", *INODE_FIELDS[:-1]))
+KEPT_COLUMNS: Final = ", ".join(("space", *INODE_FIELDS))  # meta.past_inodes has them in another order
 DENTRY: Final = ", ".join(f"d.{field}" for field in DENTRY_FIELDS)
 _FORMAT: Final = b"\x01"
 _encoder: Final = msgspec.msgpack.Encoder()

@@ -16,9 +16,9 @@ from cloudverge_metaserver.access.admission import check_past
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.past import record_moment
 from cloudverge_metaserver.database.places import deleted_with_snapshots, places_of
-from cloudverge_metaserver.database.rows import KEPT_COLUMNS, PAST_INODE, Connection, inode_of
+from cloudverge_metaserver.database.rows import INODE, KEPT_COLUMNS, Connection, inode_of
 from cloudverge_protocol.ids import InodeId, SpaceId
-from cloudverge_protocol.inodes import Dentry, Inode
+from cloudverge_protocol.inodes import Dentry, Inode, Upload, is_cut_short
 from cloudverge_protocol.messages import (
     Folder,
     Load,
@@ -35,7 +35,7 @@ MOMENTS_MAX: Final = 20_000  # in one reply
 
 # A row was true from its version to its end, so the first one that ends after a moment is the only candidate.
 _MOMENTS: Final = f"""
-    select {PAST_INODE}, m.number, m.seq, extract(epoch from meta.date_of(m.at))::float8 as at_s,
+    select {INODE}, m.number, m.seq, extract(epoch from meta.date_of(m.at))::float8 as at_s,
         coalesce(s.name, '') as snapshot
     from meta.moments m
     cross join lateral (
@@ -151,6 +151,9 @@ def load_then(reply: LoadReply, number: int) -> LoadReply:
 
 def inode_then(inode: Inode, number: int) -> Inode:
     parent = at_moment(inode.parent, number) if inode.parent else inode.parent
+    if number and inode.upload:  # no device will complete an earlier state
+        mark = Upload.unpack(inode.upload)._replace(session=0, device="").pack()
+        inode = replace(inode, upload=mark if is_cut_short(mark, inode.size) else b"")
     return replace(inode, ino=at_moment(inode.ino, number), parent=parent)
 
 

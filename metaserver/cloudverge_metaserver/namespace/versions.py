@@ -21,10 +21,10 @@ from cloudverge_metaserver.database.authors import Authors, authors_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.places import names_above
 from cloudverge_metaserver.database.restoring import announce_restore
-from cloudverge_metaserver.database.rows import INODE, INODE_FIELDS, KEPT_COLUMNS, PAST_INODE, Connection
+from cloudverge_metaserver.database.rows import INODE, INODE_FIELDS, KEPT_COLUMNS, Connection
 from cloudverge_metaserver.namespace.past import inode_then
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
-from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.inodes import Inode, is_cut_short
 from cloudverge_protocol.messages import Deleted, Trash, TrashReply, Version, Versions, VersionsReply
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.retention import retention_of
@@ -54,10 +54,13 @@ _VERSIONS: Final = f"""
         cross join lateral (select {KEPT_COLUMNS} from meta.inodes where space = $1 and ino = n.ino offset 0) i
         union
         select i.* from names n
-        cross join lateral (select * from meta.past_inodes where space = $1 and ino = n.ino offset 0) i
+        cross join lateral (
+            select {KEPT_COLUMNS}, until, deleted, ended_at from meta.past_inodes
+            where space = $1 and ino = n.ino offset 0
+        ) i
         where i.version < n.until and i.version >= n.version
     )
-    select {PAST_INODE}, i.until = {ID_MAX} as is_now, i.deleted,
+    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted,
         extract(epoch from meta.date_of(i.ended_at))::float8 as ended_s,
         who.at_s, who.user_name, who.device_name, (
             select m.number from meta.moments m where m.space = $1 and m.seq >= i.version and m.seq < i.until
@@ -161,7 +164,7 @@ class PastFiles:
         async with self._database.snapshot() as connection:
             rows = await connection.fetch(_VERSIONS, message.space, parent, message.name)
             authors = await authors_of(connection, message.space, identity.name)
-            kept = [row for row in rows if row["is_now"] or row["deleted"] or row["number"]]
+            kept = list(filter(_is_version, rows))
             if identity.is_confined:
                 kept = await _versions_inside(connection, identity, parent, kept)
             alike = {one["ino"] for one, other in pairwise(kept) if _contents(one) == _contents(other)}
@@ -215,6 +218,13 @@ class PastFiles:
         )
         places = tuple((scope.outward(ino), b"/".join(names)) for ino, names in folders.items())
         return TrashReply(deleted, is_complete, places)
+
+
+def _is_version(row: asyncpg.Record) -> bool:
+    """A state in the middle of an upload is none."""
+    if row["is_now"] or row["deleted"]:
+        return True
+    return bool(row["number"]) and not is_cut_short(row["upload"], row["size"])
 
 
 def _newest(*lists: list[asyncpg.Record]) -> list[asyncpg.Record]:

@@ -36,8 +36,8 @@ class Receipt(Message, frozen=True):
 class Batch(Message, frozen=True):
     """Entries to apply in order, each once; receipts are counted first.
 
-    ``uploads``: files of these entries that are closed, but incomplete after them, each with its whole size. They get
-    an ``Upload`` mark. The size 0 removes the mark, as each Write and Truncate does.
+    ``uploads``: files of these entries that are closed, but incomplete after them, each with ``size`` and ``is_log``
+    for its ``Upload`` mark. The size 0 removes the mark, as each Write and Truncate does.
     """
 
     session: SessionId
@@ -46,7 +46,7 @@ class Batch(Message, frozen=True):
     receipts: Annotated[tuple[Receipt, ...], Meta(max_length=BATCH_RECEIPTS_MAX)]
     entries: Annotated[tuple[Entry, ...], Meta(max_length=BATCH_ENTRIES_MAX)]
     deletes_later: bool = False  # a deletion waits behind these entries, see ``fulldisk``
-    uploads: Annotated[tuple[tuple[InodeId, int], ...], Meta(max_length=BATCH_ENTRIES_MAX)] = ()
+    uploads: Annotated[tuple[tuple[InodeId, int, bool], ...], Meta(max_length=BATCH_ENTRIES_MAX)] = ()
 
 
 class BatchReply(Message, frozen=True):
