@@ -2,7 +2,6 @@
 
 import hashlib
 from collections.abc import Iterable
-from typing import Final
 
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.order import Held
@@ -14,26 +13,19 @@ from cloudverge_client.operations.context import NotHeld, past_is_fixed
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.servers.soleuse import SoleUse
 from cloudverge_protocol.errors import Code, Denied, Refused
-from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.messages import UNITS_MAX, WHOLE_SPACE
+from cloudverge_protocol.messages.leases import NAME_UNITS
 from cloudverge_protocol.moments import PRESENT_END
 from cloudverge_protocol.operations import Operation, Rename
 from cloudverge_protocol.touched import inodes_met
 
-NAME_UNITS: Final = 1 << 62  # no lease covers an inode with such a number
-
-
-def name_unit(folder: int, name: bytes) -> int:
-    """The unit of one name, which a mount keeps while a rename waits (``sharing/lentfolders``). Pure."""
-    digest = hashlib.blake2b(b"%d/%s" % (folder, name), digest_size=7).digest()
-    return NAME_UNITS | int.from_bytes(digest)
-
 
 class LeaseGuard:
-    """The checks are parts of attempts (see ``runner``)."""
+    """The checks are parts of attempts (see ``runner``). ``root``: the number of this mount's root for the members."""
 
-    def __init__(self, ledger: Ledger, view: InodeView, leases: SoleUse) -> None:
-        self._ledger, self._view, self._leases = ledger, view, leases
+    def __init__(self, ledger: Ledger, view: InodeView, leases: SoleUse, root: int) -> None:
+        self._ledger, self._view, self._leases, self._root = ledger, view, leases, root
         self.folder_moves = 0  # to another folder
 
     def check_writable(self, *inos: int) -> None:
@@ -66,10 +58,24 @@ class LeaseGuard:
             if not all(self._leases.known.may_read(InodeId(unit)) for unit in units):
                 raise NotHeld(read=units)
 
+    def check_unmoved(self, folder: int) -> None:
+        """Raise NotHeld if another mount may be moving this folder. Beside an upload, a guest reads without a lease."""
+        (self.check_writable if self._leases.known.is_by_parts else self.check_readable)(folder)
+
+    def name_unit(self, folder: int, name: bytes) -> int:
+        """The unit of one name, which a mount keeps while a rename waits (``sharing/lentfolders``)."""
+        place = b"%d/%s" % (self._root if folder == ROOT_INODE else folder, name)
+        return NAME_UNITS | int.from_bytes(hashlib.blake2b(place, digest_size=7).digest())
+
     def check_name(self, folder: int, name: bytes, *, changes: bool) -> None:
         """Raise NotHeld if a waiting operation of another mount may be about to change this name."""
         leases = self._leases
-        if not leases.is_free() and (unit := name_unit(folder, name)) in leases.known.foreign:
+        if leases.is_free():
+            return
+        unit = self.name_unit(folder, name)
+        if changes and leases.known.is_by_parts and not leases.may_change(unit):
+            raise NotHeld((folder, unit))
+        if unit in leases.known.foreign:
             if changes:
                 raise NotHeld((unit,))
             if not leases.may_read(unit):
@@ -77,7 +83,7 @@ class LeaseGuard:
 
     def is_reserved(self, folder: int, name: bytes) -> bool:
         """After ``check_name``: whether the other mount has kept this name."""
-        return not self._leases.is_free() and name_unit(folder, name) in self._leases.known.foreign
+        return not self._leases.is_free() and self.name_unit(folder, name) in self._leases.known.foreign
 
     def begin_dirty(self, ino: int) -> Pending:
         """The future attributes of a file that will be dirty. Loads its extents first."""
@@ -115,7 +121,7 @@ class LeaseGuard:
             if row.is_dir or not row.parent:
                 units.add(ino)
             elif row.nlink:
-                units.add(row.parent)
+                units.update((row.parent, ino) if known.is_by_parts else (row.parent,))
         return units
 
     def unit_known(self, ino: int) -> set[int]:

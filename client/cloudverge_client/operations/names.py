@@ -123,7 +123,7 @@ class Names:
         return entry
 
     def _entry_or_none(self, parent: int, name: bytes) -> Dentry | None:
-        if self._leases.known.foreign:
+        if self._leases.known.foreign or self._leases.known.is_by_parts:
             self._guard.check_name(parent, name, changes=True)
         entry = self._ledger.rows.name(parent, name)
         if entry is UNKNOWN:
@@ -336,7 +336,7 @@ class Names:
     def _check_chain(self, place: int) -> None:
         """All folders above the new place of a folder must be readable, so that it cannot get into itself."""
         while place not in (ROOT_INODE, 0):
-            self._guard.check_readable(place)
+            self._guard.check_unmoved(place)
             place = self._view.row(place).parent
 
     def _rename(

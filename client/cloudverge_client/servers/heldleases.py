@@ -22,6 +22,7 @@ class HeldLeases:
         self.held: dict[InodeId, int] = {}  # version of the lease
         self.foreign: dict[InodeId, int] = {WHOLE_SPACE: 0}  # version at which another mount got the unit
         self.version = 0  # the mount knows all leases of others up to this version
+        self.is_by_parts = False  # for a guest: others may hold files and names in its folders
         self._granted: dict[InodeId, int] = {}  # the newest grant
         self._returned: dict[
             InodeId, int

@@ -149,6 +149,8 @@ class Leases(SoleUse):
 
     def made(self, folder: int) -> None:
         """See ``SoleUse``."""
+        if self.known.is_by_parts:
+            return
         self.known.made(InodeId(folder))
         if self._leaving.is_all:
             self._leaving.units.add(folder)
@@ -163,7 +165,7 @@ class Leases(SoleUse):
             await self.session.refresh()
             return ()
         if self.session.confined:  # its inode numbers do not tell in which folders its files are
-            change, read = (WHOLE_SPACE,) if change else (), () if change else (WHOLE_SPACE,)
+            read = () if change else (WHOLE_SPACE,)
         wanted = frozenset(change), frozenset(read) - frozenset(change)
         under_way = self._under_way.get(wanted)
         if self._pause is not None and any(unit in self._leaving for unit in (*change, *read)):
@@ -185,6 +187,9 @@ class Leases(SoleUse):
     async def _acquire(self, change: frozenset[int], read: frozenset[int]) -> Units:
         self._request += 1
         number, give_up_at = self._request, trio.current_time() + PATIENCE_S
+        parts: tuple[InodeId, ...] = ()
+        if self.session.confined and change:
+            parts, change = tuple(map(InodeId, change)), frozenset((WHOLE_SPACE,))
         while True:
             await self._has_term.wait()
             left_s = give_up_at - trio.current_time()
@@ -194,7 +199,7 @@ class Leases(SoleUse):
             asked, ref = self.term, self.session.ref()
             request = Acquire(
                 ref.session, ref.incarnation, ref.lease_epoch, asked, number, tuple(map(InodeId, change)),
-                tuple(map(InodeId, read)), min(LEASE_WAIT_S / 4, left_s), self.known.version, self.seq,
+                tuple(map(InodeId, read)), min(LEASE_WAIT_S / 4, left_s), self.known.version, self.seq, parts,
             )  # fmt: skip
             try:
                 reply = await self._source.acquire(request)
@@ -227,6 +232,8 @@ class Leases(SoleUse):
             self.known.told(reply.version, reply.taken)
         for unit, version in reply.change:
             self.known.granted_to_change(unit, version)
+        if self.session.confined and reply.change:
+            self.known.is_by_parts = not self.has_all
         for unit, version in reply.read:
             self.known.granted_to_read(unit, version)
         self._granted_at = self._clock()
@@ -284,7 +291,10 @@ class Leases(SoleUse):
 
         The metaserver must be told all of them, because it may have granted the whole space meanwhile.
         """
-        units = (WHOLE_SPACE,) if self.session.confined else recall.units
+        units = recall.units
+        if self.session.confined:  # it stops reading everything, so it need not know which units others have
+            self.known.recalled(recall.number, units, may_read=True, kept=list(map(InodeId, kept)))
+            units = (WHOLE_SPACE,)
         self.known.recalled(
             recall.number, units, may_read=recall.kind == LET_READ, kept=list(map(InodeId, kept)),
             unused=[InodeId(unit) for unit in unused if unit not in units],
@@ -346,6 +356,7 @@ class Leases(SoleUse):
                 request = Events(
                     ref.session, ref.incarnation, ref.lease_epoch, self.term, self._heard, self.seq, self._told_others,
                     tuple(self.known.held.items()), self.known.may_read(WHOLE_SPACE), opened=self._holder.opened(),
+                    names_parts=self.session.confined,
                 )  # fmt: skip
                 try:
                     reply = await self._source.events(request)

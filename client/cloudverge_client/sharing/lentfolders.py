@@ -14,7 +14,7 @@ from cloudverge_client.journal.order import Held
 from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.operations.context import NotHeld
-from cloudverge_client.operations.leaseguard import LeaseGuard, name_unit
+from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.locktable import MountLocks
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.servers.soleuse import SoleUse
@@ -59,7 +59,7 @@ class LentFolders(Subscriber):
     def units_met(self, held: Held) -> set[int]:
         """All units that a waiting operation changes."""
         units = {unit for ino in (*held.met, *held.locked) for unit in self._guard.unit_known(ino)}
-        return units.union(name_unit(*place) for place in names_met(held.op))
+        return units.union(self._guard.name_unit(*place) for place in names_met(held.op))
 
     def lend(self, held: Held) -> set[int]:
         """Returns the units that the mount must keep for a waiting operation."""
@@ -70,11 +70,11 @@ class LentFolders(Subscriber):
         locked = {
             ino for ino in held.locked if any(has(InodeId(unit)) for unit in self._guard.unit_known(ino))
         }
-        return locked | {key if isinstance(key, int) else name_unit(*key) for key in held.keys}
+        return locked | {key if isinstance(key, int) else self._guard.name_unit(*key) for key in held.keys}
 
     def _may_lend(self, held: Held) -> bool:
-        """A guest has no leases of folders. The rules for an operation on a folder read more than its names."""
-        if held.is_lent or self._ledger.rights.confined or len(self._ledger.holding) > WAITING_MAX:
+        """The rules for an operation on a folder read more than its names."""
+        if held.is_lent or len(self._ledger.holding) > WAITING_MAX:
             return held.is_lent
         rows = (self._ledger.entries.row(key) for key in held.keys if isinstance(key, int))
         return not any(row is not None and row.is_dir for row in rows)

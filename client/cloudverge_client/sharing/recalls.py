@@ -38,6 +38,7 @@ from cloudverge_client.waiting import RetryPolicy, Rounds
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import WHOLE_SPACE, Change, Recall
+from cloudverge_protocol.messages.leases import NAME_UNITS
 
 COMMIT_WITHIN_S: Final = 1.0  # or the mount keeps what is not committed
 STORE_RETRY: Final = RetryPolicy(0.2)
@@ -146,6 +147,8 @@ class Recalls:
                 self._leases.resume()
 
     async def _answer(self, recall: Recall) -> None:
+        if self._ledger.rights.confined and any(map(self._may_share_folder, recall.units)):
+            self._leases.known.is_by_parts = True
         if recall.kind == STOP_READING:
             return await self._stop_reading(recall)
         if self._ledger.cover.is_doubtful:
@@ -173,6 +176,11 @@ class Recalls:
         if recall.kind != LET_READ:
             await self._forget(asked - kept)
         await leases.report(recall.number, {*asked, *unused, WHOLE_SPACE}, kept=held)
+
+    def _may_share_folder(self, unit: int) -> bool:
+        """Whether a guest would take this unit for a part of its folder. It knows those of the files that it has made."""
+        row = self._ledger.entries.row(unit) if 0 < unit < NAME_UNITS else None
+        return row is not None and not row.is_dir and bool(row.parent)
 
     async def _stop_reading(self, recall: Recall) -> None:
         """Another mount is about to change units without a lease.

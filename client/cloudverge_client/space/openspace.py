@@ -45,7 +45,7 @@ from cloudverge_client.space.unsent import has_unsent, note_all_sent
 from cloudverge_client.tasks import Task
 from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Unavailable
-from cloudverge_protocol.ids import PROTOCOL_VERSION, SpaceId
+from cloudverge_protocol.ids import PROTOCOL_VERSION, ROOT_INODE, SpaceId
 from cloudverge_protocol.jsontext import readable
 from cloudverge_protocol.messages import Hello, SessionOpen, SessionReply
 
@@ -320,7 +320,7 @@ class OpenSpace:
             device_name=device,
             is_strict=use.is_strict,
             shows_past=use.shows_past and not session.confined,
-            sharing=None if session.alone else Sharing(session, meta, meta),
+            sharing=None if session.alone else Sharing(session, meta, meta, self._ticket.root or ROOT_INODE),
             save_files=(lambda *each: save_files(self.content, *each)) if use.saves_refused else None,
             is_resumable=bool(use.names),
             spare_ids=spare_ids,

@@ -93,6 +93,7 @@ class Sharing(NamedTuple):
     session: Standing
     leases: LeaseSource
     locks: LockSource
+    root: int = ROOT_INODE  # the granted folder of a guest
 
 
 SaveFiles = Callable[[Ledger, Collection[InodeId], Path, CloudVergeError], Awaitable[None]]
@@ -152,7 +153,7 @@ class Vfs:
             ContentPort(self.ledger, self.runner, self.gate, self.fragments)
         )
         self.view = InodeView(self.ledger, self.content, self.loader, self.handles, owners)
-        self.guard = LeaseGuard(self.ledger, self.view, self.leases)
+        self.guard = LeaseGuard(self.ledger, self.view, self.leases, sharing.root if sharing else ROOT_INODE)
         self.barriers = Barriers(
             self.ledger, self.content, self.shipper, self.aside, self.gate, self.disk, self.behaviour
         )

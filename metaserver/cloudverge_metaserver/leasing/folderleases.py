@@ -13,7 +13,8 @@ overtaken (``heldleases`` in the mount).
 
 ``WHOLE_SPACE`` is the unit that contains all others. A mount that uses the space alone gets it for every request. It
 returns it when another mount needs any part, and may *keep* some folders and files then. A mount of a granted folder
-always asks for the whole space, because it does not see in which folders its files are.
+asks for the whole space, because it does not see in which folders its files are. Beside a long upload, it claims each
+folder, file and name that it changes.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -184,8 +185,13 @@ class FolderLeases:
         if recall is not None and recall.kind is Kind.GIVE_UP:
             for unit in sorted(recall.units if WHOLE_SPACE in ended else recall.units & ended):
                 self._hand_over(unit)
-        if recall is not None and recall.kind is not Kind.LET_READ and WHOLE_SPACE in recall.units:
-            self.readers.discard(me)
+        if (
+            recall is not None
+            and recall.kind is not Kind.LET_READ
+            and WHOLE_SPACE in recall.units
+            and not kept
+        ):
+            self.readers.discard(me)  # with a folder, it must hear of claims to its files
         self._settle(number)
 
     def made(self, me: SessionId, folders: Iterable[InodeId]) -> None:
@@ -315,7 +321,7 @@ class FolderLeases:
 
     def _hand_over(self, unit: InodeId) -> None:
         """Give a unit that no mount reads to the mount that has waited longest to change it."""
-        if self.lease_of(unit) is not None:
+        if self.lease_of(unit) is not None or (unit == WHOLE_SPACE and self.leases):
             return
         for (session, _), wanted in self.waiting.items():
             if unit in wanted.change:

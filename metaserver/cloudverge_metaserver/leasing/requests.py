@@ -22,7 +22,7 @@ from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.commit.batch import OpenElsewhere
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.leasing.fencing import Fencing
-from cloudverge_metaserver.leasing.folderleases import Grant, Wanted
+from cloudverge_metaserver.leasing.folderleases import Grant, Kind, Wanted
 from cloudverge_metaserver.leasing.meter import LeaseMeter
 from cloudverge_metaserver.leasing.spaceleases import OVERDUE_S, QUIET_S, Member, SpaceLeases, change_of
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused, Unavailable
@@ -171,6 +171,7 @@ class Leasing:
             return EventsReply(leases.term)
         leases.declare(message)
         member = leases.members[message.session]
+        member.names_parts = message.names_parts
         if member.opened is None:
             member.opened = _opened(identity, message)
         began_s = time.monotonic()
@@ -201,6 +202,7 @@ class Leasing:
         me, request = message.session, message.request
         wanted = Wanted(frozenset(message.change), frozenset(message.read))
         began_s, since = time.monotonic(), leases.rules.version
+        parts = frozenset(map(Scope(identity.root).inward, message.parts if wanted.change else ()))
         grant: Grant | None = None
         while grant is None:
             waited_s = time.monotonic() - began_s
@@ -210,7 +212,13 @@ class Leasing:
                 overdue = set()
             must_rest = self._fencing.patience.is_used_up((identity.space, identity.user, identity.grant))
             once = not wanted.change and (must_rest or leases.is_kept(wanted.read, me, since))
-            grant = None if once or must_rest else leases.try_acquire(me, request, wanted)
+            if not (once or must_rest):
+                is_narrow = parts and leases.needs_parts(me)
+                grant = (
+                    leases.try_parts(me, request, parts)
+                    if is_narrow
+                    else leases.try_acquire(me, request, wanted)
+                )
             once |= not wanted.change and bool(overdue)
             if grant is None and (once or waited_s >= message.wait_s):
                 leases.leave(me, request, is_done=once)
@@ -237,7 +245,8 @@ class Leasing:
             if recall is not None:
                 leases.keep(recall.units.intersection(kept), message.number)
             leases.rules.release(me, message.number, message.version, units, kept)
-            leases.owe(me, recall.units if recall is not None else ())
+            to_writer = recall is not None and recall.kind is Kind.GIVE_UP
+            leases.owe(me, recall.units if recall is not None else (), to_writer=to_writer)
             if message.rests:
                 leases.rules.rest(me)
             leases.tell()
@@ -261,12 +270,12 @@ class Leasing:
         waits_for: tuple[str, ...] = (),
     ) -> AcquireReply:
         await self._settle(identity.space, leases)
-        rules = leases.rules
+        rules, outward = leases.rules, Scope(identity.root).outward
         version, taken = rules.version, tuple(rules.taken(message.session, message.version).items())
         return AcquireReply(
             leases.term,
             leases.seq,
-            tuple(grant.change.items()),
+            tuple((outward(unit), since) for unit, since in grant.change.items()),
             tuple(grant.read.items()),
             message.read if once else (),
             waits_for,

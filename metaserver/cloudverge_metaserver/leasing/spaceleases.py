@@ -7,7 +7,7 @@ Each of them may still hold a lease, so nothing is granted before it has declare
 import asyncio
 import time
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -18,6 +18,7 @@ from cloudverge_metaserver.leasing.meter import LeaseMeter
 from cloudverge_metaserver.leasing.spacelocks import SpaceLocks
 from cloudverge_protocol.ids import Epoch, Incarnation, InodeId, Seq, SessionId, UserId
 from cloudverge_protocol.messages import WHOLE_SPACE, Change, Events, EventsReply, Recall
+from cloudverge_protocol.messages.leases import NAME_UNITS
 from cloudverge_protocol.operations import Create, Operation
 from cloudverge_protocol.touched import inodes_met, names_met
 
@@ -42,6 +43,7 @@ class Member:
     membership_epoch: Epoch
     heard_s: float = field(default_factory=time.monotonic)
     opened: frozenset[InodeId] | None = None  # inodes open when the mount told last; None: it has not told
+    names_parts: bool = False  # a guest that knows ``Acquire.parts``
 
 
 class SpaceLeases:
@@ -63,6 +65,7 @@ class SpaceLeases:
         self._left_s: dict[tuple[SessionId, int], float] = {}  # when a request was answered without a grant
         self._kept: dict[InodeId, int] = {}  # the recall after which a mount could not release a unit
         self._owed: dict[InodeId, SessionId] = {}  # held after a recall was answered
+        self._slow: set[InodeId] = set()  # those among them that another mount wanted to change
         self._changes: deque[Change] = deque()
         self._rows = 0  # in them
         self._news = asyncio.Event()
@@ -141,6 +144,28 @@ class SpaceLeases:
             self.tell()
         return grant
 
+    def try_parts(self, me: SessionId, request: int, parts: frozenset[InodeId]) -> Grant | None:
+        """``try_acquire`` for a guest. A name comes after its folder, whose holder may have to keep that name."""
+        inodes = frozenset(unit for unit in parts if unit < NAME_UNITS)
+        has_inodes = all(self._has(me, unit) for unit in inodes)
+        if not has_inodes and self.try_acquire(me, request, Wanted(inodes, frozenset())) is None:
+            return None
+        return self.try_acquire(me, request, Wanted(parts, frozenset()))
+
+    def needs_parts(self, me: SessionId) -> bool:
+        """Whether this guest would have to wait for an upload to get the whole space.
+
+        Guests of earlier releases take each file in their folders for theirs, so nobody gets parts beside them.
+        """
+        uploading = {self._owed[unit] for unit in self._slow if self._has(self._owed[unit], unit)}
+        is_awaited = any(session != me for session, _ in self.rules.waiting)
+        if not uploading or (uploading == {me} and not is_awaited):
+            return False
+        older = {
+            session for session, member in self.members.items() if member.grant and not member.names_parts
+        }
+        return not older or older.isdisjoint(lease.session for lease in self.rules.leases.values())
+
     def _has(self, session: SessionId, unit: InodeId) -> bool:
         lease = self.rules.lease_of(unit)
         return lease is not None and lease.session == session
@@ -150,17 +175,21 @@ class SpaceLeases:
         self._kept = {unit: kept for unit, kept in self._kept.items() if unit in self.rules.leases}
         self._kept.update(dict.fromkeys(units, number))
 
-    def is_kept(self, units: Iterable[InodeId], me: SessionId, since: int) -> bool:
+    def is_kept(self, units: Collection[InodeId], me: SessionId, since: int) -> bool:
         """Whether the holder of one of these units has said that it cannot release it, to a recall after ``since``."""
+        if WHOLE_SPACE in units and self._kept:
+            theirs = [unit for unit, lease in self.rules.leases.items() if lease.session != me]
+            return bool(theirs) and all(self._kept.get(unit, 0) > since for unit in theirs)
         kept = [self.rules.leases.get(unit) for unit in units if self._kept.get(unit, 0) > since]
         return any(lease is not None and lease.session != me for lease in kept)
 
-    def owe(self, me: SessionId, units: Iterable[InodeId]) -> None:
+    def owe(self, me: SessionId, units: Collection[InodeId], *, to_writer: bool) -> None:
         """A mount has answered a recall of these units, and may hold some of them nevertheless."""
         owed, lease_of = {**self._owed, **dict.fromkeys(units, me)}, self.rules.lease_of
         self._owed = {
             unit: me for unit, me in owed.items() if (lease := lease_of(unit)) and lease.session == me
         }
+        self._slow = self._owed.keys() & {*self._slow, *(units if to_writer else ())}
 
     def late_for(self, wanted: Wanted, me: SessionId) -> set[SessionId]:
         """The other sessions that have answered a recall of just these units, and hold them nevertheless."""

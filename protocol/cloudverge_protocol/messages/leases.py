@@ -20,6 +20,7 @@ from cloudverge_protocol.ids import Epoch, Incarnation, InodeId, Seq, SessionId
 from cloudverge_protocol.messages.base import Message
 
 WHOLE_SPACE: Final = InodeId(0)
+NAME_UNITS: Final = 1 << 62  # from here on, a unit is the hash of one name in one folder
 UNITS_MAX: Final = 10_000
 LEASE_WAIT_S: Final = 20.0  # the longest time until a request is answered
 
@@ -66,6 +67,7 @@ class Events(Message, frozen=True):
     reads: bool = False
     wait_s: float = LEASE_WAIT_S
     opened: Units = ()
+    names_parts: bool = False  # a guest that knows ``Acquire.parts``
 
 
 class EventsReply(Message, frozen=True):
@@ -87,6 +89,8 @@ class Acquire(Message, frozen=True):
 
     A mount repeats a request with the same number until it is granted, so that the request keeps its age: older
     requests go first. ``version``: the mount knows all leases of others that are not newer; 0: none.
+
+    ``parts``: a guest asks to change the whole space, and gets only these units if an upload is in the way.
     """
 
     session: SessionId
@@ -99,6 +103,7 @@ class Acquire(Message, frozen=True):
     wait_s: float = LEASE_WAIT_S
     version: int = 0
     seq: Seq = Seq(0)  # as in EVENTS
+    parts: Units = ()
 
 
 class AcquireReply(Message, frozen=True):

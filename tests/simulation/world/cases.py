@@ -9,7 +9,7 @@ import trio
 from cloudverge_client.api.overwrite import overwrite
 from tests.simulation.world.clock import now
 from tests.simulation.world.device import CALLER
-from tests.simulation.world.programs import LOCK
+from tests.simulation.world.programs import LOCK, THESIS
 
 VIDEO = bytes(range(251)) * 16_000
 CASES = {}
@@ -238,3 +238,64 @@ async def a_database_stays_locked_until_its_journal_is_deleted_on_the_servers(wo
     async with desktop.open("videos/old", os.O_RDWR) as database:
         await database.flock()
         assert await desktop.listdir("videos") == ["old", "video"]
+
+
+@case
+async def a_pin_keeps_the_last_version_while_another_device_writes_the_file_again(world):
+    async def previous():
+        copy = laptop.space.folder.path / f"copy-{now()}"
+        await laptop.space.on_device.handlers["previous"]({"path": THESIS, "to": str(copy)})
+        return copy.read_bytes()
+
+    laptop, desktop, _ = await world.start()
+    await laptop.pin(THESIS)
+    await trio.sleep(3)
+    async with desktop.open(THESIS, os.O_WRONLY | os.O_TRUNC) as file:
+        for offset in range(2):
+            await file.fsync()
+            await trio.sleep(3)
+            assert await previous() == b"0"
+            await file.write(b"x", offset)
+    await trio.sleep(200)
+    assert await previous() == b"xx"
+
+
+async def _work_beside_upload(slow, other):
+    await slow.mkdir("videos/albums")
+    slow.link.bytes_per_s = 50e3
+    await slow.write("videos/video.part", VIDEO)
+    await slow.rename("videos/video.part", "videos/video")
+    with _takes(0, 12):
+        await other.write("videos/note", b"small", syncs=True)
+    with _takes(0, 20):
+        await slow.write("videos/ours", b"small", syncs=True)
+        await other.mkdir("videos/new")
+        await other.rename("videos/note", "videos/new/note")
+        await other.rename("videos/new", "videos/albums/new")
+        assert await other.listdir("videos") == ["albums", "ours", "video.part"]
+    with pytest.raises(OSError, match="still storing"):
+        await other.write("videos/video", b"the name is taken")
+    await slow.sync()
+    assert await other.read("videos/video") == VIDEO
+    assert await slow.read("videos/albums/new/note") == b"small"
+    assert await other.listdir("videos") == ["albums", "ours", "video"]
+
+
+@case
+async def a_guest_works_beside_the_upload_of_a_member(world):
+    laptop, *_ = await world.start()
+    await _work_beside_upload(laptop, await world.add_device("guest", "videos"))
+
+
+@case
+async def a_member_works_beside_the_upload_of_a_guest(world):
+    laptop, *_ = await world.start()
+    await _work_beside_upload(await world.add_device("guest", "videos"), laptop)
+
+
+@case
+async def a_guest_works_beside_the_upload_of_another_guest(world):
+    await world.start()
+    await _work_beside_upload(
+        await world.add_device("one", "videos"), await world.add_device("other", "videos")
+    )

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import httpx
 import trio
+from msgspec.structs import replace
 
 from cloudverge_auth.keys import SigningKey
 from cloudverge_auth.tokens import Identity, sign_identity
@@ -16,6 +17,7 @@ from cloudverge_chunkserver import __main__ as chunkserver
 from cloudverge_chunkserver import server
 from cloudverge_chunkserver.memdisk import MemDisk
 from cloudverge_chunkserver.settings import Settings
+from cloudverge_client.account.authserver import Ticket
 from cloudverge_metaserver import app as metaserver
 from cloudverge_metaserver.settings import MetaSettings
 from cloudverge_wire import frameserver
@@ -69,9 +71,13 @@ class Cluster:
         self._starts[name] = partial(chunkserver._start, settings)
         return name
 
-    def ticket(self, number, device):
-        return sign_identity(
-            self._key, CLUSTER, Identity("1", "ann", number, device, SPACE, "owner", 1), time.time()
+    def ticket(self, number, device, root):
+        """With a ``root``, it is that of a guest in this folder."""
+        who = Identity("1", "ann", number, device, SPACE, "owner", 1)
+        if root:
+            who = replace(who, sub=str(number + 1), name=device, role="editor", grant=number, root=root)
+        return Ticket(
+            sign_identity(self._key, CLUSTER, who, time.time()), 60.0, SPACE, who.role, who.grant, root
         )
 
     async def up(self):

@@ -12,7 +12,6 @@ from types import SimpleNamespace
 
 import trio
 
-from cloudverge_client.account.authserver import Ticket
 from cloudverge_client.account.clusteraddress import Endpoints
 from cloudverge_client.account.identity import TicketKeeper
 from cloudverge_client.filedata.limits import Budgets
@@ -24,7 +23,7 @@ from cloudverge_client.space.openspace import OpenSpace, SpaceUse
 from cloudverge_client.space.startup import OwnerPolicy
 from cloudverge_mount.kernel.timeouts import Timeouts
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, errno_of
-from tests.simulation.world.cluster import AUTH_PORT, HOST, METASERVER_PORT, SPACE
+from tests.simulation.world.cluster import AUTH_PORT, HOST, METASERVER_PORT
 from tests.simulation.world.database import CLUSTER
 from tests.simulation.world.network import round_trip
 
@@ -67,7 +66,7 @@ class _Tickets(TicketKeeper):
         self._link, self._sign = link, sign
 
     def new(self):
-        return Ticket(self._sign(), 60.0, SPACE, "owner")
+        return self._sign()
 
     async def _fetch(self):
         await self.history()
@@ -81,7 +80,9 @@ class _Tickets(TicketKeeper):
 
 
 class Device:
-    def __init__(self, link, folder, sign):
+    def __init__(self, link, folder, sign, top=""):
+        """``top``: the folder that a guest sees. All paths begin with it."""
+        self._top = top
         self.name, self.link, self._folder, self._sign = link.name, link, folder, sign
         self._numbers = itertools.count(1)
         self.space = None  # while it is mounted
@@ -138,7 +139,7 @@ class Device:
 
     async def _inode(self, path):
         ino = ROOT
-        for name in filter(None, path.split("/")):
+        for name in filter(None, path.removeprefix(self._top).split("/")):
             ino = (await self.call("lookup", ino, name.encode())).ino
         return ino
 

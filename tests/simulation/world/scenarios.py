@@ -5,6 +5,7 @@ import trio
 from tests.simulation.world.oracle import Violation
 from tests.simulation.world.programs import CLAIMS, THESIS
 from tests.simulation.world.turns import turns
+from tests.simulation.world.world import NAMES
 
 
 def _on_all(devices, **pauses_s):
@@ -19,6 +20,18 @@ async def slow_upload(world):
     small = _on_all(everyone, edit=8, commit=12, note_beside_videos=10, read_document=5)
     videos = _on_all([laptop], copy_video=80, download_video=60) | _on_all(others, watch_video=10)
     await world.play(40, small | videos)
+    await world.finish()
+
+
+async def guests(world):
+    """Guests and members compete for names and a lock while the laptop uploads."""
+    await world.start(guests=world.chance.sample(NAMES, world.chance.choice((1, 2))))
+    laptop, *others = everyone = world.programs()
+    laptop.device.link.bytes_per_s = world.chance.choice((150e3, 300e3))
+    small = _on_all(everyone, edit=10, note_beside_videos=10, read_document=8, claim=6, deliver=10, count=15)
+    videos = _on_all([laptop], copy_video=80, download_video=60) | _on_all(others, watch_video=15)
+    faults = world.chance.choice(([], [world.restart_metaserver, world.drop_connections]))
+    await world.play(35, small | videos, faults)
     await world.finish()
 
 
@@ -113,5 +126,5 @@ async def pins(world):
 
 SCENARIOS = {
     each.__name__: each
-    for each in (slow_upload, restarts, crossing_leases, failover, travel, turns, slow_download, pins)
+    for each in (slow_upload, guests, restarts, crossing_leases, failover, travel, turns, slow_download, pins)
 }

@@ -7,7 +7,7 @@ import trio
 
 from tests.simulation.world.clock import now
 from tests.simulation.world.cluster import Cluster
-from tests.simulation.world.device import Device, use_network
+from tests.simulation.world.device import ROOT, Device, use_network
 from tests.simulation.world.network import Link, Network
 from tests.simulation.world.oracle import Fault, Oracle
 from tests.simulation.world.processes import Scheduler
@@ -23,13 +23,13 @@ class World:
         self.chance, self.oracle, self.devices = random.Random(seed), Oracle(now), []
         self._network = Network(Scheduler(), trace.record)
 
-    async def start(self, metaservers=1):
-        """Returns the three devices."""
+    async def start(self, metaservers=1, guests=()):
+        """Returns the three devices. Those in ``guests`` have a grant for the root."""
         use_network(self._network)
         self._nursery.start_soon(self._network.scheduler.run)
         self.cluster = Cluster(self._folder, self._network, self._database, metaservers)
         await self.cluster.up()
-        first, *_ = devices = [await self.add_device(name) for name in NAMES]
+        first, *_ = devices = [await self.add_device(name, "/" * (name in guests)) for name in NAMES]
         for folder in FOLDERS:
             await first.mkdir(folder)
         for path in (LOCK, COUNTER, THESIS):
@@ -37,9 +37,12 @@ class World:
         await first.sync()
         return devices
 
-    async def add_device(self, name):
+    async def add_device(self, name, top=""):
+        """With ``top``, it is a guest in this folder."""
+        root = top and (ROOT if top == "/" else (await self.devices[0].stat(top)).ino)
+        ticket = partial(self.cluster.ticket, len(self.devices) + 1, name, root or None)
         link = Link(name, 20e6, self.chance.choice((0.001, 0.005, 0.02)))
-        device = Device(link, self._folder / name, partial(self.cluster.ticket, len(self.devices) + 1, name))
+        device = Device(link, self._folder / name, ticket, top)
         self.devices.append(device)
         await self.mount(device)
         return device
