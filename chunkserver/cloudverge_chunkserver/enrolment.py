@@ -14,7 +14,7 @@ import socket
 import ssl
 import time
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 
 import httpx
@@ -27,10 +27,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from cloudverge_chunkserver.datafolder import write_private
-from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault, Unavailable, make_error
-from cloudverge_protocol.refusals import read_refusal
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault, Unavailable
+from cloudverge_protocol.refusals import read_answer
 from cloudverge_wire.certificatenames import general_name, names_in
 from cloudverge_wire.listen import TlsFiles
+
+T = TypeVar("T")
 
 TIMEOUT_S: Final = 20.0
 RENEW_WITHIN: Final = timedelta(days=30)
@@ -64,7 +66,7 @@ def fetch_authority(url: str, fingerprint: str) -> str:
         raise ProtocolFault(Code.BAD_REQUEST, f"{url}: a storage node can join over https only")
     unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE  # the fingerprint is what counts
-    pem = msgspec.json.decode(_ask(unverified, "GET", f"{url}/v1/ca"), type=_Authority).ca
+    pem = _ask(unverified, "GET", f"{url}/v1/ca", _Authority).ca
     found = _load(pem, url).fingerprint(hashes.SHA256()).hex()
     if found != fingerprint.replace(":", "").strip().lower():
         raise Denied(
@@ -79,13 +81,7 @@ def enrol(url: str, authority: str, code: str, key: Key, host: str, name: str) -
     """Exchange the one-time code for a certificate and a token for this machine."""
     trusted = ssl.create_default_context(cadata=authority)
     body = {"code": code, "csr": make_request(key, host, name), "host": host, "name": name}
-    answer = _ask(trusted, "POST", f"{url}/v1/enrol", body)
-    try:
-        enrolled = msgspec.json.decode(answer, type=Enrolled)
-    except msgspec.DecodeError as error:
-        raise ProtocolFault(
-            Code.BAD_REQUEST, f"{url} sent an answer to /v1/enrol that cannot be read: {error}"
-        ) from None
+    enrolled = _ask(trusted, "POST", f"{url}/v1/enrol", Enrolled, body)
     check_certificate(enrolled.certificate, authority, key, host)
     if urlsplit(enrolled.metaserver_url).scheme != "https":
         raise ProtocolFault(
@@ -116,26 +112,18 @@ def check_certificate(certificate: str, authority: str, key: Key, host: str) -> 
         raise ProtocolFault(Code.BAD_REQUEST, f"the certificate does not name this machine's address {host}")
 
 
-def _ask(tls: ssl.SSLContext, method: str, url: str, body: dict[str, Any] | None = None) -> bytes:
+def _ask(tls: ssl.SSLContext, method: str, url: str, reply: type[T], body: dict[str, Any] | None = None) -> T:
     try:
         with httpx.Client(verify=tls, timeout=TIMEOUT_S, trust_env=False) as http:
             answer = http.request(method, url, json=body)
     except httpx.HTTPError as error:
         raise Unavailable(Code.UNREACHABLE, f"{url} cannot be reached: {error}") from None
-    if answer.is_error:
-        raise _refusal(answer)
-    return answer.content
-
-
-def _refusal(answer: httpx.Response) -> CloudVergeError:
-    said = read_refusal(answer.content)
     if answer.status_code == httpx.codes.UNAUTHORIZED:
-        return Denied(
+        raise Denied(
             Code.UNAUTHORIZED,
             "this code is not valid. A code works once, for 30 minutes: run cv add-node for a new one",
         )
-    code = said.code or Code.UNAVAILABLE
-    return make_error(code, f"{answer.url} answered {answer.status_code}: {said.message}")
+    return read_answer(url, answer.status_code, answer.content, reply)
 
 
 def _load(pem: str, whose: str) -> x509.Certificate:

@@ -165,12 +165,12 @@ class Registration:
         url, *others = self._metaservers
         timeout = HURRIED_TIMEOUT_S if others else self._client.timeout
         response = await self._client.post(url + path, content=body, headers=headers, timeout=timeout)
-        if response.status_code == 400 and b'"WRONG_CLUSTER"' in response.content:
+        said = read_refusal(response.content)
+        if said.code == Code.WRONG_CLUSTER:
             raise ProtocolFault(
                 Code.WRONG_CLUSTER,
                 f"{self._home.folder} belongs to another cluster than the metaserver: use an empty data folder",
             )
-        said = read_refusal(response.content)
         if path == _REGISTER and said.code == Code.FORBIDDEN:
             raise ProtocolFault(Code.INVALID, said.message)
         if response.status_code in _REGISTER_AGAIN:

@@ -5,7 +5,9 @@ They are typed dictionaries, because commands print the keys of earlier and late
 
 from collections.abc import Iterable
 from enum import StrEnum
-from typing import Any, NamedTuple, TypedDict
+from typing import Any, Final, NamedTuple, TypedDict
+
+_SAVED_IN: Final = "; they are saved in "
 
 
 class ProblemKind(StrEnum):
@@ -31,6 +33,16 @@ class Problem(NamedTuple):
 def problems(kind: ProblemKind, *texts: str) -> list[Problem]:
     """An empty text is no problem."""
     return [Problem(kind, text) for text in texts if text]
+
+
+def saved_in(text: str, place: object, advice: str) -> str:
+    """An entry of ``not_sent``."""
+    return f"{text}{_SAVED_IN}{place}: {advice}"
+
+
+def place_of_saved(entry: str) -> str:
+    """The part of such an entry that stays the same in the next mount."""
+    return entry.rpartition(_SAVED_IN)[2]
 
 
 class PinStatus(TypedDict):

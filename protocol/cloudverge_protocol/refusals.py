@@ -86,6 +86,11 @@ def has_only_passkeys(error: CloudVergeError) -> bool:
     return "passkey" in error.message
 
 
+def is_about_device(error: CloudVergeError, device: str) -> bool:
+    """Whether the metaserver cannot tell which device has this name. Released ones have no code of its own for that."""
+    return error.code == Code.INVALID and f"device '{device}'" in error.message
+
+
 def plain_complaint(complaint: str) -> str:
     """A message of pydantic, such as "Input should be a valid integer, unable to ...", in plain words."""
     for said, plain in _SAID:

@@ -11,7 +11,7 @@ import pytest
 
 from cloudverge_mount.process import eventcalls
 from tests.devices.watcher import Watcher
-from tests.fixtures.cluster import Mount, wait_until
+from tests.fixtures.cluster import Mount, program, wait_until
 
 QUIET_S = 1.5  # after this time, no further event of a change arrives
 SAVED = [("MODIFY", "file"), ("CLOSE_WRITE", "file")]
@@ -200,3 +200,20 @@ def callers_in(mountpoint: Path) -> list[str]:
             if eventcalls.__name__ in words and str(mountpoint) in words:
                 found.append(process.name)
     return found
+
+
+def test_a_restore_tells_the_programs_on_its_own_device(cluster, watch):
+    mount = cluster.mount()
+    for name in ("deleted", "changed"):
+        (mount / name).write_text("first")
+    program("cv", "snapshot", mount.path, "before")
+    (mount / "deleted").unlink()
+    (mount / "changed").write_text("the second version")
+    watcher = watch(mount.path)
+    program("cv", "restore", mount.path, "--at", "before")
+    watcher.wait_for("CREATE", "deleted", 60)
+    watcher.wait_for("MOVED_TO", "changed", 60)
+    assert {path.name: path.read_text() for path in mount.path.iterdir()} == {
+        "deleted": "first",
+        "changed": "first",
+    }

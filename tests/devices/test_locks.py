@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.devices.test_programs import at_once
+from tests.fixtures.cluster import SHORT_LEASE
 
 ROUNDS = 25
 
@@ -88,12 +89,16 @@ def test_a_program_that_is_killed_while_it_waits_does_not_get_the_lock(pair, sta
     assert has_lock(start(HOLD, pair.ann / "f"))
 
 
-def test_the_lock_of_a_device_that_is_killed_is_free_soon(pair, start):
-    (pair.ann / "f").touch()
-    pair.ann.sync()
-    assert has_lock(start(HOLD, pair.ann / "f"))
-    pair.ann.kill()
-    assert has_lock(start(HOLD, pair.bob / "f"))  # the simulation checks how soon
+def test_the_lock_of_a_device_that_is_killed_is_free_soon(make_cluster, start):
+    cluster = make_cluster(1, 1, SHORT_LEASE)
+    cluster.up()
+    ann, bob = cluster.mount(user="ann"), cluster.mount(user="ann")
+    (ann / "f").touch()
+    ann.sync()
+    assert has_lock(start(HOLD, ann / "f"))
+    ann.kill()
+    assert not cluster.sql("select from meta.leases where expires_at > clock_timestamp() + interval '2 s'")
+    assert has_lock(start(HOLD, bob / "f"))  # the simulation checks how soon
 
 
 @pytest.mark.parametrize("journal", ["delete", "truncate"])

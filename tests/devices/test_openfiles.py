@@ -8,6 +8,7 @@ import time
 import pytest
 
 from tests.fixtures.cluster import wait_until
+from tests.fixtures.jobs import finish_job
 from tests.history.conftest import space_of
 
 SIZE = 300_000
@@ -18,7 +19,9 @@ def contents(letter: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
-def test_a_file_that_another_device_deletes_stays_for_the_programs_that_have_it_open(pair, is_replaced):
+def test_a_file_that_another_device_deletes_stays_for_the_programs_that_have_it_open(
+    cluster, pair, is_replaced
+):
     (pair.ann / "report").write_bytes(contents(b"old "))
     with (pair.bob / "report").open("r+b", buffering=0) as opened:
         assert opened.read(4) == b"old "
@@ -29,6 +32,7 @@ def test_a_file_that_another_device_deletes_stays_for_the_programs_that_have_it_
         else:
             (pair.ann / "report").unlink()
             assert not (pair.bob / "report").exists()
+        finish_job(cluster, "reap")
         assert opened.read() == contents(b"old ")[4:]
         assert os.fstat(opened.fileno()).st_nlink == 0
         opened.write(b"more")

@@ -1,5 +1,6 @@
 """A mount whose space records a moment with every commit."""
 
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,11 @@ def ask(mount: Mount, do: str, **arguments: object) -> dict[str, Any]:
     """The last answer to a request through the control socket, as commands of ``cv`` send it."""
     *_, answer = asked(Path(_record(mount).socket), do, arguments=arguments)
     return answer
+
+
+def time_between() -> str:
+    """A time for the command line that lies after all that is committed, and before all that follows."""
+    return datetime.now().astimezone().isoformat()
 
 
 def record_always(cluster: Cluster, mount: Mount) -> None:

@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
@@ -11,7 +10,7 @@ import pytest
 from cloudverge_metaserver.upkeep.thinning import TABLES
 from tests.fixtures.cluster import Cluster, Mount, program, try_program
 from tests.fixtures.trees import contents, furnish
-from tests.history.conftest import ask, space_of
+from tests.history.conftest import ask, space_of, time_between
 
 FILES = 10_000
 STORED = "select sum(coalesce(sealed_length, durable_length))::bigint from meta.chunks where space = $1"
@@ -83,9 +82,7 @@ def test_a_file_comes_back_although_the_trash_has_forgotten_its_folder(
         (mount / name / "folder").mkdir(parents=True)
         (mount / name / "folder" / "file").write_text(name)
     mount.sync()
-    time.sleep(1.1)
-    when = time.strftime("%Y-%m-%dT%H:%M:%S")
-    time.sleep(1.1)
+    when = time_between()
     for name in ("one", "two"):
         (mount / name / "folder" / "file").unlink()
     mount.sync()  # so there is a state with empty folders
@@ -131,12 +128,11 @@ def test_earlier_versions_of_a_file_are_listed_and_come_back(mount: Mount) -> No
         new.write_text(text)
         new.rename(file)
         mount.sync()
-        time.sleep(1.1)
     told = ask(mount, "history", path="file")["versions"]
     assert [version["size"] for version in told] == [5, 6, 3]
     cv("restore", file)
     assert file.read_text() == "second"
-    when = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(told[2]["at"] + 1))
+    when = told[2]["version"]
     cv("restore", file, "--at", when, "--to", mount / "oldest")
     assert (mount / "oldest").read_text() == "one"
 

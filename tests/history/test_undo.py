@@ -3,7 +3,6 @@
 import os
 import re
 import shutil
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -11,7 +10,7 @@ import pytest
 
 from tests.fixtures.cluster import Cluster, Mount, program
 from tests.fixtures.trees import contents
-from tests.history.conftest import record_always, space_of
+from tests.history.conftest import record_always, space_of, time_between
 
 FILES = int(os.environ.get("FILES", "300"))
 
@@ -39,9 +38,7 @@ def test_files_that_one_device_has_encrypted_come_back_and_the_work_of_others_st
         (folder / f"{number}.txt").write_bytes(b"%d" % number * 50)
     mount.sync()
     before = contents(mount.path)
-    time.sleep(1.1)
-    since = time.strftime("%Y-%m-%dT%H:%M:%S")
-    time.sleep(1.1)
+    since = time_between()
     encrypt(mount.path)
     mount.sync()
     (desk / "folder 1" / "1.txt").write_text("the desk has saved its own copy")
@@ -55,7 +52,6 @@ def test_files_that_one_device_has_encrypted_come_back_and_the_work_of_others_st
     assert contents(desk.path) == expected
     again = re.search(r"--since (\S+)", said)
     assert again is not None
-    time.sleep(1.1)
     program("cv", "undo", mount.path, "--since", again[1], "--yes", within_s=60)
     assert (mount / "READ ME").exists()
 
@@ -105,8 +101,7 @@ def test_undo_leads_back(mount: Mount, change: Callable[[Path], None]) -> None:
         (mount / name).write_text(name)
     mount.sync()
     before = contents(mount.path)
-    time.sleep(2.1)
-    since = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(time.time() - 1))
+    since = time_between()
     change(mount.path)
     assert contents(mount.path) != before
     said = program("cv", "undo", mount.path, "--since", since, "--yes", within_s=60)
@@ -119,8 +114,7 @@ def test_what_others_did_before_the_damage_stays(cluster: Cluster, mount: Mount)
     rename_device(cluster, mount, "laptop")
     (mount / "letter").write_text("first")
     mount.sync()
-    time.sleep(2.1)
-    since = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(time.time() - 1))
+    since = time_between()
     (mount / "notes").write_text("own work")
     mount.sync()
     (desk / "letter").write_text("second")

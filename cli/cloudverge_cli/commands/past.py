@@ -29,6 +29,7 @@ from cloudverge_client.words.units import parse_past, show_state, show_when
 from cloudverge_mount.kernel.mounttable import resolve
 from cloudverge_mount.process.runningmounts import all_mounts
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.refusals import is_about_device
 from cloudverge_protocol.retention import stored_form
 
 SHOWN = 20
@@ -243,7 +244,7 @@ def _plan(place: Path, since: dict[str, object], device: str) -> tuple[dict[str,
     try:
         return ask_about(place, "undo", device=device, **since), device
     except Refused as error:
-        if f"device '{device}'" not in error.message or not (number := _own_devices(place).get(device)):
+        if not is_about_device(error, device) or not (number := _own_devices(place).get(device)):
             raise
     try:
         return ask_about(place, "undo", device=f"#{number}", **since), f"#{number}"

@@ -44,6 +44,7 @@ from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.operations import Create, Operation, Setattr
+from cloudverge_protocol.touched import Touched
 
 TURN: Final = 50  # files restored before other tasks can run
 OWN_NAME: Final = b".cv-restore-%d"
@@ -68,6 +69,7 @@ class Manner(NamedTuple):
     replaces: bool = True  # False: they stay
     relinks: bool = False  # a name that was a hard link of one of them is one again
     in_place: bool = False  # they keep their numbers, by which apps know them
+    is_announced: bool = True  # to programs that watch files; False: the kernel tells them
 
 
 PLAIN: Final = Manner()
@@ -120,14 +122,25 @@ class Restoring:
         self._parts: list[tuple[Job, CloudVergeError]] = []  # files that are back without their end
 
     def note(self, parent: int, name: bytes) -> None:
-        """This name has changed."""
+        """This name is about to change."""
         if parent not in self._new_folders:
             self._changed_names.add((parent, name))
+            self._announce(Touched({parent}, {(parent, name)}))
         self._changed.add(parent)
+
+    def _note_inode(self, ino: int) -> None:
+        if ino not in self._changed and ino not in self.made:
+            self._announce(Touched({ino}, set()))
+        self._changed.add(ino)
+
+    def _announce(self, touched: Touched) -> None:
+        if self._manner.is_announced:
+            self._ledger.subscribers.note(touched)
 
     def finish(self) -> None:
         """Make the kernel forget what has changed."""
         self._view.drop_in_kernel(self._changed, self._changed_names)
+        self._ledger.subscribers.taken_in()
 
     async def visible(self) -> None:
         """After ``finish``: wait until programs see the result."""
@@ -379,8 +392,8 @@ class Restoring:
 
     async def remove(self, parent: int, name: bytes, there: Inode) -> None:
         """Remove a file or an empty folder. The history keeps it."""
-        await (self._names.rmdir if there.is_dir else self._names.unlink)(parent, name, trashed=True)
         self.note(parent, name)
+        await (self._names.rmdir if there.is_dir else self._names.unlink)(parent, name, trashed=True)
         await self._let_go(there.ino)
 
     async def _let_go(self, ino: int) -> None:
@@ -390,8 +403,8 @@ class Restoring:
 
     async def link(self, ino: int, parent: int, name: bytes) -> None:
         """Give an existing file another name."""
-        await self._names.link(ino, parent, name)
         self.note(parent, name)
+        await self._names.link(ino, parent, name)
         self._changed.add(ino)
         self.count += 1
 
@@ -444,7 +457,7 @@ class Restoring:
             await self._runner.retry(self._check_room, _stored(row) - _stored(now), False)
         await self._runner.change(self._preserver.keep_state, ino)
         self.count += 1
-        self._changed.add(ino)
+        self._note_inode(ino)
         if differs:
             await self._runner.change(self._attributes.truncate, ino, row.size, None)
             await self._clone(source, ino, row.size)
@@ -481,8 +494,8 @@ class Restoring:
         if self._view.shown(self._view.row(ino)).mtime_ns != mtime_ns:
             ops.append(Setattr(ino, now_ns, atime_ns=row.atime_ns, mtime_ns=mtime_ns))
         for op in ops:
+            self._note_inode(ino)
             self._ledger.accept(op)
-            self._changed.add(ino)
 
 
 def may_be_database(row: Inode) -> bool:

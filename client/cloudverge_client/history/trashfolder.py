@@ -15,7 +15,7 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from cloudverge_client.history.restore import Restoring
+from cloudverge_client.history.restore import Manner, Restoring
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.metadata.loader import Loader
@@ -60,7 +60,7 @@ class TrashFolder:
         files: Files,
         listing: Listing,
         purge: Callable[[tuple[InodeId, ...]], Awaitable[object]],
-        restoring: Callable[[], Restoring],
+        restoring: Callable[[Manner], Restoring],
     ) -> None:
         self._restoring = restoring
         self._ledger, self._view, self._barriers, self._handles = ledger, view, barriers, handles
@@ -151,7 +151,7 @@ class TrashFolder:
 
     async def _bring_back(self, name: bytes, parent: int, new_name: bytes) -> None:
         item = await self._item(name)
-        restoring = self._restoring()
+        restoring = self._restoring(Manner(is_announced=False))
         with trio.CancelScope(shield=True):  # the trash does not list a folder of which one half is back
             await restoring.bring_back(item.inode.ino, parent, new_name)
         self._folders.taken_out.add((item.parent, item.name, item.at_s))

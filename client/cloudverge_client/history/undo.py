@@ -385,9 +385,9 @@ class Undo:
         self._aside.pop((parent, name), None)
 
     async def _rename(self, place: Place, to: Place) -> None:
-        await self._names.rename(*place, *to, RENAME_NOREPLACE)
         self._restoring.note(*place)
         self._restoring.note(*to)
+        await self._names.rename(*place, *to, RENAME_NOREPLACE)
 
     def _check(self, now: Inode) -> None:
         """Take the lease of this file. Raise Refused if it has changed since the plan was made."""

@@ -30,6 +30,7 @@ from cloudverge_client.journal.reconcile import content_changed
 from cloudverge_client.journal.records import ASIDE, AsideRecord, encode
 from cloudverge_client.journal.recoveryfolder import RecoveryFolder, incomplete_in
 from cloudverge_client.metadata.knownpaths import KnownPaths
+from cloudverge_client.status import saved_in
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import CloneRange, Entry, Link, Operation, Rename, Truncate, Unlink
@@ -92,7 +93,7 @@ class Aside:
                 del self._incomplete[next(iter(self._incomplete))]
 
     def _reason(self, text: str, path: Path) -> str:
-        reason = f"{text}; they are saved in {path}: delete this file when you do not need them"
+        reason = saved_in(text, path, "delete this file when you do not need them")
         if (copies := path.with_suffix("")).exists():
             reason += (
                 f". Files in the mount can be incomplete or missing, so first copy them back from {copies}"

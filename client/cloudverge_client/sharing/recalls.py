@@ -178,7 +178,7 @@ class Recalls:
         await leases.report(recall.number, {*asked, *unused, WHOLE_SPACE}, kept=held)
 
     def _may_share_folder(self, unit: int) -> bool:
-        """Whether a guest would take this unit for a part of its folder. It knows those of the files that it has made."""
+        """Whether a guest would take this unit for a part of its folder. It knows the folders of its new files."""
         row = self._ledger.entries.row(unit) if 0 < unit < NAME_UNITS else None
         return row is not None and not row.is_dir and bool(row.parent)
 

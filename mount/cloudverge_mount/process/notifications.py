@@ -21,6 +21,7 @@ import trio
 from cloudverge_client.status import (
     MountStatus,
     ProblemKind,
+    place_of_saved,
     problems_in,
 )
 
@@ -65,8 +66,7 @@ def _conflicts(status: MountStatus) -> dict[str, str]:
 def _stops(status: MountStatus) -> dict[str, str]:
     if status["right_ended"]:
         return {"right": status["right_ended"]}
-    # The next mount has other words for them, but names the same file.
-    found = {_key("aside", text.rpartition(" saved in ")[2]): text for text in status["not_sent"]}
+    found = {_key("aside", place_of_saved(text)): text for text in status["not_sent"]}
     for kind, text in problems_in(status):
         if kind in STOPS:
             found.setdefault(kind, text)
