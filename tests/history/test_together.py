@@ -11,6 +11,7 @@ import pytest
 
 from cloudverge_protocol.moments import present
 from tests.fixtures.cluster import program, try_program, wait_until
+from tests.fixtures.slowuploads import is_whole
 from tests.history.conftest import ask, space_of
 from tests.history.test_undo import rename_device
 
@@ -80,7 +81,9 @@ def cached_state_with_a_deleted_file(cluster, mount):
     (mount / "deleted").unlink()
     mount.sync()
     states = (path for path in (other / ".snapshots").iterdir() if len(os.listdir(path)) == 2)
-    state = max(path for path in states if all(each.read_text() for each in path.iterdir()))
+    state = max(
+        path for path in states if is_whole(path) and all(each.read_text() for each in path.iterdir())
+    )
     return other, state
 
 

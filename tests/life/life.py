@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 import httpx
 
 from tests.fixtures.cluster import wait_until
+from tests.fixtures.slowuploads import is_whole
 from tests.life.edits import NAMES, Author, Edit, remove, save
 from tests.life.oracle import DAY_S, OPLOG_S, Memory, check_reconciled, check_restored
 from tests.life.tree import build, differing, expect_equal, files, node_at, scan, without_times
@@ -134,7 +135,8 @@ class Life:
         for path, data, _ in self.memory.debts(time.monotonic()):
             for name in [*self._found_in.get((device, path, data), ()), *sorted(moments, reverse=True)]:
                 with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-                    if node_at(device.path(b".snapshots/%s/%s" % (name, path))).data == data:
+                    then = device.path(b".snapshots/%s/%s" % (name, path))
+                    if is_whole(then) and node_at(then).data == data:
                         self._found_in[device, path, data] = [name]
                         break
             else:
@@ -359,7 +361,9 @@ class Life:
     def restore_a_folder(self):
         time.sleep(MOMENTS_CACHED_S)
         device = self.device()
-        name = self._pick([*sorted(os.listdir(device.path(b".snapshots")))[-12:], *self.memory.snapshots])
+        names = [*sorted(os.listdir(device.path(b".snapshots")))[-12:], *self.memory.snapshots]
+        first = self._pick(names)
+        name = next(each for each in (first, *names) if is_whole(device.path(b".snapshots/" + each)))
         print(f"  {device.name}: restore at {name}")
         source, copy = scan(device.path(b".snapshots/" + name)), device.mountpoint / "copy"
         device.cv("restore", device.root, b"--at=" + name, "--to", copy, zone=self._pick(ZONES))
