@@ -73,13 +73,21 @@ class LeaseGuard:
         if leases.is_free():
             return
         unit = self.name_unit(folder, name)
-        if changes and leases.known.is_by_parts and not leases.may_change(unit):
+        must_claim = leases.known.is_by_parts if changes else self._may_miss_rename()
+        if must_claim and folder < PRESENT_END and not leases.may_change(unit):
             raise NotHeld((folder, unit))
         if unit in leases.known.foreign:
             if changes:
                 raise NotHeld((unit,))
             if not leases.may_read(unit):
                 raise NotHeld(read=(unit,))
+
+    def _may_miss_rename(self) -> bool:
+        """Guests are not told which names others keep, and the last owner of their lock may have changed one."""
+        leases = self._leases
+        return (
+            self._ledger.rights.confined and leases.has_new_lock() and not leases.known.may_read(WHOLE_SPACE)
+        )
 
     def is_reserved(self, folder: int, name: bytes) -> bool:
         """After ``check_name``: whether the other mount has kept this name."""

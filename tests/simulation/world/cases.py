@@ -27,9 +27,9 @@ def _takes(least_s, most_s):
     assert least_s <= now() - began <= most_s, f"it took {now() - began:.1f} s"
 
 
-async def _uploading(world, path="videos/video"):
+async def _uploading(world, path="videos/video", guests=()):
     """The laptop needs 40 s for a file that it has closed."""
-    laptop, desktop, _ = await world.start()
+    laptop, desktop, _ = await world.start(guests=guests)
     await laptop.write("videos/old", b"the only whole version", syncs=True)
     laptop.link.bytes_per_s = 100e3
     await laptop.write(path, VIDEO)
@@ -214,8 +214,8 @@ async def the_part_of_a_sleeping_device_can_be_replaced_but_not_appended_to(worl
 
 
 @case
-async def the_next_owner_of_a_lock_never_reads_a_file_that_the_last_one_has_replaced(world):
-    laptop, desktop = await _uploading(world, "videos/part")
+async def the_next_owner_of_a_lock_never_reads_a_file_that_the_last_one_has_replaced(world, guests=()):
+    laptop, desktop = await _uploading(world, "videos/part", guests)
     await laptop.rename("videos/part", "videos/video")
     async with laptop.open(LOCK, os.O_RDWR) as lock:
         await lock.flock()
@@ -223,8 +223,13 @@ async def the_next_owner_of_a_lock_never_reads_a_file_that_the_last_one_has_repl
         await laptop.rename("videos/new", "videos/old")
     async with desktop.open(LOCK, os.O_RDWR) as lock:
         await lock.flock()
-        with pytest.raises(OSError, match="still uploading"):
+        with pytest.raises(OSError, match="Errno 16"):
             await desktop.read("videos/old")
+
+
+@case
+async def a_guest_with_a_lock_never_reads_a_file_that_the_last_owner_has_replaced(world):
+    await the_next_owner_of_a_lock_never_reads_a_file_that_the_last_one_has_replaced(world, ["desktop"])
 
 
 @case
