@@ -18,29 +18,29 @@ _UPLOAD: Final = struct.Struct(">QQ?")
 class Upload(NamedTuple):
     """Marks a closed file that the servers have only in part. ``device`` has the rest, of ``size`` bytes in all.
 
-    ``is_log``: programs append to it.
+    ``is_usable``: the stored part is the version from before, or a log without its last lines.
     """
 
     session: int
     size: int
-    is_log: bool
+    is_usable: bool
     device: str
 
     def pack(self) -> bytes:
         """The session comes first, because SQL compares it."""
-        return _UPLOAD.pack(self.session, self.size, self.is_log) + self.device.encode(errors="replace")
+        return _UPLOAD.pack(self.session, self.size, self.is_usable) + self.device.encode(errors="replace")
 
     @classmethod
     def unpack(cls, packed: bytes) -> Self:
         """The inverse of ``pack``."""
-        session, size, is_log = _UPLOAD.unpack_from(packed)
-        return cls(session, size, is_log, packed[_UPLOAD.size :].decode(errors="replace"))
+        session, size, is_usable = _UPLOAD.unpack_from(packed)
+        return cls(session, size, is_usable, packed[_UPLOAD.size :].decode(errors="replace"))
 
 
 def is_cut_short(mark: bytes, size: int) -> bool:
-    """Whether an earlier state of a file lacks its end. A busy log always does, and is still useful."""
+    """Whether an earlier state of a file lacks its end, and is of no use without it."""
     upload = Upload.unpack(mark) if mark else None
-    return upload is not None and size < upload.size and not upload.is_log
+    return upload is not None and size < upload.size and not upload.is_usable
 
 
 class Inode(msgspec.Struct, frozen=True, array_like=True, gc=False):

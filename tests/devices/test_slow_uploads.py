@@ -79,8 +79,8 @@ def test_an_earlier_state_never_gives_a_part_of_a_file_as_the_whole(devices):
     slow, other = devices
     (slow / "video").write_bytes(VIDEO)
     with open(slow / "log", "ab") as log:
-        log.write(VIDEO)
-    wait_until(lambda: (other / "log").stat().st_size == len(VIDEO), 30, "the closes are known")
+        log.write(VIDEO[:1_000_000])
+    wait_until(lambda: (other / "log").stat().st_size == 1_000_000, 30, "the closes are known")
     done = try_program("cv", "snapshot", other.path, "early")
     assert (done.returncode, "1 of the files in this snapshot cannot be read" in done.stderr) == (0, True)
     finish_upload(slow.path)

@@ -119,6 +119,7 @@ class Restoring:
         self._reused: set[int] = set()  # existing files among these copies
         self._links: dict[int, dict[bytes, InodeId]] = {}  # of deleted folders, to files that exist
         self._logs: set[Place] = set()  # names of logs that are restored, too
+        self._cut: set[Place] = set()  # files that lack their end, or whose log does
         self._parts: list[tuple[Job, CloudVergeError]] = []  # files that are back without their end
 
     def note(self, parent: int, name: bytes) -> None:
@@ -208,7 +209,9 @@ class Restoring:
         """Returns the jobs below a folder."""
         (source, parent, name, path) = job
         row = await self._runner.retry(self._view.row, source)
-        if row.upload and moment_of(source):
+        if (row.upload and moment_of(source)) or (
+            self._cut and row.is_file and database_of((parent, name)) in self._cut
+        ):
             await self._put_part(row, job)
             return []
         if parent in self._new_folders and row.nlink == 1 and not row.is_dir and source not in self._copies:
@@ -230,9 +233,11 @@ class Restoring:
                 await self._remove_other_logs(job)
             await self.put_file(row, parent, name)
             return []
-        below, pace = dict[bytes, InodeId](), Pace()
+        below, cut, pace = dict[bytes, InodeId](), list[bytes](), Pace()
         async for each, inode in self._listing.children(source):
             below[each] = inode.ino
+            if inode.upload:
+                cut.append(each)
             await pace.give_way()
         below |= self._links.get(source, {})
         if there is None or not there.is_dir:
@@ -252,14 +257,21 @@ class Restoring:
             async for each, ino in paced(below.items())
         ]
         self._note_logs(jobs)
+        self._cut.update(database_of((folder, each)) for each in cut)
         return jobs
 
     async def _put_part(self, row: Inode, job: Job) -> None:
-        """A part of a file may be all that there is, but it must replace nothing."""
-        if await self._runner.retry(self._there, job.parent, job.name) is not None:
-            raise CutShort("the present one stays")
+        """A part of a file may be all that there is, but it must replace nothing. A database and its logs are one."""
+        database = database_of((job.parent, job.name))
+        for place in (database, *logs_of(database)):
+            there = await self._runner.retry(self._there, *place)
+            if there is not None and there.ino not in self.made:
+                if not self._manner.replaces:
+                    return self.stayed.append(job.path)
+                raise CutShort("the present one stays")
         await self.put_file(row, job.parent, job.name)
-        self._parts.append((job, CutShort("only a part of it is back")))
+        if row.upload:
+            self._parts.append((job, CutShort("only a part of it is back")))
 
     def _note_logs(self, jobs: Iterable[Job]) -> None:
         self._logs.update((job.parent, job.name) for job in jobs if job.name.endswith(LOGS))

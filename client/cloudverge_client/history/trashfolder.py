@@ -153,7 +153,12 @@ class TrashFolder:
         item = await self._item(name)
         restoring = self._restoring(Manner(is_announced=False))
         with trio.CancelScope(shield=True):  # the trash does not list a folder of which one half is back
-            await restoring.bring_back(item.inode.ino, parent, new_name)
+            try:
+                await restoring.bring_back(item.inode.ino, parent, new_name)
+            except CloudVergeError:  # the kernel takes it that nothing has changed, but a part may be back
+                self._folders.outdated(FILES, INFO)
+                trio.lowlevel.spawn_system_task(self._forget, ((FILES, name), (parent, new_name)))
+                raise
         self._folders.taken_out.add((item.parent, item.name, item.at_s))
 
     async def _throw_away(self, parent: int, name: bytes) -> None:

@@ -6,12 +6,15 @@ need no further entry. A file that has none after its close gets one that change
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from typing import Final
 
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.outbox import ITEMS_MAX, Item
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import Setattr
+
+LOG_END_BYTES: Final = 1 << 20  # a busy log always lacks some lines; more is a download that was resumed
 
 Mark = tuple[int, int, bool]  # see ``Batch.uploads``
 
@@ -31,10 +34,11 @@ class UploadMarks:
         for ino in self._ledger.pendings.keys() - self._open_for_writing():
             self._ledger.pendings[ino].closed_size = self._ledger.pendings[ino].size
 
-    def closed(self, ino: int, *, is_log: bool) -> None:
+    def closed(self, ino: int, opened_size: int, *, is_log: bool) -> None:
         """The last writer has closed a file with dirty bytes."""
         pending = self._ledger.pendings[ino]
         pending.closed_size, pending.is_log = pending.size, is_log
+        pending.opened_size = pending.opened_size or opened_size
         self._due.add(ino)
 
     def _growing(self) -> set[int]:
@@ -91,8 +95,17 @@ class UploadMarks:
         for ino in self._growing() if sizes else ():
             sizes.pop(ino, None)
         self._marked.update(sizes)
-        logs = {ino for ino in inos & ledger.pendings.keys() if ledger.pendings[ino].is_log}
-        return tuple((ino, sizes.get(ino, 0), ino in logs) for ino in inos & self._marked)
+        return tuple((ino, sizes.get(ino, 0), self._is_usable(ino)) for ino in inos & self._marked)
+
+    def _is_usable(self, ino: int) -> bool:
+        """See ``Upload``."""
+        pending = self._ledger.pendings.get(ino)
+        row = self._ledger.entries.row(ino) if pending and (pending.opened_size or pending.is_log) else None
+        if pending is None or row is None:
+            return False
+        return 0 < row.size == pending.opened_size or (
+            pending.is_log and pending.size - row.size <= LOG_END_BYTES
+        )
 
     def committed(self, stated: Sequence[Mark], items: Sequence[Item], seqs: Sequence[int]) -> None:
         """The reply to a batch. The servers skip entries that they have already, and the marks with them."""

@@ -157,6 +157,8 @@ class Files:
             except BaseException:
                 await self.release(fh)
                 raise
+        elif flags & os.O_ACCMODE:
+            self._handles.file(fh).opened_size = row.size
         return Opened(fh, keep_cache=not self._handles.take_bypassed(ino))
 
     async def _prepare_writes(self, ino: int) -> None:
@@ -175,8 +177,8 @@ class Files:
         await self._locking.unlock_released(fh)
         handle, ino = self._handles.find(fh), InodeId(self._handles.close_file(fh))
         written = handle.ino if handle and handle.writable else 0
-        if written in self._ledger.pendings and (ino or not self._handles.has_writer(written)):
-            self._shipper.closed(written, is_log=bool(handle and handle.append))
+        if handle and written in self._ledger.pendings and (ino or not self._handles.has_writer(written)):
+            self._shipper.closed(written, handle.opened_size, is_log=handle.append)
         if ino:
             self._appends.closed(ino)
             self._orphans.reap(ino)

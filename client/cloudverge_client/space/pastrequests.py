@@ -302,7 +302,7 @@ class PastRequests:
             more = f" and {len(left) - LEFT_MAX} more" if len(left) > LEFT_MAX else ""
             is_cut = isinstance(left[-1][1], CutShort)
             advice = (
-                "cv history lists the whole versions" if is_cut else "Remove the cause, then run it again"
+                "cv history lists the other versions" if is_cut else "Remove the cause, then run it again"
             )
             raise make_error(
                 left[-1][1].code,

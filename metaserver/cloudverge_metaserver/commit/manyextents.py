@@ -132,9 +132,9 @@ async def commit_writes(
     except CloudVergeError as error:
         return Applied(admitted.seq, admitted.used_inodes, [0] * skipped, refused=run[0], error=error), 0
     written = await _commit_run(connection, admitted, chunks, run, skipped, confinement)
-    for ino, whole_size, is_log in batch.uploads:
+    for ino, whole_size, is_usable in batch.uploads:
         if whole_size and ino == getattr(run[0].op, "ino", 0):
-            mark = Upload(admitted.session, whole_size, is_log, admitted.device)
+            mark = Upload(admitted.session, whole_size, is_usable, admitted.device)
             await connection.execute(_MARK, admitted.space, ino, mark.pack())
     return written
 

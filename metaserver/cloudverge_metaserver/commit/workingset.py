@@ -232,11 +232,11 @@ class BatchSet:
 
     def mark_uploads(self, uploads: Iterable[tuple[InodeId, int, bool]], session: int, device: str) -> None:
         """See ``Batch.uploads``. Only files that the batch has changed count, because it had the right to."""
-        for ino, size, is_log in uploads:
+        for ino, size, is_usable in uploads:
             inode = self.inodes.get(ino)
             if ino in self.changed_inodes and inode is not None and inode.is_file:
                 self.inodes[ino] = replace(
-                    inode, upload=Upload(session, size, is_log, device).pack() if size else b""
+                    inode, upload=Upload(session, size, is_usable, device).pack() if size else b""
                 )
 
     def drop_inode(self, ino: InodeId) -> None:

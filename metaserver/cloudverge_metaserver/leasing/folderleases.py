@@ -43,6 +43,9 @@ class Lease(NamedTuple):
     session: SessionId
     version: int
     pending: int = 0  # the recall that other mounts have not all answered; 0: held
+    is_inherited: bool = (
+        False  # from another lease, so the mount may have changed the unit before ``version``
+    )
 
 
 class Recall(NamedTuple):
@@ -181,7 +184,7 @@ class FolderLeases:
         for unit in kept if ended else ():
             if self.lease_of(unit) is None:
                 self.version += 1
-                self.leases[unit] = Lease(me, self.version)
+                self.leases[unit] = Lease(me, self.version, is_inherited=True)
         if recall is not None and recall.kind is Kind.GIVE_UP:
             for unit in sorted(recall.units if WHOLE_SPACE in ended else recall.units & ended):
                 self._hand_over(unit)
@@ -200,7 +203,7 @@ class FolderLeases:
         if whole is None or whole.session != me:
             for unit in folders:
                 self.version += 1
-                self.leases[unit] = Lease(me, self.version)
+                self.leases[unit] = Lease(me, self.version, is_inherited=True)
 
     def rest(self, me: SessionId) -> None:
         """A mount does not read shared units any more. It has answered all its recalls."""
@@ -214,7 +217,8 @@ class FolderLeases:
         """After a restart of the metaserver, a mount reports the leases that it has."""
         for unit in held:
             self.version += 1
-            self.leases.setdefault(unit, Lease(me, self.version))
+            self.leases.setdefault(unit, Lease(me, self.version, is_inherited=True))
+            self.readers.add(me)  # as in ``release``
         if reads:
             self.readers.add(me)
 

@@ -5,8 +5,8 @@ this to keep everybody from changing the space. So others wait for ``PATIENCE_S`
 of the time. Commits do not extend this, because a manipulated mount could always commit a little. An honest mount that
 is fenced loses nothing: it keeps its changes, opens its session again, and sends them when it gets a lease.
 
-Only units that others want by name count. A file that takes hours to upload can be kept from another guest, who always
-wants the whole space.
+Only units that others want by name count. A file that takes hours to upload can be kept from another guest who asks
+for the whole space.
 """
 
 import time

@@ -41,6 +41,7 @@ from cloudverge_protocol.messages import (
     Locks,
     Release,
 )
+from cloudverge_protocol.messages.leases import NAME_UNITS
 from cloudverge_protocol.operations import Create, Rename, Rmdir, Unlink
 from cloudverge_wire.limits import Turns
 
@@ -55,6 +56,10 @@ _MEMBER: Final = """
     select ss.device_name from meta.leases l
     join meta.sessions ss on ss.session = l.session and ss.user_id = $5 and ss.grant_id = $6
     where l.space = $1 and l.session = $2 and l.incarnation = $3 and l.epoch = $4 and l.shares
+"""
+_FOLDERS: Final = """
+    select i.* from unnest($2::bigint[]) k(ino)
+    cross join lateral (select ino, parent, mode from meta.inodes where space = $1 and ino = k.ino offset 0) i
 """
 _STATE: Final = "select seq, used_bytes, used_inodes from meta.spaces where space = $1"
 
@@ -212,13 +217,12 @@ class Leasing:
                 overdue = set()
             must_rest = self._fencing.patience.is_used_up((identity.space, identity.user, identity.grant))
             once = not wanted.change and (must_rest or leases.is_kept(wanted.read, me, since))
-            if not (once or must_rest):
-                is_narrow = parts and leases.needs_parts(me)
-                grant = (
-                    leases.try_parts(me, request, parts)
-                    if is_narrow
-                    else leases.try_acquire(me, request, wanted)
-                )
+            if parts and not must_rest and leases.needs_parts(me):
+                folders = await self._folders_of(identity.space, parts)
+                self.check_waiting(leases, identity, message)
+                grant = leases.try_parts(me, request, parts, folders)
+            elif not (once or must_rest):
+                grant = leases.try_acquire(me, request, wanted)
             once |= not wanted.change and bool(overdue)
             if grant is None and (once or waited_s >= message.wait_s):
                 leases.leave(me, request, is_done=once)
@@ -229,6 +233,11 @@ class Leasing:
                 self.check_waiting(leases, identity, message)
         self.meter.granted(time.monotonic() - began_s)
         return await self._reply(identity, leases, message, grant)
+
+    async def _folders_of(self, space: SpaceId, units: Collection[InodeId]) -> dict[InodeId, InodeId]:
+        async with self._database.connection() as connection:
+            rows = await connection.fetch(_FOLDERS, space, [unit for unit in units if 0 < unit < NAME_UNITS])
+        return {row["ino"]: row["parent"] for row in rows if row["parent"] and not stat.S_ISDIR(row["mode"])}
 
     async def release(self, identity: Identity, message: Release) -> Empty:
         """Take units back, or note that a mount cannot return them now."""

@@ -7,7 +7,7 @@ Each of them may still hold a lease, so nothing is granted before it has declare
 import asyncio
 import time
 from collections import deque
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -144,8 +144,17 @@ class SpaceLeases:
             self.tell()
         return grant
 
-    def try_parts(self, me: SessionId, request: int, parts: frozenset[InodeId]) -> Grant | None:
-        """``try_acquire`` for a guest. A name comes after its folder, whose holder may have to keep that name."""
+    def try_parts(
+        self, me: SessionId, request: int, parts: frozenset[InodeId], folders: Mapping[InodeId, InodeId]
+    ) -> Grant | None:
+        """``try_acquire`` for a guest, with the ``folders`` of the files among the parts.
+
+        A file or a name is claimed only after others have returned its folder, because they may have to keep it.
+        """
+        above = (folder for file, folder in folders.items() if not self._has(me, file))
+        theirs = frozenset(each for each in above if self.rules.lease_of(each) and not self._has(me, each))
+        if theirs and self.try_acquire(me, request, Wanted(frozenset(), theirs)) is None:
+            return None
         inodes = frozenset(unit for unit in parts if unit < NAME_UNITS)
         has_inodes = all(self._has(me, unit) for unit in inodes)
         if not has_inodes and self.try_acquire(me, request, Wanted(inodes, frozenset())) is None:
@@ -176,9 +185,16 @@ class SpaceLeases:
         self._kept.update(dict.fromkeys(units, number))
 
     def is_kept(self, units: Collection[InodeId], me: SessionId, since: int) -> bool:
-        """Whether the holder of one of these units has said that it cannot release it, to a recall after ``since``."""
-        if WHOLE_SPACE in units and self._kept:
-            theirs = [unit for unit, lease in self.rules.leases.items() if lease.session != me]
+        """Whether the holder of one of these units has said that it cannot release it, to a recall after ``since``.
+
+        For the whole space, all holders must have said so, except of the leases that were granted since.
+        """
+        if WHOLE_SPACE in units and self._kept and not self.undeclared:
+            theirs = [
+                unit
+                for unit, lease in self.rules.leases.items()
+                if lease.session != me and (lease.version <= since or lease.is_inherited)
+            ]
             return bool(theirs) and all(self._kept.get(unit, 0) > since for unit in theirs)
         kept = [self.rules.leases.get(unit) for unit in units if self._kept.get(unit, 0) > since]
         return any(lease is not None and lease.session != me for lease in kept)

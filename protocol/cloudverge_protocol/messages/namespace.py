@@ -36,7 +36,7 @@ class Receipt(Message, frozen=True):
 class Batch(Message, frozen=True):
     """Entries to apply in order, each once; receipts are counted first.
 
-    ``uploads``: files of these entries that are closed, but incomplete after them, each with ``size`` and ``is_log``
+    ``uploads``: files of these entries that are closed, but incomplete after them, each with ``size`` and ``is_usable``
     for its ``Upload`` mark. The size 0 removes the mark, as each Write and Truncate does.
     """
 

@@ -7,6 +7,8 @@ import pytest
 import trio
 
 from cloudverge_client.api.overwrite import overwrite
+from cloudverge_client.space.pastrequests import PastRequests
+from cloudverge_protocol.errors import CloudVergeError
 from tests.simulation.world.clock import now
 from tests.simulation.world.device import CALLER
 from tests.simulation.world.programs import LOCK, THESIS
@@ -304,3 +306,68 @@ async def a_guest_works_beside_the_upload_of_another_guest(world):
     await _work_beside_upload(
         await world.add_device("one", "videos"), await world.add_device("other", "videos")
     )
+
+
+@case
+async def two_guests_append_to_one_file_beside_an_upload_and_after_a_restart(world):
+    laptop, desktop, _ = await world.start()
+    await laptop.mkdir("documents/a")
+    await laptop.sync()
+    one, two = await world.add_device("one", "documents"), await world.add_device("two", "documents")
+    path, flags = "documents/a/log", os.O_WRONLY | os.O_APPEND
+    async with one.open(path, flags | os.O_CREAT) as first:
+        await first.write(b"0")
+        await first.fsync()
+        async with two.open(path, flags) as second:
+            await first.write(b"1")
+            laptop.link.bytes_per_s = 50e3
+            await laptop.write("videos/video", VIDEO)
+            await world.restart_metaserver()
+            await trio.sleep(3)
+            with trio.move_on_after(6):
+                await desktop.unlink("videos/video")  # so the metaserver learns that the upload is slow
+            for _ in range(3):
+                await first.write(b"a")
+                await second.write(b"b")
+    assert await desktop.read(path) == b"01ababab"
+
+
+@case
+async def a_guest_that_waits_for_one_file_delays_no_other_work(world):
+    laptop, desktop = await _uploading(world)
+    guest = await world.add_device("guest", "videos")
+    await guest.write("videos/note", b"small", syncs=True)
+    async with guest.open("videos/old", os.O_WRONLY) as file:
+        await laptop.write("videos/old", VIDEO)
+        with pytest.raises(OSError, match="still storing"):
+            await file.write(b"late")
+    with _takes(0, 5):
+        await desktop.write("documents/letter", b"small", syncs=True)
+
+
+async def _ask_past(device, do, **request):
+    return await PastRequests(device.space.vfs, device.space.meta).handlers[do](request)
+
+
+@case
+async def a_snapshot_has_the_whole_version_of_a_file_whose_new_end_has_not_begun_to_arrive(world):
+    laptop, desktop, _ = await world.start()
+    laptop.link.bytes_per_s = 20e3
+    async with laptop.open(THESIS, os.O_WRONLY) as file:
+        await file.write(VIDEO, 1)
+    await trio.sleep(0.5)
+    await _ask_past(desktop, "snapshot", path="", name="early")
+    await _ask_past(desktop, "restore", path=THESIS, name="early", to="copy")
+    assert await desktop.read("copy") == b"0"
+
+
+@case
+async def a_restore_leaves_a_database_alone_if_the_snapshot_has_only_a_part_of_its_log(world):
+    laptop, desktop = await _uploading(world, "videos/old-wal")
+    await trio.sleep(3)
+    await _ask_past(desktop, "snapshot", path="", name="early")
+    await laptop.unlink("videos/old-wal")
+    await laptop.write("videos/old", b"newer", syncs=True)
+    with pytest.raises(CloudVergeError, match="2 are left"):
+        await _ask_past(desktop, "restore", path="videos", name="early")
+    assert (await desktop.listdir("videos"), await desktop.read("videos/old")) == (["old"], b"newer")

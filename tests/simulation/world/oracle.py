@@ -41,7 +41,7 @@ class Oracle:
     def __init__(self, now):
         self._now = now
         self._faults = []
-        self.saves = defaultdict(list)
+        self.saves, self.lines = defaultdict(list), defaultdict(list)
         self._winners, self._lock_holders, self._counted = {}, {}, (0, 0.0)
 
     def fault(self, kind, duration_s, device=None):
@@ -117,6 +117,9 @@ class Oracle:
                 continue
             if tree.get(path) not in [save.data for save in saves[last:]]:
                 raise Violation("lost", f"{path} has {_told(tree.get(path))}")
+        for path, lines in self.lines.items():
+            if sorted(lines) != sorted(tree[path].split()) and not self._had(Fault.OUTAGE, 0):
+                raise Violation("lost", f"{path} differs in {set(lines) ^ set(tree[path].split())}")
         if missing := self._winners.keys() - tree.keys():
             raise Violation("lost", sorted(missing))
         if (copies := [path for path in tree if "conflict" in path]) and not self._had(Fault.OUTAGE, 0):

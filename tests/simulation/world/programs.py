@@ -105,6 +105,12 @@ class Programs:
             async with self.device.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL):
                 self._oracle.created(self._name, path)
 
+    async def append(self):
+        path, line = f"{self._chance.choice(CLAIMS)}/log", f"{self._name}-{next(self._numbers)}".encode()
+        async with self.device.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND) as file:
+            await file.write(line + b"\n")
+        self._oracle.lines[path].append(line)
+
     async def deliver(self, folder=None):
         """As a mail program does: a message gets the first free number, once it is whole."""
         folder = folder or self._chance.choice(CLAIMS)

@@ -24,11 +24,13 @@ async def slow_upload(world):
 
 
 async def guests(world):
-    """Guests and members compete for names and a lock while the laptop uploads."""
+    """Guests and members compete for names, logs and a lock while the laptop uploads."""
     await world.start(guests=world.chance.sample(NAMES, world.chance.choice((1, 2))))
     laptop, *others = everyone = world.programs()
     laptop.device.link.bytes_per_s = world.chance.choice((150e3, 300e3))
-    small = _on_all(everyone, edit=10, note_beside_videos=10, read_document=8, claim=6, deliver=10, count=15)
+    small = _on_all(
+        everyone, edit=10, note_beside_videos=10, read_document=8, append=5, claim=8, deliver=12, count=15
+    )
     videos = _on_all([laptop], copy_video=80, download_video=60) | _on_all(others, watch_video=15)
     faults = world.chance.choice(([], [world.restart_metaserver, world.drop_connections]))
     await world.play(35, small | videos, faults)
