@@ -101,6 +101,7 @@ class Content:
         self.discard = self._spill.discard
         self.restore, self.rewritten, self.is_whole = keeper.restore, keeper.rewritten, keeper.is_whole
         self.finish_restore, self.unstored_pieces = keeper.finish_restore, keeper.unstored_pieces
+        self.spilled_pieces = keeper.spilled_pieces
         self.cached_pieces = self._disk.pieces
         self._uploader = Uploader(
             self._files, meta, rights, self._tickets, self._clients, self._keeper, self._budget, sink,

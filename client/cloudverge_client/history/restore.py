@@ -310,6 +310,8 @@ class Restoring:
             self._copies[row.ino] = there.ino
             self._reused.add(there.ino)
             return
+        if there is not None:  # another device may be uploading it, and then nothing must be left behind
+            await self._runner.change(self._check_replaceable, parent, name, there.ino)
         self.note(parent, name)
         if there is not None and (there.is_dir or not (twin or self._fits(row))):
             await self._clear(row, twin, parent, name, there)
@@ -323,6 +325,10 @@ class Restoring:
         if there is not None:
             await self._names.rename(parent, own, parent, name, 0, trashed=True)
             await self._let_go(there.ino)
+
+    def _check_replaceable(self, parent: int, name: bytes, ino: int) -> None:
+        self._guard.check_writable(parent, ino)
+        self._guard.check_name(parent, name, changes=True)
 
     async def _survivor(self, row: Inode, there: Inode | None) -> InodeId | None:
         """The file itself, if it has only lost names."""

@@ -33,7 +33,7 @@ class Conflict(msgspec.Struct, frozen=True):
 
     def damage(self) -> str:
         """What is wrong with this device's version, to follow its name."""
-        lacking = f"; {self.missing_bytes} of its bytes could not be read and are zeroes: see cv history"
+        lacking = f"; {self.missing_bytes} of its bytes could not be read and may be wrong: see cv history"
         return lacking if self.missing_bytes else ""
 
     def in_words(self) -> str:

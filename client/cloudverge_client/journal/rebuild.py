@@ -15,7 +15,7 @@ the view. If it is a journal entry, the metaserver will refuse it too, and it is
 """
 
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from itertools import islice
 
 import structlog
@@ -79,11 +79,12 @@ class Rebase:
         reconciler: Reconciler | None = None,
         kept: Collection[int] = (),
         prepare: Callable[[], None] = lambda: None,
+        lacking: Iterable[Operation] = (),
     ) -> list[Held]:
         """Rebuild these rows, except those of ``kept`` inodes. Returns the waiting operations that are refused now.
 
         ``reconciler`` fits the operations to what others have done. The caller must then store its changes.
-        ``prepare`` can supply rows once the old ones are forgotten.
+        ``prepare`` can supply rows once the old ones are forgotten. ``lacking``: committed operations to apply first.
         """
         all_touched = nothing_touched()
         all_touched.include(*touched)
@@ -101,6 +102,9 @@ class Rebase:
         await self._writer.forget(all_touched.inodes, all_touched.names)
         self._loader.generation += 1
         prepare()
+        for op in lacking:
+            with suppress(Refused):
+                await self._do(op, None)
         refused = await self._again(reconciler)
         await self._load_dirty(all_touched.inodes)
         await self._prune_orphans(all_touched.inodes)

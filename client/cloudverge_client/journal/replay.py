@@ -11,6 +11,7 @@ After a power cut, the journal can contain records of spilled bytes that never r
 returns to its state before that save, and keeps all synced data.
 """
 
+import stat
 from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 from cloudverge_client.filedata.interface import FileData, Spilled
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.outbox import Item, entry_of, item_of
+from cloudverge_client.journal.reconcile import content_changed
 from cloudverge_client.journal.records import (
     ACKED,
     ASIDE,
@@ -45,7 +47,7 @@ from cloudverge_client.journal.unsavedattributes import Pending
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.errors import ChunkFault, Code, ProtocolFault
 from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId
-from cloudverge_protocol.operations import CloneRange, Entry, Operation, PunchHole, Truncate, Write
+from cloudverge_protocol.operations import CloneRange, Create, Entry, Operation, PunchHole, Truncate, Write
 from cloudverge_protocol.touched import inodes_met, nothing_touched
 
 
@@ -169,6 +171,7 @@ class Replay:
         self._verdicts = verdicts
         self._position = position
         self.doubtful = nothing_touched()
+        self.unsaved: list[Operation] = []  # committed changes of contents that the local database lacks
         self.last: dict[int, Pending] = {}
         self.incarnations: set[int] = set()  # incarnations with uncommitted entries
         self.torn = torn or {}  # see ``Verdicts.torn``; without files whose bytes are committed
@@ -214,7 +217,14 @@ class Replay:
         else:
             if found.position >= self._position:
                 self.doubtful.add(op)
+                self._note_unsaved(op)
             self._give_up_spill(item)
+
+    def _note_unsaved(self, op: Operation) -> None:
+        if isinstance(op, Create) and stat.S_ISREG(op.mode) and not op.like:
+            self.unsaved.append(Truncate(op.ino, 0, op.now_ns))
+        elif content_changed(op):
+            self.unsaved.append(op)
 
     def _take_aside(self, op: Operation) -> None:
         self.doubtful.add(op)

@@ -5,7 +5,7 @@ its changes are durable on R chunkservers and committed. While the servers are a
 durable on the local disk instead, and a sync of the whole mount fails.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -59,10 +59,13 @@ class Barriers:
         if self._aside.reasons is not told:
             raise Unavailable(Code.INTERNAL, self._aside.reasons[-1])
 
-    async def sync(self) -> None:
-        """Wait until all changes so far are durable and committed. Fails soon while the servers are away."""
+    async def sync(self, but: Collection[int] = ()) -> None:
+        """Wait until all changes so far are durable and committed. Fails soon while the servers are away.
+
+        It does not wait for the bytes of the files in ``but``, nor for the operations behind them.
+        """
         with self._ledger.rights.contact.limited(SYNC_GRACE_S):
-            return await self.store_all()
+            return await self.store_all(but)
         raise self._ledger.rights.contact.error()
 
     async def _store(self, ino: int) -> None:
@@ -74,14 +77,24 @@ class Barriers:
             self._shipper.barriers_coming -= 1
         await self._shipper.barrier()
 
-    async def store_all(self) -> None:
+    async def store_all(self, but: Collection[int] = ()) -> None:
         """Make all changes so far durable, and commit them. Raises CloudVergeError."""
         told = self._aside.reasons
-        await self._content.upload_all()
-        await self.entered(list(self._ledger.holding.held.values()))
+        if but:
+            await self._upload(self._ledger.pendings.keys() - but)
+        else:
+            await self._content.upload_all()
+        behind = self._ledger.holding.behind(but)
+        await self.entered([held for held in self._ledger.holding.held.values() if held not in behind])
         await self._shipper.barrier()
         if self._aside.reasons is not told:
             raise Unavailable(Code.INTERNAL, self._aside.reasons[-1])
+
+    async def _upload(self, files: Collection[int]) -> None:
+        for ino in files:
+            self._content.hurry(InodeId(ino))
+        for ino in files:
+            await self._content.upload(InodeId(ino))
 
     async def _on_servers(self, store: Callable[[], Awaitable[None]]) -> bool:
         """Run ``store``. Returns False if the servers are away, so that the local disk must be used."""

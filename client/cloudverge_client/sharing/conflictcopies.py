@@ -42,7 +42,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailab
 from cloudverge_protocol.ids import ROOT_INODE, DentryId, InodeId, region_of
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.moments import DELETED, at_moment
-from cloudverge_protocol.operations import Create, Link, Rename, Setattr, Setxattr
+from cloudverge_protocol.operations import Create, Link, Rename, Setattr, Setxattr, Write
 
 STEP_BYTES: Final = 1024 * 1024
 NAMES_MAX: Final = 1000  # tried for one copy
@@ -246,11 +246,25 @@ class ConflictCopies:
                 "a conflict copy lacks bytes", inode=ino, offset=offset, length=length, reason=error.message
             )
             lacking.append(length)
-            return bytes(length)
+            return self._from_spill(ino, offset, end)
+
+    def _from_spill(self, ino: InodeId, start: int, end: int) -> bytes:
+        """Guests cannot read what they have uploaded but not committed. The spill may have it, or an earlier save."""
+        found = bytearray(end - start)
+        records = self._ledger.writes.spills.records().get(ino, ())
+        for at, data in self._content.spilled_pieces(
+            [each for each in records if each.offset < end and start < each.end]
+        ):
+            low, high = max(at, start), min(at + len(data), end)
+            found[low - start : high - start] = data[low - at : high - at]
+        return bytes(found)
 
     def _edges(self, ino: InodeId, start: int, end: int) -> list[int]:
-        """Where dirty bytes, or those of one chunk, begin and end in this range."""
+        """Where dirty or uncommitted bytes, or those of one chunk, begin and end in this range."""
         edges = {edge for dirty in self._content.dirty_ranges(ino, start, end) for edge in dirty}
+        for op in uncommitted(self._ledger, Others(0)):
+            if isinstance(op, Write) and op.ino == ino and op.extents:
+                edges |= {op.extents[0].offset, op.extents[-1].end}
         for region in range(region_of(start), region_of(end - 1) + 1):
             for before, after in pairwise(self._ledger.rows.extents(ino, region)):
                 if before.chunk != after.chunk:

@@ -25,7 +25,7 @@ from cloudverge_client.journal.merging.programfiles import database_of
 from cloudverge_client.journal.merging.survey import Survey
 from cloudverge_client.journal.merging.theirrows import TheirRows
 from cloudverge_client.journal.rebuild import Gate, Rebase
-from cloudverge_client.journal.reconcile import Others, Place
+from cloudverge_client.journal.reconcile import Others, Place, content_changed
 from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.changes import Node
@@ -41,7 +41,7 @@ from cloudverge_client.sharing.mergefacts import MergeFacts
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import REGION_BYTES, ROOT_INODE, InodeId
 from cloudverge_protocol.messages import Load
-from cloudverge_protocol.operations import Rename
+from cloudverge_protocol.operations import Operation, Rename
 from cloudverge_protocol.touched import Touched
 
 STEPS_AT_ONCE: Final = 500
@@ -94,8 +94,13 @@ class Reconciling:
 
     # --- the own view ------------------------------------------------------------------------------------
 
-    async def restore_view(self, others: Others, doubtful: Touched) -> None:
-        """Rebuild these rows and those of uncommitted operations, as this device's programs saw them last."""
+    async def restore_view(
+        self, others: Others, doubtful: Touched, unsaved: Sequence[Operation] = ()
+    ) -> None:
+        """Rebuild these rows and those of uncommitted operations, as this device's programs saw them last.
+
+        ``unsaved``: see ``Replay``. If others have changed such a file since, the servers do not have that state either.
+        """
         rows, mine = self._ledger.rows, self._outcome(others)
         view, theirs = self._view(mine, others), TheirRows(mine.created)
         old = mine.inodes - mine.created.keys()
@@ -109,6 +114,9 @@ class Reconciling:
         links = Counter(mine.before.values())
         links.update(ino for ino in old for place in view.names(ino) if place not in mine.after)
 
+        forked = kept | (mine.written & old & others.contents)
+        lacking = [op for op in unsaved if not forked.isdisjoint(content_changed(op))]
+
         def prepare() -> None:
             self._install(theirs)
             for ino in old:
@@ -120,7 +128,7 @@ class Reconciling:
                     rows.put_inode(replace(row, nlink=links[ino] or min(row.nlink, 1)))
 
         await self._rebase.rebase(
-            Touched(doubtful.inodes | old, names), Insisting(others, mine, rows), kept, prepare
+            Touched(doubtful.inodes | old, names), Insisting(others, mine, rows), kept, prepare, lacking
         )
         others.touched.include(*doubtful)
 

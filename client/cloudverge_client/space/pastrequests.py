@@ -5,7 +5,7 @@ A request has the name of the command in ``do``, and the fields in ``requests``.
 """
 
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import wraps
 from typing import Final, TypeVar
@@ -49,6 +49,7 @@ from cloudverge_protocol.rules.checks import check_name
 
 PURGED_AT_ONCE: Final = 100  # files and folders, so that each request ends in time
 SHOWN_MAX: Final = 1_000  # steps of an undo that are listed
+LONG_UPLOAD_BYTES: Final = 1 << 20
 LEFT_MAX: Final = 20  # paths in the message of an incomplete restore
 FOR_GUESTS: Final = ("history", "restore", "trash")  # who may change their folder
 _TOLD: Final = {"rewrite": "replace", "link": "restore"}
@@ -101,7 +102,9 @@ class PastRequests:
     def _restoring(self, manner: Manner = PLAIN) -> Restoring:
         return self._vfs.restoring(manner)
 
-    async def _holding(self, action: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    async def _holding(
+        self, action: Callable[..., Awaitable[T]], *arguments: object, but: Collection[int] = ()
+    ) -> T:
         """Run a restore or an undo on the past that the servers have now, and keep that until the end."""
 
         async def with_fresh_rows() -> T:
@@ -109,18 +112,35 @@ class PastRequests:
             await self._vfs.changes.forget_past()
             return await action(*arguments)
 
-        await self._vfs.sync()
+        await self._vfs.barriers.sync(but)
         return await self._files.holding(with_fresh_rows)
 
-    async def _keep_present(self, folder: int) -> None:
+    async def _uploads_beside(self, *paths: str | None) -> set[int]:
+        """The long uploads that change nothing at or below these paths, so that a request need not wait for them."""
+        ledger, content = self._vfs.ledger, self._vfs.content
+        files = {ino for ino in ledger.pendings if content.dirty_size(InodeId(ino))[0] > LONG_UPLOAD_BYTES}
+        for names in (_names(path) for path in paths if path is not None and files):
+            folder, root = await self._files.now(names[:-1]), await self._files.now(names)
+            if folder is None or ledger.rights.confined:  # a guest does not know the folders of files
+                return set()
+            is_below, depths = self._is_below(root), range(len(names))
+            way = {row.ino for depth in depths if (row := await self._files.now(names[:depth]))}
+            for file in list(files):
+                met = {file}.union(*(held.met for held in ledger.holding.behind((file,))))
+                is_linked = (row := ledger.entries.row(file)) is None or row.nlink != 1 or not row.parent
+                if is_linked or not way.isdisjoint(met) or any([await is_below(ino) for ino in met]):
+                    files.remove(file)
+        return files
+
+    async def _keep_present(self, folder: int, but: Collection[int]) -> None:
         """Make all that is committed a moment. This takes the lease of ``folder``."""
         await self._vfs.runner.change(self._vfs.preserver.keep_state, folder)
-        await self._vfs.sync()
+        await self._vfs.barriers.sync(but)
 
-    async def _sync_what_fits(self) -> NoRoom | None:
+    async def _sync_what_fits(self, but: Collection[int] = ()) -> NoRoom | None:
         """For requests that free space: they must work while full disks refuse some changes. Returns that refusal."""
         try:
-            await self._vfs.sync()
+            await self._vfs.barriers.sync(but)
         except NoRoom as refusal:
             with suppress(NoRoom):
                 await self._vfs.shipper.barrier()
@@ -130,12 +150,13 @@ class PastRequests:
     @_explained
     async def history(self, request: HistoryRequest) -> HistoryAnswer:
         """The kept versions of a file."""
-        await self._vfs.sync()
+        but = await self._uploads_beside(request.path)
+        await self._vfs.barriers.sync(but)
         path = _names(request.path)
         if request.keep and not self._vfs.ledger.rights.read_only:
             now, folder = await self._files.now(path), await self._files.now(path[:-1])
             if now and folder and not moment_of(now.ino) and not await self._files.is_recorded(now):
-                await self._keep_present(folder.ino)
+                await self._keep_present(folder.ino, but)
         versions = await self._files.versions(path)
         return {
             "versions": [
@@ -156,7 +177,7 @@ class PastRequests:
     @_explained
     async def trash(self, request: PathRequest) -> TrashAnswer:
         """What was deleted at or below a path."""
-        await self._sync_what_fits()
+        await self._sync_what_fits(await self._uploads_beside(request.path))
         names, reply = _names(request.path), await self._meta.trash(Trash(self._space))
         folders, below = dict(reply.folders), shown(names)
         deleted, found = dict.fromkeys(reply.deleted), list[TrashItem]()
@@ -187,10 +208,11 @@ class PastRequests:
     @_explained
     async def restore(self, request: RestoreRequest) -> Answer:
         """Bring an earlier state back."""
-        return await self._holding(self._restore, request)
+        but = await self._uploads_beside(request.path, request.to)
+        return await self._holding(self._restore, request, but, but=but)
 
-    async def _restore(self, request: RestoreRequest) -> Answer:
-        await self._keep_present(ROOT_INODE)
+    async def _restore(self, request: RestoreRequest, but: Collection[int]) -> Answer:
+        await self._keep_present(ROOT_INODE, but)
         path, to = _names(request.path), None if request.to is None else _names(request.to)
         moment = await self._called(request, request.at)
         sources = await self._sources(request, path, moment)
@@ -201,7 +223,7 @@ class PastRequests:
             left = await restoring.run(await self._jobs(restoring, sources, to, not path))
         finally:
             restoring.finish()
-        await self._commit(restoring, "restore", left)
+        await self._commit(restoring, "restore", left, but)
         return {
             "restored": restoring.count,
             "paths": [shown(source.path) for source in sources[:SHOWN_MAX]],
@@ -285,12 +307,16 @@ class PastRequests:
         return jobs
 
     async def _commit(
-        self, restoring: Restoring, what: str, left: Sequence[tuple[Job, CloudVergeError]] = ()
+        self,
+        restoring: Restoring,
+        what: str,
+        left: Sequence[tuple[Job, CloudVergeError]] = (),
+        but: Collection[int] = (),
     ) -> None:
         """Wait until the changes are committed and visible. Raises an error that lists what is ``left``."""
         await restoring.visible()
         try:
-            await self._vfs.sync()
+            await self._vfs.barriers.sync(but)
         except CloudVergeError as error:
             if not left:
                 raise make_error(
@@ -426,7 +452,8 @@ class PastRequests:
     async def _snapshot(self, request: SnapshotRequest) -> Answer:
         remove = request.remove
         name = os.fsencode(request.name)
-        await (self._vfs.sync() if name and not remove else self._sync_what_fits())
+        but = await self._uploads_beside(request.path if name else None)
+        await (self._vfs.barriers.sync(but) if name and not remove else self._sync_what_fits(but))
         if name:
             check_name(name)
         path = _names(request.path) if name else ()

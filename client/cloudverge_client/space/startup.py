@@ -262,7 +262,7 @@ class _Start:
         """
         ledger = vfs.ledger
         if must_reconcile:
-            await vfs.changes.reconciling.restore_view(others, replay.doubtful)
+            await vfs.changes.reconciling.restore_view(others, replay.doubtful, replay.unsaved)
         else:
             others.touched.include(*replay.doubtful)
             if not others.is_complete:

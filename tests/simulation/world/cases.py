@@ -7,8 +7,10 @@ import pytest
 import trio
 
 from cloudverge_client.api.overwrite import overwrite
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_client.space.pastrequests import PastRequests
 from cloudverge_protocol.errors import CloudVergeError
+from tests.fixtures.waiting import until
 from tests.simulation.world.clock import now
 from tests.simulation.world.device import CALLER
 from tests.simulation.world.programs import LOCK, THESIS
@@ -371,3 +373,69 @@ async def a_restore_leaves_a_database_alone_if_the_snapshot_has_only_a_part_of_i
     with pytest.raises(CloudVergeError, match="2 are left"):
         await _ask_past(desktop, "restore", path="videos", name="early")
     assert (await desktop.listdir("videos"), await desktop.read("videos/old")) == (["old"], b"newer")
+
+
+async def _kill_upload_and_cut_file(world, guests=(), is_saved=True):
+    laptop, desktop, _ = await world.start(guests=guests)
+    laptop.link.bytes_per_s, vfs = 100e3, laptop.space.vfs
+    write, vfs.writer.write = vfs.writer.write, trio.sleep_forever  # the local database lags behind
+    await write()
+    await laptop.write("videos/video", VIDEO)
+    await trio.sleep(4)
+    if is_saved:
+        await write()
+    await trio.sleep(4)
+    async with vfs.shipper.paused():  # some uploaded bytes are not committed
+        await trio.sleep(3)
+        await laptop.kill()
+    ino = (await desktop.stat("videos/video")).ino
+    size = desktop.space.vfs.view.row(ino).size if guests else 1000
+    await desktop.call("setattr", ino, SetattrRequest(size=size), CALLER)
+    await desktop.sync()
+    laptop.link.bytes_per_s = 20e6
+    await world.mount(laptop)
+    await until(lambda: not laptop.space.vfs.changes.is_outdated, "it has reconciled", 120)
+    await laptop.sync()
+    _, copy = await desktop.listdir("videos")
+    assert await desktop.read(f"videos/{copy}") == VIDEO
+
+
+@case
+async def the_conflict_copy_of_a_killed_upload_has_the_parts_that_the_local_database_lacks(world):
+    await _kill_upload_and_cut_file(world)
+
+
+@case
+async def the_conflict_copy_of_a_killed_upload_is_whole_if_the_local_database_lacks_the_file(world):
+    await _kill_upload_and_cut_file(world, is_saved=False)
+
+
+@case
+async def the_conflict_copy_of_a_guest_has_the_bytes_that_were_uploaded_but_not_committed(world):
+    await _kill_upload_and_cut_file(world, ["laptop"])
+
+
+@case
+async def earlier_states_do_not_wait_for_an_upload_elsewhere(world):
+    laptop, _ = await _uploading(world, "videos/part")
+    await laptop.rename("videos/part", "videos/video")
+    with _takes(0, 15):
+        await laptop.write(THESIS, b"draft")
+        await _ask_past(laptop, "snapshot", path="pinned", name="draft")
+        await laptop.write(THESIS, b"a mistake")
+        assert (await _ask_past(laptop, "history", path=THESIS))["versions"][0]["size"] == 9
+        assert not (await _ask_past(laptop, "trash", path="pinned"))["deleted"]
+        await _ask_past(laptop, "restore", path=THESIS, name="draft")
+    assert await laptop.read(THESIS) == b"draft"
+    assert (await _ask_past(laptop, "history", path="videos/video"))["versions"][0]["size"] == len(VIDEO)
+
+
+@case
+async def a_restore_that_meets_an_upload_leaves_no_temporary_file(world):
+    laptop, desktop, _ = await world.start()
+    await _ask_past(desktop, "snapshot", path="", name="early")
+    laptop.link.bytes_per_s = 100e3
+    await laptop.write(THESIS, VIDEO)
+    with pytest.raises(CloudVergeError, match="0 files and folders are back"):
+        await _ask_past(desktop, "restore", path=THESIS, name="early")
+    assert await desktop.listdir("pinned") == ["thesis"]

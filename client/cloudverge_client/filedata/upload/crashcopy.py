@@ -179,11 +179,15 @@ class Keeper:
         parcel.body = joined(body)
         return parcel.length == length
 
-    def unstored_pieces(self, ino: InodeId, records: Iterable[Spilled]) -> Iterator[tuple[int, bytes]]:
-        """The bytes of these records, and then the dirty bytes, with their offsets. Unreadable ones are skipped."""
+    def spilled_pieces(self, records: Iterable[Spilled]) -> Iterator[tuple[int, bytes]]:
+        """See ``FileData``."""
         for record in records:
             with contextlib.suppress(ChunkFault):  # reported already
                 yield record.offset, self._spill.read(record)
+
+    def unstored_pieces(self, ino: InodeId, records: Iterable[Spilled]) -> Iterator[tuple[int, bytes]]:
+        """The bytes of these records, and then the dirty bytes, with their offsets. Unreadable ones are skipped."""
+        yield from self.spilled_pieces(records)
         for piece in self._files.get(ino, ()):
             dirty = self.bytes_of(piece, piece.start, piece.end)
             if dirty is not None:
