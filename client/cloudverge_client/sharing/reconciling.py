@@ -99,7 +99,7 @@ class Reconciling:
     ) -> None:
         """Rebuild these rows and those of uncommitted operations, as this device's programs saw them last.
 
-        ``unsaved``: see ``Replay``. If others have changed such a file since, the servers do not have that state either.
+        ``unsaved``: see ``Replay``. If others have changed such a file since, the servers lack that state, too.
         """
         rows, mine = self._ledger.rows, self._outcome(others)
         view, theirs = self._view(mine, others), TheirRows(mine.created)
