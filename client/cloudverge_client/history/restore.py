@@ -13,6 +13,7 @@ import os
 import stat
 from collections import Counter
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import trio
@@ -170,6 +171,10 @@ class Restoring:
         self._note_logs(waiting)
         try:
             incomplete = [job for job in waiting if not await self._load_links(job.source)]
+            for job in waiting if self._logs else ():
+                with suppress(Refused):  # its turn reports that
+                    if (await self._runner.retry(self._view.row, job.source)).upload:
+                        self._cut.add(database_of((job.parent, job.name)))
             while waiting:
                 count = self.count
                 await self._pass(waiting, left)

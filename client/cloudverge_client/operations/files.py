@@ -370,6 +370,8 @@ class Files:
         if end > pending.size:
             self._ledger.writes.grow(pending, min(length, end - pending.size))
             pending.size = end
+        if end - length < (handle.opened_size or pending.opened_size):
+            handle.opened_size = pending.opened_size = 0
         pending.touch(self._ledger.clock_ns())
         if handle.uid:
             self._clear_setid(handle, pending)

@@ -147,7 +147,7 @@ class Recalls:
                 self._leases.resume()
 
     async def _answer(self, recall: Recall) -> None:
-        if self._ledger.rights.confined and any(map(self._may_share_folder, recall.units)):
+        if self._leases.session.confined and any(map(self._may_share_folder, recall.units)):
             self._leases.known.is_by_parts = True
         if recall.kind == STOP_READING:
             return await self._stop_reading(recall)

@@ -18,7 +18,7 @@ from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.amend import Added, revise, uncommitted
 from cloudverge_client.journal.conflictlist import Conflict, ConflictList
 from cloudverge_client.journal.merging.outcome import Outcome
-from cloudverge_client.journal.merging.ownview import Insisting, OwnView, stand_in
+from cloudverge_client.journal.merging.ownview import Insisting, OwnView, as_stand_in, stand_in
 from cloudverge_client.journal.merging.packedrefs import PackedRef, hidden_refs
 from cloudverge_client.journal.merging.plan import Plan
 from cloudverge_client.journal.merging.programfiles import database_of
@@ -124,6 +124,8 @@ class Reconciling:
                 row = None if node is None else node.row
                 if row is None and ino in mine.written and ino in others.contents:
                     row = stand_in(ino, stat.S_IFREG)
+                elif row is not None and ino not in kept and ino in mine.written and ino in others.written:
+                    row = as_stand_in(row)
                 if row is not None and not row.is_dir and (ino in taken or ino in others.touched.inodes):
                     rows.put_inode(replace(row, nlink=links[ino] or min(row.nlink, 1)))
 

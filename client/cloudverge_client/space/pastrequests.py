@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import wraps
 from typing import Final, TypeVar
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from cloudverge_client.history.pastfiles import PastFiles, Source, shown
 from cloudverge_client.history.restore import PLAIN, Job, Manner, Restoring, may_be_database
@@ -121,6 +121,10 @@ class PastRequests:
         files = {ino for ino in ledger.pendings if content.dirty_size(InodeId(ino))[0] > LONG_UPLOAD_BYTES}
         for names in (_names(path) for path in paths if path is not None and files):
             folder, root = await self._files.now(names[:-1]), await self._files.now(names)
+            for end in LOGS if names and root and may_be_database(root) else ():
+                with suppress(Refused):  # the name is too long
+                    if log := await self._files.now((*names[:-1], names[-1] + end)):
+                        files.discard(log.ino)
             if folder is None or ledger.rights.confined:  # a guest does not know the folders of files
                 return set()
             is_below, depths = self._is_below(root), range(len(names))
@@ -297,8 +301,16 @@ class PastRequests:
 
     async def _logs(self, source: Source, job: Job) -> list[Job]:
         """The jobs for the logs that a database had in the same moment: they have a part of its rows."""
-        if not may_be_database(source.inode) or moment_of(source.inode.ino) == DELETED:
+        if not may_be_database(source.inode):
             return []
+        if moment_of(source.inode.ino) == DELETED:
+            if await self._files.now(source.path) is None:
+                return []  # a log that has stayed is newer than any moment
+            try:
+                last = replace(source.inode, ino=present(source.inode.ino))
+                source = await self._files.recorded(source._replace(inode=last))
+            except Refused:
+                return []
         jobs = []
         for end in LOGS:
             with suppress(Refused):  # no such name, or one that is too long

@@ -364,14 +364,56 @@ async def a_snapshot_has_the_whole_version_of_a_file_whose_new_end_has_not_begun
 
 
 @case
+async def a_snapshot_knows_that_a_file_is_half_overwritten_although_its_size_is_the_old_one(world):
+    laptop, desktop, _ = await world.start()
+    await laptop.write(THESIS, b"old" * 1_000_000, syncs=True)
+    laptop.link.bytes_per_s = 100e3
+    async with laptop.open(THESIS, os.O_WRONLY) as file:
+        await file.write(VIDEO)
+    await trio.sleep(5)
+    assert "cannot be read" in str(await _ask_past(desktop, "snapshot", path="", name="early"))
+
+
+@case
+async def a_restore_of_a_database_is_taken_back_with_the_log_that_it_has_removed(world):
+    laptop, *_ = await world.start()
+    await laptop.write("videos/db", b"1" * 4096)
+    await _ask_past(laptop, "snapshot", path="", name="early")
+    await laptop.write("videos/db", b"2" * 4096, syncs=True)
+    await laptop.write("videos/db-wal", VIDEO)
+    await _ask_past(laptop, "restore", path="videos/db", name="early")
+    assert await laptop.listdir("videos") == ["db"]
+    await _ask_past(laptop, "restore", path="videos/db")
+    assert (await laptop.read("videos/db"), await laptop.read("videos/db-wal")) == (b"2" * 4096, VIDEO)
+
+
+@case
+async def a_conflict_copy_counts_the_bytes_of_others_that_a_killed_mount_has_forgotten(world):
+    laptop, desktop, _ = await world.start()
+    await laptop.space.vfs.writer.write()
+    laptop.space.vfs.writer.write = trio.sleep_forever  # the local database lags behind
+    await laptop.write("videos/video", b"", syncs=True)
+    await desktop.write("videos/video", b"theirs", syncs=True)
+    async with laptop.open("videos/video", os.O_WRONLY) as file:
+        await file.write(b"ours", 6)
+    await laptop.kill()
+    await desktop.write("videos/video", b"later", syncs=True)
+    await world.mount(laptop)
+    await laptop.sync()
+    assert "6 of its bytes could not be read" in str(laptop.space.vfs.status()["conflicts"])
+
+
+@case
 async def a_restore_leaves_a_database_alone_if_the_snapshot_has_only_a_part_of_its_log(world):
     laptop, desktop = await _uploading(world, "videos/old-wal")
+    await laptop.write("videos/old", bytes(4096), syncs=True)
     await trio.sleep(3)
     await _ask_past(desktop, "snapshot", path="", name="early")
     await laptop.unlink("videos/old-wal")
     await laptop.write("videos/old", b"newer", syncs=True)
-    with pytest.raises(CloudVergeError, match="2 are left"):
-        await _ask_past(desktop, "restore", path="videos", name="early")
+    for path in ("videos", "videos/old"):
+        with pytest.raises(CloudVergeError, match="2 are left"):
+            await _ask_past(desktop, "restore", path=path, name="early")
     assert (await desktop.listdir("videos"), await desktop.read("videos/old")) == (["old"], b"newer")
 
 

@@ -30,8 +30,13 @@ def stand_in(ino: int, kind: int) -> Inode:
     return Inode(InodeId(ino), mode, 0, 0, 1, 0, 0, 0, 0, _UNBORN_NS, parent=ROOT_INODE)
 
 
+def as_stand_in(row: Inode) -> Inode:
+    """The servers' row of a file that others have written, if the local database lacks this mount's."""
+    return replace(row, btime_ns=_UNBORN_NS)
+
+
 def is_stand_in(row: Inode) -> bool:
-    """Whether ``stand_in`` has made this row."""
+    """Whether this row replaces an unknown one. Its holes may have had bytes."""
     return row.btime_ns == _UNBORN_NS
 
 
