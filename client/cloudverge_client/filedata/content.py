@@ -17,7 +17,7 @@ import itertools
 import ssl
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import structlog
@@ -31,7 +31,7 @@ from cloudverge_client.filedata.download.reader import Reader
 from cloudverge_client.filedata.download.replicas import Sources
 from cloudverge_client.filedata.download.subtreecache import ExactCache
 from cloudverge_client.filedata.download.subtreereader import ExactReader
-from cloudverge_client.filedata.interface import Kept, Sink
+from cloudverge_client.filedata.interface import Kept, Sink, Spilled
 from cloudverge_client.filedata.limits import Budgets, Limits
 from cloudverge_client.filedata.pace import Pace
 from cloudverge_client.filedata.problems import DamageSeen, Troubles
@@ -101,7 +101,6 @@ class Content:
         self.discard = self._spill.discard
         self.restore, self.rewritten, self.is_whole = keeper.restore, keeper.rewritten, keeper.is_whole
         self.finish_restore, self.unstored_pieces = keeper.finish_restore, keeper.unstored_pieces
-        self.spilled_pieces = keeper.spilled_pieces
         self.cached_pieces = self._disk.pieces
         self._uploader = Uploader(
             self._files, meta, rights, self._tickets, self._clients, self._keeper, self._budget, sink,
@@ -362,6 +361,10 @@ class Content:
     def upload_bytes_per_s(self) -> float:
         """How fast the last uploads of large files were."""
         return self._uploader.bytes_per_s
+
+    def spilled_pieces(self, records: Iterable[Spilled]) -> Iterator[tuple[int, bytes]]:
+        """See ``FileData``."""
+        return self._keeper.spilled_pieces(records)
 
     def reopened(self) -> None:
         """The session has a new incarnation: drop the old chunks, and upload their unfinished bytes again."""

@@ -238,6 +238,10 @@ class Restoring:
                 await self._remove_other_logs(job)
             await self.put_file(row, parent, name)
             return []
+        return await self._do_folder(job, row, there)
+
+    async def _do_folder(self, job: Job, row: Inode, there: Inode | None) -> list[Job]:
+        source, parent, name, path = job
         below, cut, pace = dict[bytes, InodeId](), list[bytes](), Pace()
         async for each, inode in self._listing.children(source):
             below[each] = inode.ino
