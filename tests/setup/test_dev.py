@@ -36,6 +36,7 @@ class Clone:
         """The exit code, and what was installed."""
         before = self._calls.read_text()
         env = {"PATH": f"{self.programs}:{os.defpath}", "CALLS": str(self._calls)}
+        env["CLOUDVERGE_PYTHON"] = "python3"
         done = subprocess.run([self.root / "dev", *words], env=env, capture_output=True, timeout=60)
         return done.returncode, self._calls.read_text().removeprefix(before)
 
