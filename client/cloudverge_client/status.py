@@ -54,6 +54,7 @@ class PinStatus(TypedDict):
     bytes_to_fetch: int
     is_downloaded: bool
     is_complete: bool
+    awaits_uploads: bool
 
 
 class MountStatus(TypedDict, total=False):

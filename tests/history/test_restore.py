@@ -197,14 +197,16 @@ def test_a_purged_file_has_no_past_but_stays_as_it_is(mount: Mount) -> None:
 
 
 def test_old_contents_take_space_until_the_history_expires(cluster: Cluster, mount: Mount) -> None:
-    (mount / "file").write_bytes(os.urandom(300_000))
+    (mount / "file").write_bytes(
+        os.urandom(100_000)
+    )  # one append; a part of the file would be a version, too
     mount.sync()
     (mount / "file").unlink()
     mount.sync()
     used = "select used_bytes from meta.spaces where space = $1"
     assert cluster.sql(used, space_of(mount))[0][0] == 0
     past = "select sum(past_bytes)::bigint from meta.chunks where space = $1"
-    assert cluster.sql(past, space_of(mount))[0][0] == 300_000
+    assert cluster.sql(past, space_of(mount))[0][0] == 100_000
 
 
 @pytest.fixture(autouse=True)

@@ -353,6 +353,9 @@ def test_a_pasted_line_adds_a_metaserver_that_follows_the_settings_of_the_first(
         monkeypatch.setattr(enrolment, "RENEW_WITHIN", timedelta(days=400))
         metaservernode.renew(NodeFolder(node), cluster.report["auth_url"], "127.0.0.2")
         assert (node / "node.pem").read_text() != certificate
+        os.chown(
+            node / "node.pem", (node / "ready.json").stat().st_uid, -1
+        )  # the node renews it as its own user
 
         first = json.loads((node / "ready.json").read_text())["pid"]
         cluster.options = ("--replicas", "1")

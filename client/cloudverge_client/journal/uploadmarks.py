@@ -9,10 +9,10 @@ from contextlib import suppress
 from typing import Final
 
 from cloudverge_client.journal.accept import Ledger
-from cloudverge_client.journal.outbox import ITEMS_MAX, Item
+from cloudverge_client.journal.outbox import ITEMS_MAX, Item, entry_of
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
-from cloudverge_protocol.operations import Setattr
+from cloudverge_protocol.operations import Setattr, Write
 
 LOG_END_BYTES: Final = 1 << 20  # a busy log always lacks some lines; more is a download that was resumed
 
@@ -87,24 +87,29 @@ class UploadMarks:
     def of_batch(self, items: Sequence[Item]) -> tuple[Mark, ...]:
         """``Batch.uploads`` for the first entries of the outbox."""
         ledger, inos = self._ledger, {item.ino for item in items}
-        later = {item.ino for item in ledger.outbox.after(len(items)) if item.receipts}
-        sizes = {ino: row.size for ino in inos & later if (row := ledger.entries.row(ino)) is not None}
+        unsent = [item for item in ledger.outbox.after(len(items)) if item.receipts and item.ino in inos]
+        later = {item.ino for item in unsent}
+        sizes = {ino: row.size for ino in later if (row := ledger.entries.row(ino)) is not None}
         for ino in inos & ledger.pendings.keys():
             if not ledger.pendings[ino].keeps_contents:
                 sizes[ino] = ledger.pendings[ino].size
         for ino in self._growing() if sizes else ():
             sizes.pop(ino, None)
         self._marked.update(sizes)
-        return tuple((ino, sizes.get(ino, 0), self._is_usable(ino)) for ino in inos & self._marked)
+        return tuple((ino, sizes.get(ino, 0), self._is_usable(ino, unsent)) for ino in inos & self._marked)
 
-    def _is_usable(self, ino: int) -> bool:
-        """See ``Upload``."""
+    def _is_usable(self, ino: int, unsent: Sequence[Item]) -> bool:
+        """See ``Upload``. The row includes the ``unsent`` writes, which the servers still lack after this batch."""
         pending = self._ledger.pendings.get(ino)
         row = self._ledger.entries.row(ino) if pending and (pending.opened_size or pending.is_log) else None
         if pending is None or row is None:
             return False
-        return 0 < row.size == pending.opened_size or (
-            pending.is_log and pending.size - row.size <= LOG_END_BYTES
+        ops = (entry_of(item).op for item in unsent if item.ino == ino)
+        stored = min(
+            [row.size, *(op.extents[0].offset for op in ops if isinstance(op, Write) and op.extents)]
+        )
+        return 0 < stored == pending.opened_size or (
+            pending.is_log and pending.size - stored <= LOG_END_BYTES
         )
 
     def committed(self, stated: Sequence[Mark], items: Sequence[Item], seqs: Sequence[int]) -> None:

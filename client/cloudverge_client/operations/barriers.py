@@ -47,15 +47,24 @@ class Barriers:
         While the servers are away, make them durable on the local disk instead (I2).
         """
         self._raise_failure(ino)
+        copy = self._ledger.copies.get(ino)
         if not await self._on_servers(partial(self._store, ino)):
             awaited = {source for held in self._ledger.holding.before(ino) for source in held.sources}
             await self._keep_here({ino, *awaited})
         self._raise_failure(ino)
+        if self._ledger.copies.get(ino, copy) != copy:  # a conflict has moved the changes there
+            await self.fsync(self._ledger.copies[ino])
 
     async def fsync_folder(self, ino: int) -> None:
         """The same for the names in a folder, with the bytes for which its renames and links wait (I9)."""
-        told = self._aside.reasons
-        await self.fsync(ino)
+        await self._through_conflicts(partial(self.fsync, ino))
+
+    async def _through_conflicts(self, store: Callable[[], Awaitable[None]]) -> None:
+        """Run ``store``, and again if conflict copies have taken over the changes for which it waited."""
+        told, copies = self._aside.reasons, None
+        while copies is not self._ledger.copies:
+            copies = self._ledger.copies
+            await store()
         if self._aside.reasons is not told:
             raise Unavailable(Code.INTERNAL, self._aside.reasons[-1])
 
@@ -79,7 +88,9 @@ class Barriers:
 
     async def store_all(self, but: Collection[int] = ()) -> None:
         """Make all changes so far durable, and commit them. Raises CloudVergeError."""
-        told = self._aside.reasons
+        await self._through_conflicts(partial(self._store_all, but))
+
+    async def _store_all(self, but: Collection[int]) -> None:
         if but:
             await self._upload(self._ledger.pendings.keys() - but)
         else:
@@ -87,8 +98,6 @@ class Barriers:
         behind = self._ledger.holding.behind(but)
         await self.entered([held for held in self._ledger.holding.held.values() if held not in behind])
         await self._shipper.barrier()
-        if self._aside.reasons is not told:
-            raise Unavailable(Code.INTERNAL, self._aside.reasons[-1])
 
     async def _upload(self, files: Collection[int]) -> None:
         for ino in files:

@@ -11,11 +11,13 @@ another mount afterwards. While the servers are away, the mount works with what 
 """
 
 import math
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol
 
 import structlog
 import trio
+from msgspec.structs import replace
 
 from cloudverge_client.servers.heldleases import HeldLeases
 from cloudverge_client.servers.lease import boottime
@@ -43,6 +45,7 @@ RETRY: Final = RetryPolicy(0.5)
 REPORT_RETRY: Final = RetryPolicy(0.1)
 NEW_LOCK_S: Final = 60.0
 LET_READ: Final = 1  # kinds of a recall: the mount may go on reading,
+GIVE_UP: Final = 2  # it may not,
 STOP_READING: Final = 3  # or it had no lease anyway
 
 _log = structlog.get_logger()
@@ -82,6 +85,7 @@ class Leases(SoleUse):
     """Operations need no rights until ``begin``, while the state in the cache folder is restored."""
 
     _holder: LeaseHolder
+    _nursery: trio.Nursery  # of ``run``
 
     def __init__(
         self,
@@ -100,6 +104,9 @@ class Leases(SoleUse):
         self._newest = 0  # version of leases that the metaserver has told
         self._under_way: dict[tuple[frozenset[int], frozenset[int]], trio.Event] = {}
         self._request_ended = Signal()
+        self._recalls = deque[Recall]()  # that wait for their turn; the metaserver bounds them
+        self._has_paused_grant = False
+        self._work_arrived = Signal()
         self._told_others = -1
         self._locked_at = -math.inf
         self._is_new = True  # the session has no rights yet
@@ -222,6 +229,8 @@ class Leases(SoleUse):
             return False
         await self._holder.take_in(reply.seq, reply.changes)
         while self._pause is not None:  # the answer to a recall must not get more to commit
+            self._has_paused_grant = True
+            self._work_arrived.notify()
             await self._pause.wait()
         if reply.term != self.term:
             return False  # the new term may have heard what we hold, without these
@@ -264,6 +273,12 @@ class Leases(SoleUse):
                 with trio.move_on_after(turn_s if is_coming else left_s):
                     await self._request_ended.wait()
 
+    async def other_work_waits(self, can_wait: Callable[[Recall], bool]) -> None:
+        """Return when the current answer delays a grant to this mount, or a recall that cannot wait."""
+        await self._work_arrived.until(
+            lambda: self._has_paused_grant or not all(map(can_wait, self._recalls))
+        )
+
     def is_idle(self, idle_s: float) -> bool:
         """Whether the mount relies on rights that it has not used for ``idle_s``."""
         return self.known.may_read(WHOLE_SPACE) and self._clock() > self._used_at + idle_s
@@ -283,7 +298,7 @@ class Leases(SoleUse):
         if self._pause is not None:
             self._pause.set()
             self._pause = None
-        self._leaving = Leaving(set())
+        self._leaving, self._has_paused_grant = Leaving(set()), False
         self._update()
 
     def give_back(self, recall: Recall, unused: Units, kept: Units) -> Units:
@@ -317,18 +332,32 @@ class Leases(SoleUse):
         version = max(self._newest, self.known.released([InodeId(unit) for unit in units]))
         await self.report(0, units, version=version)
 
+    def confirm(self, recall: Recall) -> None:
+        """Report that this mount has stopped reading. It returns no lease, so the next answer need not wait."""
+        units, held = (*recall.units, WHOLE_SPACE), self.known.held.keys() - {WHOLE_SPACE}
+        self._nursery.start_soon(
+            self._send, self._release_of(recall.number, units, 0, held), self.session.ref()
+        )
+
     async def report(
         self, number: int, units: Units, *, version: int = 0, kept: Units = (), rests: bool = False
     ) -> None:
         """Tell the metaserver what has become of a recall or a lease, until it answers."""
-        asked, ref = self.term, self.session.ref()
-        request = Release(
-            ref.session, ref.incarnation, ref.lease_epoch, asked, number, version,
-            tuple(map(InodeId, units)), tuple(map(InodeId, kept)), rests, self._holder.opened(),
+        await self._send(self._release_of(number, units, version, kept, rests=rests), self.session.ref())
+
+    def _release_of(
+        self, number: int, units: Units, version: int, kept: Units, *, rests: bool = False
+    ) -> Release:
+        ref = self.session.ref()
+        return Release(
+            ref.session, ref.incarnation, ref.lease_epoch, self.term, number, version,
+            tuple(map(InodeId, units)), tuple(map(InodeId, kept)), rests,
         )  # fmt: skip
-        while asked == self.term and ref == self.session.ref():
+
+    async def _send(self, request: Release, ref: object) -> None:
+        while request.term == self.term and ref == self.session.ref():
             try:
-                await self._source.release(request)
+                await self._source.release(replace(request, opened=self._holder.opened()))
                 return
             except Unavailable:
                 await REPORT_RETRY.pause()
@@ -344,9 +373,9 @@ class Leases(SoleUse):
 
     async def run(self) -> None:
         """Wait for news, and answer recalls; runs until cancelled."""
-        send, recalls = trio.open_memory_channel[Recall](math.inf)  # the metaserver bounds them
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._answer_all, recalls)
+            self._nursery = nursery
+            nursery.start_soon(self._answer_all)
             while True:
                 restored = None
                 while not self._heard and restored != self.term:
@@ -367,14 +396,14 @@ class Leases(SoleUse):
                     self.session.doubt()
                     await RETRY.pause()
                 else:
-                    self._hear(reply, send)
+                    self._hear(reply)
                     if self._is_new:
                         self._is_new = False
                         nursery.start_soon(self._begin)
 
-    async def _answer_all(self, recalls: trio.MemoryReceiveChannel[Recall]) -> None:
-        async for recall in recalls:
-            await self._holder.answer(recall)
+    async def _answer_all(self) -> None:
+        while await self._work_arrived.until(lambda: self._recalls):
+            await self._holder.answer(self._recalls.popleft())
 
     async def _begin(self) -> None:
         """Get rights before a program needs them, because the servers may be away then."""
@@ -383,13 +412,14 @@ class Leases(SoleUse):
         except CloudVergeError as error:
             _log.info("no lease yet", reason=error.message)
 
-    def _hear(self, reply: EventsReply, recalls: trio.MemorySendChannel[Recall]) -> None:
+    def _hear(self, reply: EventsReply) -> None:
         if reply.term != self.term:
             return self.begin_term(reply.term)
         for recall in sorted(reply.recalls, key=lambda recall: recall.number):
             if recall.number > self._heard:  # each is answered once
                 self._heard = recall.number
-                recalls.send_nowait(recall)
+                self._recalls.append(recall)
+                self._work_arrived.notify()
         self._told_others = len(reply.others)
         if reply.others != self.others:
             self.others = reply.others

@@ -296,6 +296,9 @@ class ConflictCopies:
             self._ledger.rows.drop_orphan(op.ino)
             self._ledger.rows.put_name(Dentry(op.parent, op.new_name, op.ino, stat.S_IFREG, op.dentry))
             self._pages.drop(op.parent)
+        if copies:
+            unsent = {old: new for old, new in ledger.copies.items() if new in ledger.pendings}
+            ledger.copies = unsent | {copy.entry.ino: copy.ino for copy in copies}
         for ino in names:
             ledger.writes.forget_content(InodeId(ino))
         for copy in copies:

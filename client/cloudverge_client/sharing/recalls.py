@@ -29,7 +29,7 @@ from cloudverge_client.operations.appends import Appends
 from cloudverge_client.operations.barriers import Barriers
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.openfiles import Handles
-from cloudverge_client.servers.leases import LET_READ, STOP_READING, Leases
+from cloudverge_client.servers.leases import GIVE_UP, LET_READ, STOP_READING, Leases
 from cloudverge_client.servers.soleuse import Leaving
 from cloudverge_client.sharing.lentfolders import LentFolders
 from cloudverge_client.sharing.remotechanges import RemoteChanges
@@ -94,7 +94,7 @@ class Recalls:
         self._leases, self.locks, self._known = leases, locks, known
         self._turn = trio.Lock()
         self._committed_moves = 0
-        self._kept: set[int] = set()  # by the last answer
+        self._refused: set[int] = set()  # units that were kept, although another mount wanted to change them
         self.kernel: KernelCaches | None = None
 
     def use_kernel(self, kernel: KernelCaches | None) -> None:
@@ -207,9 +207,7 @@ class Recalls:
             with self._ledger.cover.committing():
                 await self._store_all(Leaving(ours))
         await self._forget(asked)
-        await leases.report(
-            recall.number, (*asked, WHOLE_SPACE), kept=leases.known.held.keys() - {WHOLE_SPACE}
-        )
+        leases.confirm(recall)
 
     async def _store_all(self, leaving: Leaving) -> None:
         """Commit all changes of units that no operation can change any more."""
@@ -284,33 +282,46 @@ class Recalls:
         with self._ledger.cover.committing():
             self._leases.pause(Leaving(set()))
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
-            slow = self._slow_files(asked, lets_read=lets_read)
+            for ino in asked & self._ledger.pendings.keys():
+                self._content.hurry(InodeId(ino))
+            # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
+            is_patient = not lets_read and not asked.isdisjoint(self._refused)
+            store = self._store_patiently if is_patient else self._store
             with trio.move_on_after(COMMIT_WITHIN_S):
                 if self._ledger.pendings or len(self._ledger.holding):
-                    await self._store(leaving, kept, slow)
+                    await store(leaving, kept, self._slow_files())
             await self._appends.finish(lambda ino: ino not in kept and self._meets((ino,), leaving))
             self._leases.pause(leaving)
             with trio.move_on_after(COMMIT_WITHIN_S):
-                await self._store(leaving, kept, slow)
+                await store(leaving, kept, self._slow_files())
             kept |= self._dirty(leaving).union(*map(self.lent.lend, self._waiting(leaving)))
             if await self._try(self._shipper.send_marks):
-                self._kept = set(kept)
+                self._refused &= self._leases.known.held.keys()
+                if not lets_read:
+                    self._refused |= kept if WHOLE_SPACE in asked else kept & asked
                 return kept
         return None
 
-    def _slow_files(self, asked: set[int], *, lets_read: bool) -> set[int]:
-        """The files whose upload takes too long to wait for, unless the other mount can do nothing without it."""
-        needed = asked & self._ledger.pendings.keys()
-        for ino in needed:
-            self._content.hurry(InodeId(ino))
-        if not lets_read and (needed or WHOLE_SPACE in asked or self._asks_again(asked)):
-            return set()
+    def _slow_files(self) -> set[int]:
+        """The files whose upload takes too long to wait for."""
         most = self._content.upload_bytes_per_s * COMMIT_WITHIN_S
         return {ino for ino in self._ledger.pendings if self._content.dirty_size(InodeId(ino))[0] > most}
 
-    def _asks_again(self, asked: set[int]) -> bool:
-        """Whether the last answer has kept one of these units. Quick answers would only keep the network busy."""
-        return not asked.isdisjoint(self._kept)
+    async def _store_patiently(self, leaving: Leaving, kept: set[int], slow: set[int]) -> None:
+        """``_store``, and the slow files, too, until other work waits: recalls are answered one at a time."""
+
+        def can_wait(recall: Recall) -> bool:
+            return recall.kind == GIVE_UP and self._refused.issuperset(recall.units)
+
+        async def give_way() -> None:
+            await self._leases.other_work_waits(can_wait)
+            nursery.cancel_scope.cancel()
+
+        await self._store(leaving, kept, slow)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(give_way)
+            await self._store(leaving, kept, set())
+            nursery.cancel_scope.cancel()
 
     async def _store(self, leaving: Leaving, kept: set[int], slow: set[int]) -> None:
         """Make the changes of these units durable, and commit them, but not those that need ``slow`` files."""

@@ -129,6 +129,7 @@ class OnDevice:
             "bytes_to_fetch": sum(size for _, size in left),
             "is_downloaded": self._is_downloaded,
             "is_complete": self._is_complete,
+            "awaits_uploads": self._keeper.awaits_uploads,
         }
         return {"pinned": pinned, "limits": {name: self._limits.get(name, 0) for name in LEAST}}
 

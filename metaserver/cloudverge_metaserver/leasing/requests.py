@@ -243,10 +243,10 @@ class Leasing:
         """Take units back, or note that a mount cannot return them now."""
         leases = await self.enter(identity, message)
         me = message.session
+        leases.members[me].opened = _opened(identity, message)  # before the wait, which a newer one may pass
         while self._committing[identity.space, identity.user, identity.grant, me]:
             await leases.news(QUIET_S, or_commit=True)
             self.check_waiting(leases, identity, message)
-        leases.members[me].opened = _opened(identity, message)
         if message.term == leases.term:
             recall = leases.rules.recalls.get((message.number, me))
             inward = Scope(identity.root).inward

@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from cloudverge_client.api.overwrite import overwrite
+from cloudverge_client.journal import sender
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_client.space.pastrequests import PastRequests
 from cloudverge_protocol.errors import CloudVergeError
@@ -481,3 +482,76 @@ async def a_restore_that_meets_an_upload_leaves_no_temporary_file(world):
     with pytest.raises(CloudVergeError, match="0 files and folders are back"):
         await _ask_past(desktop, "restore", path=THESIS, name="early")
     assert await desktop.listdir("pinned") == ["thesis"]
+
+
+async def _work_while_another_device_waits(world, path):
+    laptop, desktop = await _uploading(world, "videos/part")
+    await laptop.rename("videos/part", "videos/video")
+    await laptop.write("videos/copy", VIDEO)
+
+    async def wait():
+        with pytest.raises(OSError, match="Errno 16"):
+            await desktop.write(path, b"late")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(wait)
+        await trio.sleep(3)
+        with _takes(0, 8):
+            for number in range(4):
+                await world.devices[2].write(f"documents/theirs-{number}", b"small")
+                await laptop.write(f"documents/ours-{number}", b"small")
+
+
+@case
+async def a_device_that_waits_for_an_upload_delays_no_other_lease(world):
+    await _work_while_another_device_waits(world, "videos/copy")
+
+
+@case
+async def a_device_that_waits_for_a_pending_rename_delays_no_other_lease(world):
+    await _work_while_another_device_waits(world, "videos/video")
+
+
+async def _wait_through_a_conflict(world, barrier):
+    """The bytes are uploaded before the desktop learns of the conflict."""
+    laptop, desktop, tablet = await world.start()
+    await desktop.read(THESIS)
+    desktop.link.is_cut = True
+    await trio.sleep(12)
+    await laptop.write(THESIS, b"by the laptop", syncs=True)
+    async with desktop.open(THESIS, os.O_WRONLY) as file, trio.open_nursery() as nursery:
+        await file.write(VIDEO[:200_000])
+        async with desktop.space.vfs.shipper.paused():
+            desktop.link.is_cut, desktop.link.bytes_per_s = False, 100e3
+            await until(lambda: not desktop.space.session.contact.is_away, "it is online", 30)
+            nursery.start_soon(barrier, desktop, file)
+            await trio.sleep(5)
+    await desktop.kill()
+    _, copy = await tablet.listdir("pinned")
+    assert await tablet.read(f"pinned/{copy}") == VIDEO[:200_000]
+
+
+@case
+async def a_sync_waits_for_the_conflict_copies_that_are_made_meanwhile(world):
+    await _wait_through_a_conflict(world, lambda device, _: device.sync())
+
+
+@case
+async def an_fsync_waits_for_the_conflict_copy_that_is_made_meanwhile(world):
+    await _wait_through_a_conflict(world, lambda _, file: file.fsync())
+
+
+@case
+async def a_snapshot_knows_that_a_resumed_download_lacks_bytes_that_are_uploaded_but_not_committed(world):
+    laptop, desktop, _ = await world.start()
+    shipper, sender.BATCH_ENTRIES = laptop.space.vfs.shipper, 1
+    laptop.link.bytes_per_s = 200e3
+    async with shipper.paused():
+        async with laptop.open(THESIS, os.O_WRONLY | os.O_APPEND) as file:
+            await file.write(VIDEO, 1)
+        ino = (await laptop.stat(THESIS)).ino
+        await until(lambda: laptop.space.content.dirty_size(ino)[0] < 800_000, "most is uploaded", 60)
+    await until(lambda: shipper._marks._marked, "the first batch is sent")
+    async with shipper.paused():
+        await laptop.kill()
+    assert "cannot be read" in str(await _ask_past(desktop, "snapshot", path="", name="early"))

@@ -41,7 +41,6 @@ class Oracle:
     def __init__(self, now):
         self._now = now
         self._faults = []
-        self.small_work_s = SMALL_WORK_S
         self.saves, self.lines = defaultdict(list), defaultdict(list)
         self._winners, self._lock_holders, self._counted = {}, {}, (0, 0.0)
 
@@ -62,7 +61,7 @@ class Oracle:
             raise Violation("needless error", f"{what}: {error}")
 
     def did_small_work(self, what, began):
-        if self._now() - began > self.small_work_s and not self._had(Fault.HICCUP, began):
+        if self._now() - began > SMALL_WORK_S and not self._had(Fault.HICCUP, began):
             raise Violation("small work waited", f"{what} took {self._now() - began:.0f} s")
 
     def created(self, device, path):

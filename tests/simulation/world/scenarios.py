@@ -26,7 +26,6 @@ async def slow_upload(world):
 async def guests(world):
     """Guests and members compete for names, logs and a lock while the laptop uploads."""
     await world.start(guests=world.chance.sample(NAMES, world.chance.choice((1, 2))))
-    world.oracle.small_work_s *= 2  # each call of a guest asks the slow device
     laptop, *others = everyone = world.programs()
     laptop.device.link.bytes_per_s = world.chance.choice((150e3, 300e3))
     small = _on_all(
