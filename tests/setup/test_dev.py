@@ -32,11 +32,11 @@ class Clone:
             (self.programs / name).write_text(f"#!/bin/sh\n{script}\n")
             (self.programs / name).chmod(0o755)
 
-    def dev(self, *words):
+    def dev(self, *words, python="python3"):
         """The exit code, and what was installed."""
         before = self._calls.read_text()
         env = {"PATH": f"{self.programs}:{os.defpath}", "CALLS": str(self._calls)}
-        env["CLOUDVERGE_PYTHON"] = "python3"
+        env["CLOUDVERGE_PYTHON"] = python
         done = subprocess.run([self.root / "dev", *words], env=env, capture_output=True, timeout=60)
         return done.returncode, self._calls.read_text().removeprefix(before)
 
@@ -55,6 +55,12 @@ def test_a_mount_gets_only_what_it_needs_and_tests_add_the_rest(clone):
     assert code == 0
     assert {"gcc", "chromium", "dev"} <= {*added.split()}
     assert "fuse3" not in added.split()
+
+
+def test_a_chosen_python_that_is_missing_is_not_replaced_by_another(clone):
+    code, installed = clone.dev("run", "true", python="python3.99")
+    assert code == 1
+    assert "extra" not in installed
 
 
 def test_nothing_is_done_again_after_the_tests(clone):

@@ -63,9 +63,8 @@ class Ledger:
         self.writes = Writes(self.entries, self.local, journal)
         self.pendings = self.writes.pendings
         self.unbuilt: Touched | None = None  # rows that lack our changes, because ``Rebase`` has failed
-        self.copies: dict[
-            int, int
-        ] = {}  # the last conflict copies by their old files; replaced, never changed
+        self.merges = 0  # how often reconciling has added operations
+        self.copies: dict[int, int] = {}  # the last conflict copies, by their old files
         self.cover = LeaseCover()
         self.subscribers = Subscribers()
 

@@ -86,6 +86,7 @@ def amend(
     for waiting in given_up:
         ledger.holding.bypass(waiting)
     ledger.give_up(given_up)
+    ledger.merges += bool(more)
     for each in more:
         ledger.hold_again(each, segment)
         ledger.overtake(each.op)

@@ -108,7 +108,7 @@ class UploadMarks:
         stored = min(
             [row.size, *(op.extents[0].offset for op in ops if isinstance(op, Write) and op.extents)]
         )
-        return 0 < stored == pending.opened_size or (
+        return 0 < stored == row.size == pending.opened_size or (
             pending.is_log and pending.size - stored <= LOG_END_BYTES
         )
 

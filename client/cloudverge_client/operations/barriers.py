@@ -7,7 +7,7 @@ durable on the local disk instead, and a sync of the whole mount fails.
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.journal.accept import Ledger
@@ -19,6 +19,8 @@ from cloudverge_client.localdisk import LocalDisk
 from cloudverge_client.operations.context import Behaviour
 from cloudverge_protocol.errors import Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import InodeId
+
+T = TypeVar("T")
 
 LEASE_WITHIN_S: Final = 25.0
 ROUNDS_MAX: Final = 20
@@ -46,25 +48,29 @@ class Barriers:
 
         While the servers are away, make them durable on the local disk instead (I2).
         """
-        self._raise_failure(ino)
         copy = self._ledger.copies.get(ino)
+        await self._through_merges(self._fsync, ino)
+        if self._ledger.copies.get(ino, copy) != copy:  # a conflict has moved the changes there
+            await self.fsync(self._ledger.copies[ino])
+
+    async def _fsync(self, ino: int) -> None:
+        self._raise_failure(ino)
         if not await self._on_servers(partial(self._store, ino)):
             awaited = {source for held in self._ledger.holding.before(ino) for source in held.sources}
             await self._keep_here({ino, *awaited})
         self._raise_failure(ino)
-        if self._ledger.copies.get(ino, copy) != copy:  # a conflict has moved the changes there
-            await self.fsync(self._ledger.copies[ino])
+
+    async def _through_merges(self, store: Callable[[T], Awaitable[None]], what: T) -> None:
+        """Run ``store``, and again if reconciling has added operations that its changes may need."""
+        merges = None
+        while merges != self._ledger.merges:
+            merges = self._ledger.merges
+            await store(what)
 
     async def fsync_folder(self, ino: int) -> None:
-        """The same for the names in a folder, with the bytes for which its renames and links wait (I9)."""
-        await self._through_conflicts(partial(self.fsync, ino))
-
-    async def _through_conflicts(self, store: Callable[[], Awaitable[None]]) -> None:
-        """Run ``store``, and again if conflict copies have taken over the changes for which it waited."""
-        told, copies = self._aside.reasons, None
-        while copies is not self._ledger.copies:
-            copies = self._ledger.copies
-            await store()
+        """``fsync`` for the names in a folder, with the bytes for which its renames and links wait (I9)."""
+        told = self._aside.reasons
+        await self.fsync(ino)
         if self._aside.reasons is not told:
             raise Unavailable(Code.INTERNAL, self._aside.reasons[-1])
 
@@ -88,7 +94,10 @@ class Barriers:
 
     async def store_all(self, but: Collection[int] = ()) -> None:
         """Make all changes so far durable, and commit them. Raises CloudVergeError."""
-        await self._through_conflicts(partial(self._store_all, but))
+        told = self._aside.reasons
+        await self._through_merges(self._store_all, but)
+        if self._aside.reasons is not told:
+            raise Unavailable(Code.INTERNAL, self._aside.reasons[-1])
 
     async def _store_all(self, but: Collection[int]) -> None:
         if but:

@@ -38,6 +38,7 @@ from cloudverge_protocol.messages import (
     EventsReply,
     Recall,
     Release,
+    SessionRef,
 )
 
 PATIENCE_S: Final = 20.0  # for other mounts, before an operation fails
@@ -333,7 +334,7 @@ class Leases(SoleUse):
         await self.report(0, units, version=version)
 
     def confirm(self, recall: Recall) -> None:
-        """Report that this mount has stopped reading. It returns no lease, so the next answer need not wait."""
+        """Report that this mount has stopped reading. The next answer does not wait for this round trip."""
         units, held = (*recall.units, WHOLE_SPACE), self.known.held.keys() - {WHOLE_SPACE}
         self._nursery.start_soon(
             self._send, self._release_of(recall.number, units, 0, held), self.session.ref()
@@ -354,7 +355,7 @@ class Leases(SoleUse):
             tuple(map(InodeId, units)), tuple(map(InodeId, kept)), rests,
         )  # fmt: skip
 
-    async def _send(self, request: Release, ref: object) -> None:
+    async def _send(self, request: Release, ref: SessionRef) -> None:
         while request.term == self.term and ref == self.session.ref():
             try:
                 await self._source.release(replace(request, opened=self._holder.opened()))

@@ -177,6 +177,7 @@ class ConflictCopies:
         self._content.save_locally(op.ino)
         with suppress(Refused):  # the name is taken, and so the branch has a file
             self._ledger.accept(op, sources=(op.ino,) if self._content.is_dirty(op.ino) else ())
+            self._ledger.merges += 1
 
     # --- copying -----------------------------------------------------------------------------------------
 
@@ -296,9 +297,8 @@ class ConflictCopies:
             self._ledger.rows.drop_orphan(op.ino)
             self._ledger.rows.put_name(Dentry(op.parent, op.new_name, op.ino, stat.S_IFREG, op.dentry))
             self._pages.drop(op.parent)
-        if copies:
-            unsent = {old: new for old, new in ledger.copies.items() if new in ledger.pendings}
-            ledger.copies = unsent | {copy.entry.ino: copy.ino for copy in copies}
+        unsent = {old: new for old, new in ledger.copies.items() if ledger.holding.meets(new)}
+        ledger.copies = unsent | {copy.entry.ino: copy.ino for copy in copies}
         for ino in names:
             ledger.writes.forget_content(InodeId(ino))
         for copy in copies:

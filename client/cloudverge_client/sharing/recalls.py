@@ -168,6 +168,9 @@ class Recalls:
             kept = set()
         if kept is None:
             return await leases.report(recall.number, (), kept=asked)
+        self._refused &= leases.known.held.keys()
+        if recall.kind == GIVE_UP:
+            self._refused |= kept if WHOLE_SPACE in asked else kept & asked
         if leaving.is_all:
             kept |= leaving.units
         if leases.has_all:
@@ -296,9 +299,6 @@ class Recalls:
                 await store(leaving, kept, self._slow_files())
             kept |= self._dirty(leaving).union(*map(self.lent.lend, self._waiting(leaving)))
             if await self._try(self._shipper.send_marks):
-                self._refused &= self._leases.known.held.keys()
-                if not lets_read:
-                    self._refused |= kept if WHOLE_SPACE in asked else kept & asked
                 return kept
         return None
 

@@ -512,14 +512,9 @@ async def a_device_that_waits_for_a_pending_rename_delays_no_other_lease(world):
     await _work_while_another_device_waits(world, "videos/video")
 
 
-async def _wait_through_a_conflict(world, barrier):
+async def _return_with_a_barrier(desktop, path, barrier):
     """The bytes are uploaded before the desktop learns of the conflict."""
-    laptop, desktop, tablet = await world.start()
-    await desktop.read(THESIS)
-    desktop.link.is_cut = True
-    await trio.sleep(12)
-    await laptop.write(THESIS, b"by the laptop", syncs=True)
-    async with desktop.open(THESIS, os.O_WRONLY) as file, trio.open_nursery() as nursery:
+    async with desktop.open(path, os.O_WRONLY | os.O_CREAT) as file, trio.open_nursery() as nursery:
         await file.write(VIDEO[:200_000])
         async with desktop.space.vfs.shipper.paused():
             desktop.link.is_cut, desktop.link.bytes_per_s = False, 100e3
@@ -527,6 +522,15 @@ async def _wait_through_a_conflict(world, barrier):
             nursery.start_soon(barrier, desktop, file)
             await trio.sleep(5)
     await desktop.kill()
+
+
+async def _wait_through_a_conflict(world, barrier):
+    laptop, desktop, tablet = await world.start()
+    await desktop.read(THESIS)
+    desktop.link.is_cut = True
+    await trio.sleep(12)
+    await laptop.write(THESIS, b"by the laptop", syncs=True)
+    await _return_with_a_barrier(desktop, THESIS, barrier)
     _, copy = await tablet.listdir("pinned")
     assert await tablet.read(f"pinned/{copy}") == VIDEO[:200_000]
 
@@ -551,7 +555,50 @@ async def a_snapshot_knows_that_a_resumed_download_lacks_bytes_that_are_uploaded
             await file.write(VIDEO, 1)
         ino = (await laptop.stat(THESIS)).ino
         await until(lambda: laptop.space.content.dirty_size(ino)[0] < 800_000, "most is uploaded", 60)
+    await _expect_a_warning_after_one_batch(laptop, desktop)
+
+
+async def _expect_a_warning_after_one_batch(laptop, desktop):
+    shipper = laptop.space.vfs.shipper
     await until(lambda: shipper._marks._marked, "the first batch is sent")
     async with shipper.paused():
         await laptop.kill()
     assert "cannot be read" in str(await _ask_past(desktop, "snapshot", path="", name="early"))
+
+
+async def _wait_through_a_merge(world, barrier):
+    """The operations that bring a deleted folder back take several batches."""
+    laptop, desktop, tablet = await world.start()
+    await desktop.listdir("videos")
+    desktop.link.is_cut, sender.BATCH_ENTRIES = True, 1
+    await trio.sleep(12)
+    await laptop.rmdir("videos")
+    await laptop.sync()
+    await _return_with_a_barrier(desktop, "videos/new", barrier)
+    assert await tablet.read("videos/new") == VIDEO[:200_000]
+
+
+@case
+async def a_sync_waits_for_the_operations_that_a_merge_adds_meanwhile(world):
+    await _wait_through_a_merge(world, lambda device, _: device.sync())
+
+
+@case
+async def an_fsync_waits_for_the_operations_that_a_merge_adds_meanwhile(world):
+    await _wait_through_a_merge(world, lambda _, file: file.fsync())
+
+
+@case
+async def a_snapshot_knows_that_a_file_is_half_appended_although_its_new_header_is_not_committed(world):
+    laptop, desktop, _ = await world.start()
+    vfs, content, ino = laptop.space.vfs, laptop.space.content, (await laptop.stat(THESIS)).ino
+    laptop.link.bytes_per_s = 200e3
+    async with vfs.shipper.paused():
+        async with laptop.open(THESIS, os.O_WRONLY) as file:
+            await file.write(VIDEO[:300_000], 1)
+            await content.upload(ino)
+            sender.BATCH_ENTRIES = len(vfs.ledger.outbox)
+            await file.write(b"header", 1)
+            await file.write(VIDEO[:1_500_000], 300_001)
+        await until(lambda: content.dirty_size(ino)[0] < 1_000_000, "the header is uploaded", 60)
+    await _expect_a_warning_after_one_batch(laptop, desktop)
