@@ -54,7 +54,7 @@ class PinStatus(TypedDict):
     bytes_to_fetch: int
     is_downloaded: bool
     is_complete: bool
-    awaits_uploads: bool
+    upload_progress: int  # changes while other devices upload pinned files; 0: none does
 
 
 class MountStatus(TypedDict, total=False):

@@ -46,10 +46,12 @@ def counted():
         subprocess.run(["gcc", *options, COUNTING / "copies.c", "-o", library, "-ldl"], check=True)
         for name in ("servers", "mounts"):
             (cluster.folder / name).write_bytes(bytes(8))
+            (cluster.folder / name).chmod(0o666)
+        # The servers may run as system users. They get only a few variables then, such as those with LD_.
         preload = ("env", f"LD_PRELOAD={library}")
-        cluster.enter_servers = (*preload, f"COUNTED_BYTES={cluster.folder}/servers")
+        cluster.enter_servers = (*preload, f"LD_COUNTED_BYTES={cluster.folder}/servers")
         calls = (f"PYTHONPATH={COUNTING}", f"COUNTED_CALLS={cluster.folder}/calls")
-        cluster.enter = (*preload, f"COUNTED_BYTES={cluster.folder}/mounts", *calls)
+        cluster.enter = (*preload, f"LD_COUNTED_BYTES={cluster.folder}/mounts", *calls)
         cluster.up()
         yield cluster
     finally:

@@ -39,4 +39,4 @@ def conflicts(
         "FILE": lambda row: row[0] + row[1].path,
         "YOUR VERSION": lambda row: _yours(*row),
     }
-    show(found, columns, as_json=as_json, none="there are no conflicts")
+    show(found, columns, as_json=as_json, none="there are no conflicts on this device")

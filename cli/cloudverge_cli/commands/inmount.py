@@ -1,6 +1,8 @@
 """Asks the running mount about one of its paths."""
 
 import contextlib
+import errno
+import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -28,7 +30,17 @@ def located(path: Path) -> tuple[MountRecord, str]:
     absolute = through_link(path, mounts)
     if (record := mount_above(absolute, mounts)) is not None:
         return record, str(absolute.relative_to(record.mountpoint))
-    raise Refused(Code.NOT_FOUND, f"{path} is not in one of your CloudVerge mounts: mount the space first")
+    raise not_mounted(path, ": mount the space first")
+
+
+def not_mounted(path: Path | str, advice: str = "") -> Refused:
+    """The error for a path that no running mount has."""
+    try:
+        os.statvfs(path)
+    except OSError as error:
+        if error.errno == errno.ENOTCONN:
+            advice = ", because the process of its mount has ended: run cvmount again, which sends any unsent changes"
+    return Refused(Code.NOT_FOUND, f"{path} is not in one of your CloudVerge mounts{advice}")
 
 
 def ask_about(path: Path, do: str, **arguments: object) -> dict[str, Any]:

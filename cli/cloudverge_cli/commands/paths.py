@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from cloudverge_cli.commands.inmount import through_link
+from cloudverge_cli.commands.inmount import not_mounted, through_link
 from cloudverge_cli.commands.terminal import show
 from cloudverge_client.account.answers import Step, Thing
 from cloudverge_client.account.authserver import Ticket
@@ -70,9 +70,7 @@ def locate(
         return Located(named_by, "" if path == "." else path, mount.grant, mount)
     if named:
         return Located(space, "/".join(part for part in below.split("/") if part))
-    raise Refused(
-        Code.NOT_FOUND, f"{text} is not in one of your CloudVerge mounts; without a mount, write SPACE:PATH"
-    )
+    raise not_mounted(text, "; without a mount, write SPACE:PATH")
 
 
 def wish_for(located: Located, said: Wish) -> Wish:

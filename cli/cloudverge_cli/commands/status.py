@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from cloudverge_cli.commands.cvumount import synced
-from cloudverge_cli.commands.inmount import located, through_link
+from cloudverge_cli.commands.inmount import located, not_mounted, through_link
 from cloudverge_cli.commands.localcluster import look_at, named_but_missing
 from cloudverge_cli.commands.terminal import clean
 from cloudverge_cli.commands.verdict import name_of, problems_of, verdict
@@ -225,4 +225,4 @@ def mounts_of(path: Path | None, *, idle: bool = False) -> list[MountRecord]:
 def _mount_above(path: Path, mounts: list[MountRecord]) -> MountRecord:
     if (record := mount_above(path, mounts)) is not None:
         return record
-    raise Refused(Code.NOT_FOUND, f"{path} is not in one of your CloudVerge mounts")
+    raise not_mounted(path)

@@ -76,7 +76,7 @@ class IncompleteFiles(Subscriber):
                 self._stalled[upload.session] = deadline + STALLED_FOR_S, self._ledger.seq
             stalled_until, seq = self._stalled.get(upload.session, (0.0, 0))
             if contact.is_away or (trio.current_time() < stalled_until and seq == self._ledger.seq):
-                raise Unavailable(Code.UNAVAILABLE, _lack(row, upload))
+                raise Unavailable(Code.UNAVAILABLE, lack_in_words(row, upload))
             with contact.limited(0), trio.move_on_at(deadline):
                 await self._changed.until(partial(self._has_ended, row.ino), ASK_EVERY_S)
             before, row = row, await self._runner.retry(self._latest, row.ino)
@@ -117,7 +117,9 @@ class IncompleteFiles(Subscriber):
         """The files that programs have wanted, and that are still incomplete."""
         rows = filter(None, map(self._ledger.entries.row, list(self._wanted)))
         return {
-            row.ino: _lack(row, upload) for row in rows if row.nlink and (upload := self._view.upload_of(row))
+            row.ino: lack_in_words(row, upload)
+            for row in rows
+            if row.nlink and (upload := self._view.upload_of(row))
         }
 
     async def end_abandoned(self, marks: UploadMarks) -> None:
@@ -137,6 +139,7 @@ class IncompleteFiles(Subscriber):
                 marks.forget(ino)
 
 
-def _lack(row: Inode, upload: Upload) -> str:
+def lack_in_words(row: Inode, upload: Upload) -> str:
+    """Which device has the rest of a file."""
     device = f"the device {upload.device}" if upload.device else "another device"
     return f"{device} has not uploaded all of it; the servers have a part of {row.size} bytes"

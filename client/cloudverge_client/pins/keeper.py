@@ -6,7 +6,7 @@ the bytes. Symlinks are not followed, and ``.snapshots`` is in no listing.
 
 import math
 import time
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -50,7 +50,8 @@ class Keeper(Subscriber):
         self._changed: set[int] = set()
         self._is_all_changed = True
         self._todo: set[int] = set()  # folders
-        self._incomplete: set[int] = set()  # folders with files that other devices are uploading
+        self._incomplete: dict[int, dict[bytes, Inode]] = {}  # files that other devices upload, by folder
+        self._has_awaited = False  # before the current look, during which such files are in no list
         self._losses = store.losses
         self._has_news = True
         self._tidy_at = math.inf  # a look without a change frees the versions that downloads have replaced
@@ -71,13 +72,19 @@ class Keeper(Subscriber):
     @property
     def awaits_uploads(self) -> bool:
         """Whether another device has the rest of a pinned file."""
-        return any(folder in self._below or folder in self._above for folder in self._incomplete)
+        return self._has_awaited or any(self.awaited())
+
+    def awaited(self) -> Iterator[tuple[int, bytes, Inode]]:
+        """The folder, name and row of each such file."""
+        for folder, files in self._incomplete.items():
+            if folder in self._below or folder in self._above:
+                yield from ((folder, name, row) for name, row in files.items())
 
     def is_unchanged(self, folder: int) -> bool:
         """The same for a pinned folder with all below it, as far as that is known without looking."""
         if self._is_all_changed or folder not in self._below:
             return False
-        return not any(self.is_within(each, folder) for each in self._todo | self._incomplete)
+        return not any(self.is_within(each, folder) for each in self._todo | self._incomplete.keys())
 
     def is_within(self, ino: int, folder: int) -> bool:
         """Whether an inode is this folder, or is known to be below it."""
@@ -153,6 +160,7 @@ class Keeper(Subscriber):
     async def look(self) -> None:
         """Take in all changes so far. Raises the first error, after it has done all that it can."""
         async with self._looking:
+            self._has_awaited = any(self.awaited())
             try:
                 if self.pins.pins:
                     await self._look()
@@ -160,6 +168,7 @@ class Keeper(Subscriber):
                     self._below, self._above, self._todo = {}, {}, set()
                     await self._store.clear()
             finally:
+                self._has_awaited = False
                 if self._has_news:  # a change outside the pins must not cost a sync of the disk
                     self._has_news = False
                     self.wanted.set()
@@ -186,7 +195,7 @@ class Keeper(Subscriber):
             self._has_news = True
             await self._store.write(lambda tables: tables.drop_folders_but(folders))
         if await self._store.write(Tables.may_have_replaced):
-            if not (self._ledger.rights.contact.is_away or self.awaits_uploads):
+            if not (self._ledger.rights.contact.is_away or any(self.awaited())):
                 await self._store.write(partial(Tables.drop_replaced, now_ns=time.time_ns()))
             self._tidy_at = trio.current_time() + TIDY_S
         # A file that has just left one folder may be in another one that was looked at too early.
@@ -255,7 +264,7 @@ class Keeper(Subscriber):
         is_pinned, chosen = folder in self._below, self._above.get(folder, set())
         known = await self._store.write(lambda tables: tables.newest_in(folder))
         folders = set[int]()
-        self._incomplete.discard(folder)
+        self._incomplete.pop(folder, None)
         self._has_news |= is_pinned or bool(chosen or known)
         if await self._walker.row_of(folder) is not None:
             await self._walker.load_attributes([folder])
@@ -284,7 +293,7 @@ class Keeper(Subscriber):
                     continue  # deleted meanwhile
                 if self._walker.is_incomplete(row):  # the earlier version stays until the rest has arrived
                     known.pop(name, None)
-                    self._incomplete.add(folder)
+                    self._incomplete.setdefault(folder, {})[name] = row
                     continue
                 digest = walking.digest_of(row, extents)
                 if known.pop(name, None) != (row.ino, digest):

@@ -8,6 +8,7 @@ import os
 import stat
 from collections.abc import AsyncIterator, Mapping
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +20,7 @@ from cloudverge_client.filedata.content import Content
 from cloudverge_client.filedata.limits import Limits
 from cloudverge_client.localdisk import disk_fault, write_durably
 from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.incomplete import lack_in_words
 from cloudverge_client.pins import walking
 from cloudverge_client.pins.fetching import PART_BYTES, Fetcher
 from cloudverge_client.pins.filestates import STATE, FileStates
@@ -54,7 +56,7 @@ from cloudverge_protocol.errors import (
 )
 from cloudverge_protocol.extents import clip
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
-from cloudverge_protocol.inodes import Extent, Extents, Inode
+from cloudverge_protocol.inodes import Extent, Extents, Inode, Upload
 
 LIMITS: Final = "limits.json"
 SYMLINKS_MAX: Final = 40
@@ -129,7 +131,7 @@ class OnDevice:
             "bytes_to_fetch": sum(size for _, size in left),
             "is_downloaded": self._is_downloaded,
             "is_complete": self._is_complete,
-            "awaits_uploads": self._keeper.awaits_uploads,
+            "upload_progress": sum(row.version for _, _, row in self._keeper.awaited()),
         }
         return {"pinned": pinned, "limits": {name: self._limits.get(name, 0) for name in LEAST}}
 
@@ -144,8 +146,10 @@ class OnDevice:
         elif failure is not None:
             what = "pinned files" if failure[0] is None else f"the pinned file {self._path_of(failure[0])}"
             found.append(f"downloading {what} has paused: {failure[1].message}")
-        if self._keeper.awaits_uploads:
-            found.append("another device has not uploaded all of a pinned file yet: run cv sync there")
+        for folder, name, row in islice(self._keeper.awaited(), 1):
+            path = self._vfs.known_paths([InodeId(folder)]).path(folder, name)
+            lack = lack_in_words(row, Upload.unpack(row.upload))
+            found.append(f"the pinned file {path} is not here yet ({lack}): keep that device online")
         return [each for each in found if each]
 
     def _path_of(self, version: Version | Pin) -> str:

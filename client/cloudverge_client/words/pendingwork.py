@@ -39,7 +39,7 @@ def fetching_in_words(status: Mapping[str, Any]) -> str:
         return (
             f"{count_in_words(pinned['files_to_fetch'], 'file')} ({size_in_words(pinned['bytes_to_fetch'])})"
         )
-    if pinned.get("awaits_uploads"):
+    if pinned.get("upload_progress"):
         return "files that another device is uploading"
     return "" if pinned.get("is_complete", True) else "lists of files"
 

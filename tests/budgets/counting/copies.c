@@ -1,5 +1,5 @@
 /* With this library in LD_PRELOAD, processes add the lengths of all large blocks that they copy or clear to the
-   number in the file $COUNTED_BYTES. */
+   number in the file $LD_COUNTED_BYTES. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
@@ -13,7 +13,7 @@ static void *(*real_move)(void *, const void *, size_t);
 static void *(*real_set)(void *, int, size_t);
 
 __attribute__((constructor)) static void begin(void) {
-    const char *path = getenv("COUNTED_BYTES");
+    const char *path = getenv("LD_COUNTED_BYTES");
     int fd = path ? open(path, O_RDWR) : -1;
     if (fd < 0) return;
     void *mapped = mmap(NULL, sizeof *total, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);

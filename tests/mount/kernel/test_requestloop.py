@@ -133,7 +133,7 @@ async def test_one_task_serves_all_requests_that_do_not_wait(kernel, files):
 
 async def test_a_request_that_waits_does_not_block_others(kernel, files):
     for unique in range(1, 60):
-        kernel.ask(STATFS, unique)
+        kernel.ask(FSYNC, unique)
     kernel.ask(GETATTR, 99)
     assert await kernel.hear(99) == [0]
     assert len(kernel.answers) == 1
