@@ -11,6 +11,7 @@ from tests.life.oracle import DAY_S, check_between
 from tests.life.tree import expect_equal, scan
 
 KEEP = "last=6,daily=2,weekly=0,monthly=0"
+UPLOADING = "was still uploading it at that time"
 
 
 class Backups:
@@ -87,7 +88,10 @@ class Backups:
             done = self._machine.try_cv("export", *self.source, "--space", "ann", "--to", to, "--at", name)
             if done.returncode and name not in self.names():  # a daily backup has pruned it meanwhile
                 continue
-            assert done.returncode == 0, f"the export of {name}: {done.stderr}"
+            met_uploads = (
+                name not in self._made and f"with {done.stderr.count(UPLOADING)} fault" in done.stderr
+            )
+            assert done.returncode == 0 or met_uploads, f"the export of {name}: {done.stderr}"
             found, what = scan(bytes(to / "ann" / "life")), f"the backup {name}"
             if name in self._made:
                 expect_equal(found, *self._wanted[name], what)

@@ -22,6 +22,7 @@ from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
 
 POLL_S: Final = 0.2
 PAUSED_S: Final = 8.0  # a problem that lasts this long ends the wait
+UPLOAD_PAUSED_S: Final = 30.0  # another device on a slow network commits its parts more often than this
 
 Paths = Annotated[list[Path], typer.Argument(metavar="PATH", help="Files or folders in a mount.")]
 
@@ -81,7 +82,8 @@ def _progress(record: MountRecord) -> Iterator[dict[str, Any]]:
             raise Unavailable(Code.UNAVAILABLE, status["right_ended"])
         if status["pinned"] != last:
             moved_at, last = time.monotonic(), status["pinned"]
-        if time.monotonic() > moved_at + (1.0 if status["is_away"] else PAUSED_S):
+        paused_s = UPLOAD_PAUSED_S if status["pinned"].get("upload_progress") else PAUSED_S
+        if time.monotonic() > moved_at + (1.0 if status["is_away"] else paused_s):
             moved_at = time.monotonic()
             if troubles := _ask(record, "pins")["troubles"]:
                 why = "the servers cannot be reached" if status["is_away"] else troubles[0]

@@ -234,6 +234,8 @@ class Restoring:
             return []
         if not row.is_dir:
             await self._check_closed(job)
+            if not self._manner.replaces and name.endswith(LOGS):
+                await self._check_own_log(job, row)
             if may_be_database(row) and (there is not None or moment_of(source) != DELETED):
                 await self._remove_other_logs(job)
             await self.put_file(row, parent, name)
@@ -292,6 +294,18 @@ class Restoring:
             if log is not None and log.is_file and place not in self._logs:
                 await self.remove(*place, log)
                 self.count += 1
+
+    async def _check_own_log(self, job: Job, log: Inode) -> None:
+        """sqlite would apply the log of an earlier database to the one that has its name now."""
+        database = database_of((job.parent, job.name))
+        there = await self._runner.retry(self._there, *database)
+        if there is None or there.ino in self.made or not may_be_database(there):
+            return
+        if there.btime_ns > log.mtime_ns:
+            raise Refused(
+                Code.EXISTS,
+                f"the database {os.fsdecode(database[1])} was created since, and the old log would damage it",
+            )
 
     async def _check_closed(self, job: Job) -> None:
         """A program that has a database and its log open would mix their old and restored pages."""

@@ -21,6 +21,7 @@ class Pending:
         "ctime_ns",
         "growth",
         "is_log",
+        "is_overwritten",
         "keeps_contents",
         "mode",
         "mtime_ns",
@@ -36,7 +37,8 @@ class Pending:
         self.mode: int | None = None
         self.growth = 0
         self.closed_size = 0  # when its last writer closed it
-        self.opened_size = 0  # when its first writer opened it; 0 once any of those bytes is overwritten
+        self.opened_size = 0  # when its first writer opened it
+        self.is_overwritten = False  # any of those bytes
         self.is_log = False  # that writer had opened it with O_APPEND
         self.keeps_contents = False  # the dirty bytes are the stored ones (``defragment``)
         self.writers = 0  # writes that wait for room, and need this object also if the file becomes clean

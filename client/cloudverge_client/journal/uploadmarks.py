@@ -102,7 +102,7 @@ class UploadMarks:
         """See ``Upload``. The row includes the ``unsent`` writes, which the servers still lack after this batch."""
         pending = self._ledger.pendings.get(ino)
         row = self._ledger.entries.row(ino) if pending and (pending.opened_size or pending.is_log) else None
-        if pending is None or row is None:
+        if pending is None or row is None or pending.is_overwritten:
             return False
         ops = (entry_of(item).op for item in unsent if item.ino == ino)
         stored = min(

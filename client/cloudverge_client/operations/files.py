@@ -371,7 +371,7 @@ class Files:
             self._ledger.writes.grow(pending, min(length, end - pending.size))
             pending.size = end
         if end - length < (handle.opened_size or pending.opened_size):
-            handle.opened_size = pending.opened_size = 0
+            handle.opened_size, pending.is_overwritten = 0, True
         pending.touch(self._ledger.clock_ns())
         if handle.uid:
             self._clear_setid(handle, pending)

@@ -51,7 +51,7 @@ class Keeper(Subscriber):
         self._is_all_changed = True
         self._todo: set[int] = set()  # folders
         self._incomplete: dict[int, dict[bytes, Inode]] = {}  # files that other devices upload, by folder
-        self._has_awaited = False  # before the current look, during which such files are in no list
+        self._has_awaited = False  # before a look that has not succeeded yet: the list lacks files
         self._losses = store.losses
         self._has_news = True
         self._tidy_at = math.inf  # a look without a change frees the versions that downloads have replaced
@@ -160,15 +160,15 @@ class Keeper(Subscriber):
     async def look(self) -> None:
         """Take in all changes so far. Raises the first error, after it has done all that it can."""
         async with self._looking:
-            self._has_awaited = any(self.awaited())
+            self._has_awaited = self.awaits_uploads
             try:
                 if self.pins.pins:
                     await self._look()
                 if not self.pins.pins and not self.pins.trouble:
                     self._below, self._above, self._todo = {}, {}, set()
                     await self._store.clear()
-            finally:
                 self._has_awaited = False
+            finally:
                 if self._has_news:  # a change outside the pins must not cost a sync of the disk
                     self._has_news = False
                     self.wanted.set()

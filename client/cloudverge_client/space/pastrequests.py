@@ -16,7 +16,7 @@ from cloudverge_client.history.pastfiles import PastFiles, Source, shown
 from cloudverge_client.history.restore import PLAIN, Job, Manner, Restoring, may_be_database
 from cloudverge_client.history.undo import Undo
 from cloudverge_client.journal.fulldisk import is_unsent
-from cloudverge_client.journal.merging.programfiles import LOGS
+from cloudverge_client.journal.merging.programfiles import LOGS, logs_of
 from cloudverge_client.metadata.momentnames import exact_time, just_before
 from cloudverge_client.metadata.virtualfolders import path_of, snapshots_in
 from cloudverge_client.operations.filesystem import Caller
@@ -289,23 +289,26 @@ class PastRequests:
         if is_whole and is_folder:
             children = self._vfs.listing.children(sources[0].inode.ino)
             sources = [Source((name,), inode) async for name, inode in children]
-        jobs = []
+        jobs, listed = [], {source.path for source in sources}
         for source in sources:
             place = source.path if to is None else (*to, source.path[-1]) if is_folder else to
             moment = moment_of(source.inode.ino) if to is None else 0
             folder = await self._folder(restoring, place[:-1], moment)
             jobs.append(Job(source.inode.ino, folder, place[-1] if place else b"", shown(place)))
             if place:
-                jobs += await self._logs(source, jobs[-1])
+                jobs += await self._logs(source, jobs[-1], listed)
         return list(dict.fromkeys(jobs))
 
-    async def _logs(self, source: Source, job: Job) -> list[Job]:
+    async def _logs(self, source: Source, job: Job, listed: Collection[tuple[bytes, ...]]) -> list[Job]:
         """The jobs for the logs that a database had in the same moment: they have a part of its rows."""
         if not may_be_database(source.inode):
             return []
         if moment_of(source.inode.ino) == DELETED:
+            logs = [(*source.path[:-1], name) for _, name in logs_of((0, source.path[-1]))]
             if await self._files.now(source.path) is None:
-                return []  # a log that has stayed is newer than any moment
+                for path in logs:
+                    if path in listed or await self._files.now(path) is not None:
+                        return []  # a log that has stayed, or comes from the trash, is newer than any moment
             try:
                 last = replace(source.inode, ino=present(source.inode.ino))
                 source = await self._files.recorded(source._replace(inode=last))

@@ -32,6 +32,7 @@ from cloudverge_wire.database import connect
 _log = structlog.get_logger()
 
 STATEMENT_TIMEOUT_S: Final = 20
+STALL_S: Final = 5.0  # mounts renew their sessions more often than this
 ACQUIRE_TIMEOUT_S: Final = 8.0
 TURN_WITHIN_S: Final = 10.0
 ROLLBACK_WITHIN_S: Final = 2.0
@@ -108,6 +109,7 @@ class Database:
         self._settings = _SETTINGS | ({"application_name": f"cloudverge-metaserver-{run}"} if run else {})
         self._pool: asyncpg.Pool[asyncpg.Record] | None = None
         self.steady_since_s = self._answered_s = time.monotonic()
+        self._stalled_until_s = float("-inf")
         self.check_connection: Callable[[Connection], Awaitable[None]] | None = (
             None  # raises to refuse a new one
         )
@@ -135,6 +137,12 @@ class Database:
         except _ABSENT as error:
             raise self._absent(error) from error
         self.steady_since_s = time.monotonic()
+
+    @property
+    def stalled_until_s(self) -> float:
+        """The end of the last time without any answer. This process may have been frozen, which raises no error."""
+        now_s = time.monotonic()
+        return now_s if now_s > self._answered_s + STALL_S else self._stalled_until_s
 
     def note_break(self) -> None:
         """Heartbeats and renewals may have been lost until now."""
@@ -172,7 +180,7 @@ class Database:
                 is_waiting = False
                 await self._clock.check(connection)
                 yield connection  # type: ignore[misc]  # a proxy of one
-            self._answered_s = time.monotonic()
+            self._stalled_until_s, self._answered_s = self.stalled_until_s, time.monotonic()
         except asyncpg.DataError as error:
             raise ProtocolFault(Code.BAD_REQUEST, "a number in the request is out of range") from error
         except _ABSENT as error:

@@ -602,3 +602,64 @@ async def a_snapshot_knows_that_a_file_is_half_appended_although_its_new_header_
             await file.write(VIDEO[:1_500_000], 300_001)
         await until(lambda: content.dirty_size(ino)[0] < 1_000_000, "the header is uploaded", 60)
     await _expect_a_warning_after_one_batch(laptop, desktop)
+
+
+@case
+async def a_metaserver_that_was_frozen_takes_no_lock_from_a_device_that_could_not_renew(world):
+    laptop, desktop, _ = await world.start()
+    await trio.sleep(12)
+    async with laptop.open(LOCK, os.O_RDWR) as first, desktop.open(LOCK, os.O_RDWR) as second:
+        await first.flock()
+        laptop.link.delay_s, metaserver = 0.2, world.cluster.processes["metaserver-1"]
+
+        async def freeze():
+            await trio.sleep(0.5)
+            metaserver.freeze()
+            await trio.sleep(21)
+            metaserver.thaw()
+
+        with trio.move_on_after(40) as waiting:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(freeze)
+                await second.flock()
+        assert waiting.cancelled_caught
+
+
+async def _delete_database(world):
+    laptop, *_ = await world.start()
+    await laptop.write("videos/db", b"1" * 4096, syncs=True)
+    await laptop.write("videos/db-wal", b"a row", syncs=True)
+    await _ask_past(laptop, "snapshot", path="", name="early")
+    await trio.sleep(70)  # younger files do not go to the trash
+    await laptop.unlink("videos/db")
+    await laptop.unlink("videos/db-wal")
+    return laptop
+
+
+@case
+async def a_deleted_database_comes_back_with_its_deleted_log(world):
+    laptop = await _delete_database(world)
+    await _ask_past(laptop, "restore", path="videos/db")
+    assert await laptop.read("videos/db-wal") == b"a row"
+
+
+@case
+async def a_deleted_log_does_not_come_back_beside_a_new_database(world):
+    laptop = await _delete_database(world)
+    await laptop.write("videos/db", b"2" * 4096, syncs=True)
+    with pytest.raises(CloudVergeError, match="the old log would damage it"):
+        await _ask_past(laptop, "restore", path="videos")
+    assert await laptop.listdir("videos") == ["db"]
+
+
+@case
+async def a_snapshot_knows_that_a_file_is_half_overwritten_although_its_last_writer_only_appended(world):
+    laptop, desktop, _ = await world.start()
+    await laptop.write(THESIS, b"o" * len(VIDEO), syncs=True)
+    laptop.link.bytes_per_s = 100e3
+    async with laptop.open(THESIS, os.O_WRONLY) as file:
+        await file.write(VIDEO)
+    async with laptop.open(THESIS, os.O_WRONLY | os.O_APPEND) as file:
+        await file.write(b"x", len(VIDEO))
+    await trio.sleep(5)
+    assert "cannot be read" in str(await _ask_past(desktop, "snapshot", path="", name="early"))
