@@ -610,13 +610,16 @@ async def a_metaserver_that_was_frozen_takes_no_lock_from_a_device_that_could_no
     await trio.sleep(12)
     async with laptop.open(LOCK, os.O_RDWR) as first, desktop.open(LOCK, os.O_RDWR) as second:
         await first.flock()
-        laptop.link.delay_s, metaserver = 0.2, world.cluster.processes["metaserver-1"]
+        metaserver = world.cluster.processes["metaserver-1"]
 
         async def freeze():
             await trio.sleep(0.5)
             metaserver.freeze()
+            laptop.link.is_cut = True  # so that no renewal waits in the socket
             await trio.sleep(21)
             metaserver.thaw()
+            await trio.sleep(2)
+            laptop.link.is_cut = False
 
         with trio.move_on_after(40) as waiting:
             async with trio.open_nursery() as nursery:
