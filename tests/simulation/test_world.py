@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.world.cases import CASES
+from tests.simulation.world.runs import CASES
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

@@ -134,6 +134,8 @@ def restore(
         say(f"{each} was created since, and stays: cv history lists its earlier versions")
     if len(stayed) > SHOWN:
         say("and more")
+    for each in answer.get("outdated_logs", [])[:SHOWN]:
+        say(f"{each} stays in the trash: it is an old log, and would damage its database")
     if stayed and not answer["restored"]:
         raise Refused(Code.EXISTS, "nothing was restored, because the names are in use: add --to PATH")
     if answer["restored"]:

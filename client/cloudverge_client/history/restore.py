@@ -12,7 +12,7 @@ The kernel does not know of these changes. ``finish`` makes it forget the names 
 import os
 import stat
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -20,8 +20,9 @@ import trio
 from msgspec.structs import replace
 
 from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.history.deletedlogs import DeletedLogs
 from cloudverge_client.journal.accept import Ledger
-from cloudverge_client.journal.merging.programfiles import LOGS, PAGE_BYTES_MIN, database_of, logs_of
+from cloudverge_client.journal.merging.programfiles import INDEX, LOGS, PAGE_BYTES_MIN, database_of, logs_of
 from cloudverge_client.journal.reconcile import Place
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.loader import Loader
@@ -95,6 +96,7 @@ class Restoring:
         copying: Copying,
         names: Names,
         listing: Listing,
+        deleted_logs: DeletedLogs,
         manner: Manner = PLAIN,
     ) -> None:
         self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
@@ -105,10 +107,11 @@ class Restoring:
             preserver,
             copying,
         )
-        self._names, self._listing = names, listing
+        self._names, self._listing, self._deleted_logs = names, listing, deleted_logs
         self._manner = manner
         self.count = 0
         self.stayed: list[str] = []
+        self.outdated: list[Job] = []  # logs that stay in the trash
         self.made: dict[int, Inode] = {}  # the source of each new inode
         self._changed: set[int] = set()  # files and folders that the kernel may know
         self._changed_names: set[tuple[int, bytes]] = set()
@@ -157,19 +160,41 @@ class Restoring:
 
     # --- trees -------------------------------------------------------------------------------------------
 
-    async def bring_back(self, source: int, parent: int, name: bytes) -> None:
-        """Put the file or folder ``source`` of the past at a name. Raises the first error.
+    async def bring_back(self, source: int, old_name: bytes, parent: int, name: bytes) -> None:
+        """Put an item of the trash at a name. Raises the first error.
 
         In an existing folder, files that are not in ``source`` stay.
         """
-        if left := await self.run([Job(source, parent, name, os.fsdecode(name))]):
+        job = Job(source, parent, name, os.fsdecode(name))
+        if left := await self.run([job, *await self.logs_for(job, old_name)]):
             raise left[0][1]
+
+    async def logs_for(self, job: Job, old_name: bytes) -> list[Job]:
+        """The jobs for the logs of an item of the trash, if it is a database: they have a part of its rows."""
+        try:
+            row = await self._runner.retry(self._view.row, job.source)
+        except Refused:
+            return []  # its turn reports that
+        if not may_be_database(row):
+            return []
+        logs = await self._deleted_logs.of(row, old_name)
+        if logs and await self._runner.retry(self._there, job.parent, job.name) is None:
+            for place in logs_of((job.parent, job.name)):
+                if not place[1].endswith(INDEX) and await self._runner.retry(self._there, *place):
+                    return []  # a log that has stayed is newer
+        elif not self._manner.replaces:
+            return []
+        return [
+            Job(log.ino, job.parent, job.name + end, job.path + end.decode()) for end, log in logs.items()
+        ]
 
     async def run(self, jobs: Iterable[Job]) -> list[tuple[Job, CloudVergeError]]:
         """Do as much as possible. Returns what is left."""
         waiting, left = list(jobs), list[tuple[Job, CloudVergeError]]()
-        self._note_logs(waiting)
         try:
+            waiting = await self._without_outdated_logs(waiting)
+            if not waiting:
+                return [(job, _outdated(job)) for job in self.outdated]
             incomplete = [job for job in waiting if not await self._load_links(job.source)]
             for job in waiting if self._logs else ():
                 with suppress(Refused):  # its turn reports that
@@ -234,8 +259,6 @@ class Restoring:
             return []
         if not row.is_dir:
             await self._check_closed(job)
-            if not self._manner.replaces and name.endswith(LOGS):
-                await self._check_own_log(job, row)
             if may_be_database(row) and (there is not None or moment_of(source) != DELETED):
                 await self._remove_other_logs(job)
             await self.put_file(row, parent, name)
@@ -267,9 +290,8 @@ class Restoring:
             Job(ino, folder, each, f"{path.rstrip('/')}/{os.fsdecode(each)}")
             async for each, ino in paced(below.items())
         ]
-        self._note_logs(jobs)
         self._cut.update(database_of((folder, each)) for each in cut)
-        return jobs
+        return await self._without_outdated_logs(jobs)
 
     async def _put_part(self, row: Inode, job: Job) -> None:
         """A part of a file may be all that there is, but it must replace nothing. A database and its logs are one."""
@@ -284,8 +306,31 @@ class Restoring:
         if row.upload:
             self._parts.append((job, CutShort("only a part of it is back")))
 
-    def _note_logs(self, jobs: Iterable[Job]) -> None:
-        self._logs.update((job.parent, job.name) for job in jobs if job.name.endswith(LOGS))
+    async def _without_outdated_logs(self, jobs: list[Job]) -> list[Job]:
+        """The jobs of one folder, or of the whole restore. sqlite would apply any log to the database beside it."""
+        logs = [job for job in jobs if job.name.endswith(LOGS)]
+        if not logs:
+            return jobs
+        sources = {(job.parent, job.name): job.source for job in jobs}
+        outdated = {job for job in logs if await self._is_outdated(job, sources)}
+        self.outdated += outdated
+        self._logs.update((job.parent, job.name) for job in logs if job not in outdated)
+        return [job for job in jobs if job not in outdated]
+
+    async def _is_outdated(self, job: Job, sources: Mapping[Place, int]) -> bool:
+        place = database_of((job.parent, job.name))
+        if moment_of(job.source) != DELETED:
+            return False
+        try:
+            log = await self._runner.retry(self._view.row, job.source)
+            database = await self._runner.retry(self._there, *place)
+            if place in sources and (database is None or self._manner.replaces):
+                database = await self._runner.retry(self._view.row, sources[place])
+        except Refused:
+            return False  # its turn reports that
+        if database is None or not log.is_file or not may_be_database(database):
+            return False
+        return await self._deleted_logs.is_outdated(log, job.name, database)
 
     async def _remove_other_logs(self, job: Job) -> None:
         """sqlite would apply a newer log to the restored database. The history keeps it with its own one."""
@@ -294,18 +339,6 @@ class Restoring:
             if log is not None and log.is_file and place not in self._logs:
                 await self.remove(*place, log)
                 self.count += 1
-
-    async def _check_own_log(self, job: Job, log: Inode) -> None:
-        """sqlite would apply the log of an earlier database to the one that has its name now."""
-        database = database_of((job.parent, job.name))
-        there = await self._runner.retry(self._there, *database)
-        if there is None or there.ino in self.made or not may_be_database(there):
-            return
-        if there.btime_ns > log.mtime_ns:
-            raise Refused(
-                Code.EXISTS,
-                f"the database {os.fsdecode(database[1])} was created since, and the old log would damage it",
-            )
 
     async def _check_closed(self, job: Job) -> None:
         """A program that has a database and its log open would mix their old and restored pages."""
@@ -542,6 +575,15 @@ class Restoring:
 def may_be_database(row: Inode) -> bool:
     """Whether a file consists of whole pages."""
     return row.is_file and row.size > 0 and not row.size % PAGE_BYTES_MIN
+
+
+def _outdated(log: Job) -> Refused:
+    database = os.fsdecode(database_of((log.parent, log.name))[1])
+    return Refused(
+        Code.EXISTS,
+        f"the database {database} has changed since, and the old log would damage it. "
+        "Restore the log to another folder if you need it",
+    )
 
 
 def _stored(row: Inode) -> int:

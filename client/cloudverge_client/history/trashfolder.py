@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from cloudverge_client.history.restore import Manner, Restoring
 from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.merging.programfiles import logs_of
 from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.virtualfolders import EXPUNGED, FILES, INFO, INFO_SUFFIX
@@ -154,11 +155,12 @@ class TrashFolder:
         restoring = self._restoring(Manner(is_announced=False))
         with trio.CancelScope(shield=True):  # the trash does not list a folder of which one half is back
             try:
-                await restoring.bring_back(item.inode.ino, parent, new_name)
+                await restoring.bring_back(item.inode.ino, item.name, parent, new_name)
             except CloudVergeError:  # the kernel takes it that nothing has changed, but a part may be back
                 self._folders.outdated(FILES, INFO)
                 trio.lowlevel.spawn_system_task(self._forget, ((FILES, name), (parent, new_name)))
                 raise
+        self._view.drop_in_kernel([], logs_of((parent, new_name)) if restoring.count > 1 else [])
         self._folders.taken_out.add((item.parent, item.name, item.at_s))
 
     async def _throw_away(self, parent: int, name: bytes) -> None:

@@ -10,13 +10,13 @@ from contextlib import suppress
 from functools import wraps
 from typing import Final, TypeVar
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from cloudverge_client.history.pastfiles import PastFiles, Source, shown
 from cloudverge_client.history.restore import PLAIN, Job, Manner, Restoring, may_be_database
 from cloudverge_client.history.undo import Undo
 from cloudverge_client.journal.fulldisk import is_unsent
-from cloudverge_client.journal.merging.programfiles import LOGS, logs_of
+from cloudverge_client.journal.merging.programfiles import LOGS
 from cloudverge_client.metadata.momentnames import exact_time, just_before
 from cloudverge_client.metadata.virtualfolders import path_of, snapshots_in
 from cloudverge_client.operations.filesystem import Caller
@@ -228,12 +228,15 @@ class PastRequests:
         finally:
             restoring.finish()
         await self._commit(restoring, "restore", left, but)
+        outdated = {job.source for job in restoring.outdated}
+        sources = [source for source in sources if source.inode.ino not in outdated]
         return {
             "restored": restoring.count,
             "paths": [shown(source.path) for source in sources[:SHOWN_MAX]],
             "at": sources[0].at_s or None,
             "name": request.name if moment else "",
             "stayed": restoring.stayed[:SHOWN_MAX],
+            "outdated_logs": sorted(job.path for job in restoring.outdated)[:SHOWN_MAX],
         }
 
     async def undelete(
@@ -248,7 +251,8 @@ class PastRequests:
             for path, item in items:
                 if names := _names(path):
                     jobs.append(Job(item, await self._folder(restoring, names[:-1]), names[-1], shown(names)))
-            left = await restoring.run(jobs)
+                    jobs += await restoring.logs_for(jobs[-1], names[-1])
+            left = await restoring.run(dict.fromkeys(jobs))
         finally:
             restoring.finish()
             if made is not None:
@@ -289,31 +293,22 @@ class PastRequests:
         if is_whole and is_folder:
             children = self._vfs.listing.children(sources[0].inode.ino)
             sources = [Source((name,), inode) async for name, inode in children]
-        jobs, listed = [], {source.path for source in sources}
+        jobs = []
         for source in sources:
             place = source.path if to is None else (*to, source.path[-1]) if is_folder else to
             moment = moment_of(source.inode.ino) if to is None else 0
             folder = await self._folder(restoring, place[:-1], moment)
             jobs.append(Job(source.inode.ino, folder, place[-1] if place else b"", shown(place)))
             if place:
-                jobs += await self._logs(source, jobs[-1], listed)
+                jobs += await self._logs(restoring, source, jobs[-1])
         return list(dict.fromkeys(jobs))
 
-    async def _logs(self, source: Source, job: Job, listed: Collection[tuple[bytes, ...]]) -> list[Job]:
+    async def _logs(self, restoring: Restoring, source: Source, job: Job) -> list[Job]:
         """The jobs for the logs that a database had in the same moment: they have a part of its rows."""
         if not may_be_database(source.inode):
             return []
         if moment_of(source.inode.ino) == DELETED:
-            logs = [(*source.path[:-1], name) for _, name in logs_of((0, source.path[-1]))]
-            if await self._files.now(source.path) is None:
-                for path in logs:
-                    if path in listed or await self._files.now(path) is not None:
-                        return []  # a log that has stayed, or comes from the trash, is newer than any moment
-            try:
-                last = replace(source.inode, ino=present(source.inode.ino))
-                source = await self._files.recorded(source._replace(inode=last))
-            except Refused:
-                return []
+            return await restoring.logs_for(job, source.path[-1])
         jobs = []
         for end in LOGS:
             with suppress(Refused):  # no such name, or one that is too long

@@ -10,6 +10,7 @@ import structlog
 import trio
 
 from cloudverge_client.filedata.interface import FileData, Sink, Spilled
+from cloudverge_client.history.deletedlogs import DeletedLogs, LogSource
 from cloudverge_client.history.restore import PLAIN, Manner, Restoring
 from cloudverge_client.history.trashfolder import TrashFolder
 from cloudverge_client.journal.accept import Ledger
@@ -81,7 +82,7 @@ OUTDATED: Final = "files may be outdated: the changes of other devices are being
 _log = structlog.get_logger()
 
 
-class Meta(TreeSource, BatchTarget, FeedSource, Protocol):
+class Meta(TreeSource, BatchTarget, FeedSource, LogSource, Protocol):
     """The part of the metaserver's client that ``Vfs`` needs."""
 
     async def purge(self, request: Purge) -> object: ...
@@ -153,7 +154,8 @@ class Vfs:
             ContentPort(self.ledger, self.runner, self.gate, self.fragments)
         )
         self.view = InodeView(self.ledger, self.content, self.loader, self.handles, owners)
-        self.guard = LeaseGuard(self.ledger, self.view, self.leases, sharing.root if sharing else ROOT_INODE)
+        self._meta, self._root = setup.meta, sharing.root if sharing else ROOT_INODE
+        self.guard = LeaseGuard(self.ledger, self.view, self.leases, self._root)
         self.barriers = Barriers(
             self.ledger, self.content, self.shipper, self.aside, self.gate, self.disk, self.behaviour
         )
@@ -367,6 +369,7 @@ class Vfs:
             self.copying,
             self.names,
             self.listing,
+            DeletedLogs(self._meta, self.ledger.rights.space, self._root),
             manner,
         )
 

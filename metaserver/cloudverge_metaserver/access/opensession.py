@@ -177,7 +177,7 @@ class SessionOpener:
                 raise ProtocolFault(Code.BAD_REQUEST, "a mount of a granted folder must share the space")
             held = [Held(*row) for row in await connection.fetch(_LEASES, identity.space)]
             if others := in_the_way(held, session, shares=message.shares):
-                steady_s = min(state["up_s"], time.monotonic() - self._database.steady_since_s)
+                steady_s = min(state["up_s"], time.monotonic() - self._database.renewable_since_s)
                 if wait_s := wait_to_open(others, steady_s, self._lease_s):
                     raise in_use(others[-1], wait_s, shares=message.shares)
                 await fence(connection, identity.space, [each.session for each in others])

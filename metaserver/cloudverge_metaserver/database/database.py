@@ -144,6 +144,11 @@ class Database:
         now_s = time.monotonic()
         return now_s if now_s > self._answered_s + STALL_S else self._stalled_until_s
 
+    @property
+    def renewable_since_s(self) -> float:
+        """Since when mounts could renew their sessions. A lease that ran out before must not be taken yet."""
+        return max(self.steady_since_s, self.stalled_until_s)
+
     def note_break(self) -> None:
         """Heartbeats and renewals may have been lost until now."""
         self.steady_since_s = time.monotonic()

@@ -80,7 +80,7 @@ class Fencing:
         lease_s: float,
     ) -> set[SessionId]:
         revoked = {session for session in sessions if self._is_revoked(space, leases.members.get(session))}
-        if time.monotonic() < max(self._database.steady_since_s, self._database.stalled_until_s) + lease_s:
+        if time.monotonic() < self._database.renewable_since_s + lease_s:
             return revoked  # the others may have tried to renew in vain
         alive = await connection.fetch(_ALIVE, space, list(sessions), lease_s)
         return (set(sessions) - {SessionId(row[0]) for row in alive}) | revoked

@@ -97,6 +97,14 @@ async def test_no_lease_is_taken_over_for_one_lease_time_after_a_restart(world, 
     assert error.retry_after_s > 5
 
 
+async def test_a_metaserver_that_was_frozen_starts_the_wait_anew(world, mount, make_identity, monkeypatch):
+    await age_lease(world, 11)
+    world.sessions = Sessions(world.database, 0.05, 2, None)
+    monkeypatch.setattr("cloudverge_metaserver.database.database.STALL_S", 0)
+    error = await refused(world.open(make_identity(device=2)))
+    assert error.code == Code.SPACE_IN_USE
+
+
 async def test_a_database_that_was_away_starts_the_wait_anew(world, mount, make_identity):
     await age_lease(world, 11)
     await refused(world.value("select pg_terminate_backend(pg_backend_pid())"))

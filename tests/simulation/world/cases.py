@@ -348,7 +348,7 @@ async def a_guest_that_waits_for_one_file_delays_no_other_work(world):
         await desktop.write("documents/letter", b"small", syncs=True)
 
 
-async def _ask_past(device, do, **request):
+async def ask_past(device, do, **request):
     return await PastRequests(device.space.vfs, device.space.meta).handlers[do](request)
 
 
@@ -359,8 +359,8 @@ async def a_snapshot_has_the_whole_version_of_a_file_whose_new_end_has_not_begun
     async with laptop.open(THESIS, os.O_WRONLY) as file:
         await file.write(VIDEO, 1)
     await trio.sleep(0.5)
-    await _ask_past(desktop, "snapshot", path="", name="early")
-    await _ask_past(desktop, "restore", path=THESIS, name="early", to="copy")
+    await ask_past(desktop, "snapshot", path="", name="early")
+    await ask_past(desktop, "restore", path=THESIS, name="early", to="copy")
     assert await desktop.read("copy") == b"0"
 
 
@@ -372,19 +372,19 @@ async def a_snapshot_knows_that_a_file_is_half_overwritten_although_its_size_is_
     async with laptop.open(THESIS, os.O_WRONLY) as file:
         await file.write(VIDEO)
     await trio.sleep(5)
-    assert "cannot be read" in str(await _ask_past(desktop, "snapshot", path="", name="early"))
+    assert "cannot be read" in str(await ask_past(desktop, "snapshot", path="", name="early"))
 
 
 @case
 async def a_restore_of_a_database_is_taken_back_with_the_log_that_it_has_removed(world):
     laptop, *_ = await world.start()
     await laptop.write("videos/db", b"1" * 4096)
-    await _ask_past(laptop, "snapshot", path="", name="early")
+    await ask_past(laptop, "snapshot", path="", name="early")
     await laptop.write("videos/db", b"2" * 4096, syncs=True)
     await laptop.write("videos/db-wal", VIDEO)
-    await _ask_past(laptop, "restore", path="videos/db", name="early")
+    await ask_past(laptop, "restore", path="videos/db", name="early")
     assert await laptop.listdir("videos") == ["db"]
-    await _ask_past(laptop, "restore", path="videos/db")
+    await ask_past(laptop, "restore", path="videos/db")
     assert (await laptop.read("videos/db"), await laptop.read("videos/db-wal")) == (b"2" * 4096, VIDEO)
 
 
@@ -409,12 +409,12 @@ async def a_restore_leaves_a_database_alone_if_the_snapshot_has_only_a_part_of_i
     laptop, desktop = await _uploading(world, "videos/old-wal")
     await laptop.write("videos/old", bytes(4096), syncs=True)
     await trio.sleep(3)
-    await _ask_past(desktop, "snapshot", path="", name="early")
+    await ask_past(desktop, "snapshot", path="", name="early")
     await laptop.unlink("videos/old-wal")
     await laptop.write("videos/old", b"newer", syncs=True)
     for path in ("videos", "videos/old"):
         with pytest.raises(CloudVergeError, match="2 are left"):
-            await _ask_past(desktop, "restore", path=path, name="early")
+            await ask_past(desktop, "restore", path=path, name="early")
     assert (await desktop.listdir("videos"), await desktop.read("videos/old")) == (["old"], b"newer")
 
 
@@ -464,23 +464,23 @@ async def earlier_states_do_not_wait_for_an_upload_elsewhere(world):
     await laptop.rename("videos/part", "videos/video")
     with _takes(0, 15):
         await laptop.write(THESIS, b"draft")
-        await _ask_past(laptop, "snapshot", path="pinned", name="draft")
+        await ask_past(laptop, "snapshot", path="pinned", name="draft")
         await laptop.write(THESIS, b"a mistake")
-        assert (await _ask_past(laptop, "history", path=THESIS))["versions"][0]["size"] == 9
-        assert not (await _ask_past(laptop, "trash", path="pinned"))["deleted"]
-        await _ask_past(laptop, "restore", path=THESIS, name="draft")
+        assert (await ask_past(laptop, "history", path=THESIS))["versions"][0]["size"] == 9
+        assert not (await ask_past(laptop, "trash", path="pinned"))["deleted"]
+        await ask_past(laptop, "restore", path=THESIS, name="draft")
     assert await laptop.read(THESIS) == b"draft"
-    assert (await _ask_past(laptop, "history", path="videos/video"))["versions"][0]["size"] == len(VIDEO)
+    assert (await ask_past(laptop, "history", path="videos/video"))["versions"][0]["size"] == len(VIDEO)
 
 
 @case
 async def a_restore_that_meets_an_upload_leaves_no_temporary_file(world):
     laptop, desktop, _ = await world.start()
-    await _ask_past(desktop, "snapshot", path="", name="early")
+    await ask_past(desktop, "snapshot", path="", name="early")
     laptop.link.bytes_per_s = 100e3
     await laptop.write(THESIS, VIDEO)
     with pytest.raises(CloudVergeError, match="0 files and folders are back"):
-        await _ask_past(desktop, "restore", path=THESIS, name="early")
+        await ask_past(desktop, "restore", path=THESIS, name="early")
     assert await desktop.listdir("pinned") == ["thesis"]
 
 
@@ -563,7 +563,7 @@ async def _expect_a_warning_after_one_batch(laptop, desktop):
     await until(lambda: shipper._marks._marked, "the first batch is sent")
     async with shipper.paused():
         await laptop.kill()
-    assert "cannot be read" in str(await _ask_past(desktop, "snapshot", path="", name="early"))
+    assert "cannot be read" in str(await ask_past(desktop, "snapshot", path="", name="early"))
 
 
 async def _wait_through_a_merge(world, barrier):
@@ -628,33 +628,6 @@ async def a_metaserver_that_was_frozen_takes_no_lock_from_a_device_that_could_no
         assert waiting.cancelled_caught
 
 
-async def _delete_database(world):
-    laptop, *_ = await world.start()
-    await laptop.write("videos/db", b"1" * 4096, syncs=True)
-    await laptop.write("videos/db-wal", b"a row", syncs=True)
-    await _ask_past(laptop, "snapshot", path="", name="early")
-    await trio.sleep(70)  # younger files do not go to the trash
-    await laptop.unlink("videos/db")
-    await laptop.unlink("videos/db-wal")
-    return laptop
-
-
-@case
-async def a_deleted_database_comes_back_with_its_deleted_log(world):
-    laptop = await _delete_database(world)
-    await _ask_past(laptop, "restore", path="videos/db")
-    assert await laptop.read("videos/db-wal") == b"a row"
-
-
-@case
-async def a_deleted_log_does_not_come_back_beside_a_new_database(world):
-    laptop = await _delete_database(world)
-    await laptop.write("videos/db", b"2" * 4096, syncs=True)
-    with pytest.raises(CloudVergeError, match="the old log would damage it"):
-        await _ask_past(laptop, "restore", path="videos")
-    assert await laptop.listdir("videos") == ["db"]
-
-
 @case
 async def a_snapshot_knows_that_a_file_is_half_overwritten_although_its_last_writer_only_appended(world):
     laptop, desktop, _ = await world.start()
@@ -665,4 +638,4 @@ async def a_snapshot_knows_that_a_file_is_half_overwritten_although_its_last_wri
     async with laptop.open(THESIS, os.O_WRONLY | os.O_APPEND) as file:
         await file.write(b"x", len(VIDEO))
     await trio.sleep(5)
-    assert "cannot be read" in str(await _ask_past(desktop, "snapshot", path="", name="early"))
+    assert "cannot be read" in str(await ask_past(desktop, "snapshot", path="", name="early"))

@@ -19,12 +19,12 @@ from cloudverge_client.journal.order import Held
 from cloudverge_client.servers.connection import Connection
 from cloudverge_wire.peer import Peer
 from tests.fixtures.postgres import PostgresServer, find_binaries
-from tests.simulation.world import clock, database, device
-from tests.simulation.world.cases import CASES
+from tests.simulation.world import cases, clock, database, databasecases, device
 from tests.simulation.world.oracle import Violation
 from tests.simulation.world.scenarios import SCENARIOS
 from tests.simulation.world.world import World
 
+CASES = cases.CASES | databasecases.CASES
 STUCK_AFTER_S = 900
 HUNG_AFTER_S = 240  # of real time
 

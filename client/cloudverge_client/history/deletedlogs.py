@@ -1,0 +1,96 @@
+"""Decides which deleted logs belong to a database.
+
+The trash has two kinds of them. A log that was deleted with its database has a part of the rows, or the pages that
+take back half of a transaction. A log that its program has deleted is outdated, and sqlite would still apply it.
+"""
+
+from collections.abc import Sequence
+from math import inf
+from typing import Final, Protocol
+
+from cloudverge_client.journal.merging.programfiles import INDEX, database_of, logs_of
+from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.messages import Trash, TrashReply, Version, Versions, VersionsReply
+from cloudverge_protocol.moments import moment_of, present
+
+FINISH_S: Final = 5.0  # a program deletes a log within this time after it has changed the database
+SEARCHED_MAX: Final = 100  # files of one restore; further ones get only logs that the trash lists
+
+
+class LogSource(Protocol):
+    """The part of the metaserver's client that is needed here."""
+
+    async def versions(self, request: Versions) -> VersionsReply: ...
+    async def trash(self, request: Trash) -> TrashReply: ...
+
+
+def belongs(log: Version, database: Version, history: Sequence[Version]) -> bool:
+    """Whether a version of a log fits one of a database. ``history``: all versions of the database's name. Pure."""
+    last_s = log.ended_s or log.at_s  # a log that lived for less than a minute is only in a moment
+    if last_s < database.at_s:
+        return False
+    is_own = present(_owner(log, history).inode.ino) == present(database.inode.ino)
+    has_outlived = 0 < database.ended_s <= log.ended_s
+    has_newer_rows = log.inode.mtime_ns > database.inode.mtime_ns
+    return is_own and (has_outlived or has_newer_rows or last_s > database.at_s + FINISH_S)
+
+
+def _owner(log: Version, history: Sequence[Version]) -> Version:
+    """The last version of the file that had the database's name when the log was written."""
+    last = [each for each in history if each.ended_s or not moment_of(each.inode.ino)] or history
+    later = [each for each in last if (each.ended_s or inf) >= log.at_s]
+    return later[-1] if later else last[0]
+
+
+class DeletedLogs:
+    """For one restore. ``root``: the number of this mount's root for the members."""
+
+    def __init__(self, meta: LogSource, space: SpaceId, root: int) -> None:
+        self._meta, self._space, self._root = meta, space, root
+        self._searched = 0
+        self._trash: dict[InodeId, set[bytes]] = {}  # the names in each folder
+
+    async def of(self, database: Inode, name: bytes) -> dict[bytes, Inode]:
+        """The logs of a deleted database that had this name, by the ends of their names."""
+        folder, found = self._folder_of(database), dict[bytes, Inode]()
+        self._searched += 1
+        if self._searched > SEARCHED_MAX and not await self._has_listed_log(folder, name):
+            return found
+        history = await self._versions(folder, name)
+        own = next((each for each in history if each.inode.ino == database.ino), None)
+        for _, log_name in logs_of((folder, name)):
+            if own is not None and not log_name.endswith(INDEX):
+                for log in await self._versions(folder, log_name):
+                    if moment_of(log.inode.ino) and belongs(log, own, history):
+                        found.setdefault(log_name.removeprefix(name), log.inode)
+        return found
+
+    async def is_outdated(self, log: Inode, name: bytes, database: Inode) -> bool:
+        """Whether a deleted log that had this name does not fit a database, which is deleted or present."""
+        folder = self._folder_of(log)
+        versions = await self._versions(folder, name)
+        deleted = next((each for each in versions if each.inode.ino == log.ino), None)
+        if deleted is None:
+            return False  # the user has chosen another name for it
+        history = await self._versions(*database_of((folder, name)))
+        # A restored database is a new file with the size and mtime of its source.
+        equal = [each for each in history if _stamp(each.inode) == _stamp(database)]
+        return not any(belongs(deleted, each, history) for each in equal)
+
+    def _folder_of(self, inode: Inode) -> InodeId:
+        folder = present(inode.parent)
+        return ROOT_INODE if folder == self._root else folder
+
+    async def _versions(self, folder: int, name: bytes) -> tuple[Version, ...]:
+        return (await self._meta.versions(Versions(self._space, InodeId(folder), name))).versions
+
+    async def _has_listed_log(self, folder: InodeId, name: bytes) -> bool:
+        if folder not in self._trash:
+            reply = await self._meta.trash(Trash(self._space, folder))
+            self._trash[folder] = {each.name for each in reply.deleted}
+        return any(log in self._trash[folder] for _, log in logs_of((folder, name)))
+
+
+def _stamp(inode: Inode) -> tuple[int, int]:
+    return inode.size, inode.mtime_ns

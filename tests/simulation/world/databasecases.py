@@ -1,0 +1,111 @@
+"""Cases about databases and their logs in the trash. Only the names, sizes and times of the files matter."""
+
+import pytest
+import trio
+
+from cloudverge_client.space.pastrequests import PastRequests
+from cloudverge_protocol.errors import CloudVergeError
+from tests.simulation.world.cases import ask_past
+
+OLD_S = 70  # younger files do not go to the trash
+PAGE = b"1" * 4096
+
+
+async def _database(world, log="db-wal", *, is_guest=False):
+    """Returns a device, after the database and its log have become old."""
+    device, *_ = await world.start()
+    if is_guest:
+        device = await world.add_device("guest", "videos")
+    await device.write("videos/db", PAGE, syncs=True)
+    await device.write(f"videos/{log}", b"a row", syncs=True)
+    await trio.sleep(OLD_S)
+    return device
+
+
+async def _delete(device, *names):
+    for name in names:
+        await device.unlink(f"videos/{name}")
+        await device.sync()
+        await trio.sleep(0.1)
+
+
+async def _commit(device, log):
+    """As the program does: it changes the database, and then deletes the log."""
+    await device.write("videos/db", b"2" * 4096, syncs=True)
+    await _delete(device, log)
+
+
+async def a_deleted_database_comes_back_with_the_last_rows_of_its_log(world):
+    laptop = await _database(world)
+    await laptop.write("videos/db-wal", b"two rows", syncs=True)
+    await _delete(laptop, "db", "db-wal")
+    await ask_past(laptop, "restore", path="videos/db")
+    assert await laptop.read("videos/db-wal") == b"two rows"
+
+
+async def a_guest_gets_a_database_back_with_a_log_that_was_deleted_first(world):
+    guest = await _database(world, is_guest=True)
+    await _delete(guest, "db-wal", "db")
+    await ask_past(guest, "restore", path="db")
+    assert await guest.read("videos/db-wal") == b"a row"
+
+
+async def a_database_from_the_trash_of_the_page_has_the_journal_of_its_unfinished_transaction(world):
+    laptop = await _database(world, "db-journal")
+    await laptop.write("videos/db", b"2" * 4096, syncs=True)
+    await _delete(laptop, "db", "db-journal")
+    deleted = (await ask_past(laptop, "trash", path="videos"))["deleted"]
+    chosen = [(each["path"], each["item"]) for each in deleted if each["path"] == "/videos/db"]
+    assert await PastRequests(laptop.space.vfs, laptop.space.meta).undelete(chosen) == []
+    assert await laptop.listdir("videos") == ["db", "db-journal"]
+
+
+async def a_deleted_database_does_not_get_the_journal_of_a_committed_transaction(world):
+    laptop = await _database(world, "db-journal")
+    await _commit(laptop, "db-journal")
+    await _delete(laptop, "db")
+    await ask_past(laptop, "restore", path="videos/db")
+    assert await laptop.listdir("videos") == ["db"]
+
+
+async def a_deleted_folder_comes_back_without_a_log_that_its_database_has_outgrown(world):
+    laptop = await _database(world)
+    await _delete(laptop, "db-wal")
+    await laptop.write("videos/db", b"2" * 4096, syncs=True)
+    await _delete(laptop, "db")
+    await laptop.rmdir("videos")
+    await ask_past(laptop, "restore", path="videos")
+    assert await laptop.listdir("videos") == ["db"]
+
+
+async def a_restore_in_a_folder_leaves_the_finished_journal_of_a_present_database_in_the_trash(world):
+    laptop = await _database(world, "db-journal")
+    await laptop.write("videos/photo", b"a photo", syncs=True)
+    await trio.sleep(OLD_S)
+    await _commit(laptop, "db-journal")
+    await _delete(laptop, "photo")
+    answer = await ask_past(laptop, "restore", path="videos")
+    assert await laptop.listdir("videos") == ["db", "photo"]
+    assert (answer["paths"], answer["outdated_logs"]) == (["/videos/photo"], ["/videos/db-journal"])
+
+
+async def a_log_that_was_deleted_by_mistake_comes_back_beside_its_unchanged_database(world):
+    laptop = await _database(world)
+    await _delete(laptop, "db-wal")
+    await ask_past(laptop, "restore", path="videos/db-wal")
+    assert await laptop.read("videos/db-wal") == b"a row"
+
+
+async def a_deleted_log_does_not_come_back_beside_a_new_database(world):
+    laptop = await _database(world)
+    await _delete(laptop, "db")
+    await laptop.write("videos/db", b"2" * 4096, syncs=True)
+    await trio.sleep(10)
+    await _delete(laptop, "db-wal")
+    for path in ("videos", "videos/db-wal"):
+        with pytest.raises(CloudVergeError, match="the old log would damage it"):
+            await ask_past(laptop, "restore", path=path)
+    assert await laptop.listdir("videos") == ["db"]
+
+
+CASES = {name: each for name, each in list(globals().items()) if name.startswith("a_") and callable(each)}
