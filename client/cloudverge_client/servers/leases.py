@@ -340,6 +340,11 @@ class Leases(SoleUse):
             self._send, self._release_of(recall.number, units, 0, held), self.session.ref()
         )
 
+    def keep(self, recall: Recall) -> None:
+        """Report that this mount keeps all that it holds. That changes no lease, so the next answer need not wait."""
+        release = self._release_of(recall.number, (), 0, recall.units)
+        self._nursery.start_soon(self._send, release, self.session.ref())
+
     async def report(
         self, number: int, units: Units, *, version: int = 0, kept: Units = (), rests: bool = False
     ) -> None:

@@ -171,6 +171,8 @@ class Recalls:
         self._refused &= leases.known.held.keys()
         if recall.kind == GIVE_UP:
             self._refused |= kept if WHOLE_SPACE in asked else kept & asked
+        if not leases.has_all and asked | unused <= kept <= leases.known.held.keys():
+            return leases.keep(recall)
         if leaving.is_all:
             kept |= leaving.units
         if leases.has_all:

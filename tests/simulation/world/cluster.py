@@ -76,6 +76,7 @@ class Cluster:
         who = Identity("1", "ann", number, device, SPACE, "owner", 1)
         if root:
             who = replace(who, sub=str(number + 1), name=device, role="editor", grant=number, root=root)
+            who = replace(who, since=1.0)  # so the guest sees earlier states
         return Ticket(
             sign_identity(self._key, CLUSTER, who, time.time()), 60.0, SPACE, who.role, who.grant, root
         )
