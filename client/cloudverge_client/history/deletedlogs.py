@@ -14,8 +14,7 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Trash, TrashReply, Version, Versions, VersionsReply
 from cloudverge_protocol.moments import moment_of, present
 
-FINISH_S: Final = 5.0  # a program deletes a log within this time after it has changed the database
-SEARCHED_MAX: Final = 100  # files of one restore; further ones get only logs that the trash lists
+SEARCHED_MAX: Final = 5  # files of one restore; further ones get only logs that the trash lists
 
 
 class LogSource(Protocol):
@@ -28,12 +27,11 @@ class LogSource(Protocol):
 def belongs(log: Version, database: Version, history: Sequence[Version]) -> bool:
     """Whether a version of a log fits one of a database. ``history``: all versions of the database's name. Pure."""
     last_s = log.ended_s or log.at_s  # a log that lived for less than a minute is only in a moment
-    if last_s < database.at_s:
+    if last_s < database.at_s or present(_owner(log, history).inode.ino) != present(database.inode.ino):
         return False
-    is_own = present(_owner(log, history).inode.ino) == present(database.inode.ino)
-    has_outlived = 0 < database.ended_s <= log.ended_s
-    has_newer_rows = log.inode.mtime_ns > database.inode.mtime_ns
-    return is_own and (has_outlived or has_newer_rows or last_s > database.at_s + FINISH_S)
+    # The time between two commits proves nothing: an upload or a broken network can delay a deletion.
+    has_outlived = 0 < database.ended_seq < log.ended_seq
+    return has_outlived or log.inode.mtime_ns > database.inode.ctime_ns
 
 
 def _owner(log: Version, history: Sequence[Version]) -> Version:
@@ -57,26 +55,30 @@ class DeletedLogs:
         self._searched += 1
         if self._searched > SEARCHED_MAX and not await self._has_listed_log(folder, name):
             return found
-        history = await self._versions(folder, name)
+        logs = [
+            (log_name.removeprefix(name), log)
+            for _, log_name in logs_of((folder, name))
+            if not log_name.endswith(INDEX)
+            for log in await self._versions(folder, log_name)
+            if moment_of(log.inode.ino)
+        ]
+        history = await self._versions(folder, name) if logs else ()
         own = next((each for each in history if each.inode.ino == database.ino), None)
-        for _, log_name in logs_of((folder, name)):
-            if own is not None and not log_name.endswith(INDEX):
-                for log in await self._versions(folder, log_name):
-                    if moment_of(log.inode.ino) and belongs(log, own, history):
-                        found.setdefault(log_name.removeprefix(name), log.inode)
+        for end, log in logs:
+            if own is not None and belongs(log, own, history):
+                found.setdefault(end, log.inode)
         return found
 
     async def is_outdated(self, log: Inode, name: bytes, database: Inode) -> bool:
-        """Whether a deleted log that had this name does not fit a database, which is deleted or present."""
-        folder = self._folder_of(log)
-        versions = await self._versions(folder, name)
-        deleted = next((each for each in versions if each.inode.ino == log.ino), None)
-        if deleted is None:
-            return False  # the user has chosen another name for it
+        """Whether a log from the trash does not fit a database. One of the two can be back already."""
+        if name.endswith(INDEX):
+            return False
+        folder = self._folder_of(log if moment_of(log.ino) else database)
+        deleted = [each for each in _like(log, await self._versions(folder, name)) if each.ended_s]
+        if not deleted:
+            return False  # it was never deleted, or had another name
         history = await self._versions(*database_of((folder, name)))
-        # A restored database is a new file with the size and mtime of its source.
-        equal = [each for each in history if _stamp(each.inode) == _stamp(database)]
-        return not any(belongs(deleted, each, history) for each in equal)
+        return not any(belongs(one, each, history) for one in deleted for each in _like(database, history))
 
     def _folder_of(self, inode: Inode) -> InodeId:
         folder = present(inode.parent)
@@ -92,5 +94,8 @@ class DeletedLogs:
         return any(log in self._trash[folder] for _, log in logs_of((folder, name)))
 
 
-def _stamp(inode: Inode) -> tuple[int, int]:
-    return inode.size, inode.mtime_ns
+def _like(inode: Inode, versions: Sequence[Version]) -> list[Version]:
+    """A restored file is a new one with the size and mtime of its source."""
+    return [
+        each for each in versions if (each.inode.size, each.inode.mtime_ns) == (inode.size, inode.mtime_ns)
+    ]

@@ -9,6 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.merging.programfiles import LOGS
 from cloudverge_client.metadata.momentnames import distinct, is_listed, just_before, micros, moment_called
 from cloudverge_client.metadata.virtualfolders import PastSource
 from cloudverge_client.operations.inodeview import InodeView
@@ -272,7 +273,8 @@ class PastFiles:
             raise Refused(
                 Code.NOT_FOUND, f"nothing that was deleted from {shown(path)} is kept: see cv trash"
             )
-        last_s = deleted[0].at_s
+        # Programs delete their logs all the time, and that must not hide what the user has deleted before.
+        last_s = next((each for each in deleted if not each.name.endswith(LOGS)), deleted[0]).at_s
         return [Source((*path, each.name), each.inode) for each in deleted if each.at_s > last_s - TOGETHER_S]
 
 

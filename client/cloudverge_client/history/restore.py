@@ -12,7 +12,7 @@ The kernel does not know of these changes. ``finish`` makes it forget the names 
 import os
 import stat
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -180,13 +180,22 @@ class Restoring:
         logs = await self._deleted_logs.of(row, old_name)
         if logs and await self._runner.retry(self._there, job.parent, job.name) is None:
             for place in logs_of((job.parent, job.name)):
-                if not place[1].endswith(INDEX) and await self._runner.retry(self._there, *place):
-                    return []  # a log that has stayed is newer
+                log = await self._runner.retry(self._there, *place)
+                if log and not place[1].endswith(INDEX) and await self._has_stayed(log, place[1], row):
+                    return []
         elif not self._manner.replaces:
             return []
         return [
             Job(log.ino, job.parent, job.name + end, job.path + end.decode()) for end, log in logs.items()
         ]
+
+    async def _has_stayed(self, log: Inode, name: bytes, database: Inode) -> bool:
+        """Whether a present log goes with a database from the trash. It can be an outdated one that was restored."""
+        return not await self._deleted_logs.is_outdated(log, name, database)
+
+    def refused_logs(self, jobs: Collection[Job]) -> list[tuple[Job, CloudVergeError]]:
+        """After ``run``: those of these jobs that were left out."""
+        return [(job, _outdated(job)) for job in self.outdated if job in jobs]
 
     async def run(self, jobs: Iterable[Job]) -> list[tuple[Job, CloudVergeError]]:
         """Do as much as possible. Returns what is left."""
@@ -194,7 +203,7 @@ class Restoring:
         try:
             waiting = await self._without_outdated_logs(waiting)
             if not waiting:
-                return [(job, _outdated(job)) for job in self.outdated]
+                return self.refused_logs(set(self.outdated))
             incomplete = [job for job in waiting if not await self._load_links(job.source)]
             for job in waiting if self._logs else ():
                 with suppress(Refused):  # its turn reports that
@@ -224,13 +233,20 @@ class Restoring:
         return reply.is_complete
 
     async def _pass(self, waiting: list[Job], left: list[tuple[Job, CloudVergeError]]) -> None:
-        done, pace = 0, Pace()
+        done, pace, refused = 0, Pace(), dict[Place, CloudVergeError]()
+        waiting[:] = _logs_last(waiting)
         while waiting:
             await pace.give_way()
+            job = waiting[-1]
+            if error := refused.get(database_of((job.parent, job.name))):
+                left.append((waiting.pop(), error))  # it must not come beside the database that has stayed
+                continue
             try:
-                waiting[-1:] = reversed(await self._do(waiting[-1]))
-            except (Refused, NoRoom) as error:
-                left.append((waiting.pop(), error.with_traceback(None)))
+                waiting[-1:] = _logs_last(reversed(await self._do(job)))
+            except (Refused, NoRoom) as refusal:
+                left.append((waiting.pop(), refusal.with_traceback(None)))
+                if self._logs and not self._logs.isdisjoint(logs_of((job.parent, job.name))):
+                    refused[job.parent, job.name] = refusal
             done += 1
             if done % TURN == 0:
                 await trio.lowlevel.checkpoint()
@@ -259,8 +275,8 @@ class Restoring:
             return []
         if not row.is_dir:
             await self._check_closed(job)
-            if may_be_database(row) and (there is not None or moment_of(source) != DELETED):
-                await self._remove_other_logs(job)
+            if may_be_database(row):
+                await self._remove_other_logs(job, row, there)
             await self.put_file(row, parent, name)
             return []
         return await self._do_folder(job, row, there)
@@ -332,13 +348,23 @@ class Restoring:
             return False
         return await self._deleted_logs.is_outdated(log, job.name, database)
 
-    async def _remove_other_logs(self, job: Job) -> None:
-        """sqlite would apply a newer log to the restored database. The history keeps it with its own one."""
+    async def _remove_other_logs(self, job: Job, row: Inode, there: Inode | None) -> None:
+        """sqlite would apply another log to the restored database. The history keeps it with its own one."""
         for place in logs_of((job.parent, job.name)):
             log = await self._runner.retry(self._there, *place)
-            if log is not None and log.is_file and place not in self._logs:
-                await self.remove(*place, log)
-                self.count += 1
+            if log is None or not log.is_file:
+                continue
+            if there is None:
+                if moment_of(row.ino) == DELETED and await self._has_stayed(log, place[1], row):
+                    continue
+            elif await self._runner.retry(same_contents, self._ledger, self._content, row, there):
+                if place in self._logs:
+                    continue
+            else:  # a database that cannot be replaced must keep its log
+                await self._runner.change(self._check_replaceable, job.parent, job.name, there.ino)
+                await self._runner.retry(self._check_room, _stored(row) - _stored(there), False)
+            await self.remove(*place, log)
+            self.count += place not in self._logs
 
     async def _check_closed(self, job: Job) -> None:
         """A program that has a database and its log open would mix their old and restored pages."""
@@ -346,7 +372,8 @@ class Restoring:
         there = await self._runner.retry(self._there, *database)
         if there is not None and may_be_database(there) and self._handles.has_writer(there.ino):
             for place in logs_of(database):
-                if await self._runner.retry(self._there, *place) is not None:
+                log = await self._runner.retry(self._there, *place)
+                if log is not None and log.ino not in self.made:
                     raise Refused(Code.BUSY, f"a program has the database {os.fsdecode(database[1])} open")
 
     def _there(self, parent: int, name: bytes) -> Inode | None:
@@ -575,6 +602,11 @@ class Restoring:
 def may_be_database(row: Inode) -> bool:
     """Whether a file consists of whole pages."""
     return row.is_file and row.size > 0 and not row.size % PAGE_BYTES_MIN
+
+
+def _logs_last(jobs: Iterable[Job]) -> list[Job]:
+    """Jobs are taken from the end of the list."""
+    return sorted(jobs, key=lambda job: not job.name.endswith(LOGS))
 
 
 def _outdated(log: Job) -> Refused:

@@ -81,7 +81,7 @@ class HeldLeases:
         ``unused``: other units that the mount releases with the same answer. It keeps those with a newer lease than the
         recall, because the metaserver ignores them in the answer.
         """
-        self.released([unit for unit in unused if self._is_older(unit, number)])
+        self.released([unit for unit in unused if self._is_older(unit, number)], number)
         self._returned[WHOLE_SPACE] = max(number, self._returned.get(WHOLE_SPACE, 0))
         if number > self.held.get(WHOLE_SPACE, number):
             del self.held[WHOLE_SPACE]
@@ -99,18 +99,20 @@ class HeldLeases:
     def _is_older(self, unit: InodeId, number: int) -> bool:
         return self.held.get(unit, number) < number
 
-    def released(self, units: Iterable[InodeId]) -> int:
-        """Release units without a recall. Returns the newest version of their leases."""
-        newest = 0
-        for unit in units:
-            version = self.held.pop(unit, 0)
-            newest = max(newest, version)
-            self._returned[unit] = max(version, self._returned.get(unit, 0))
+    def released(self, units: Iterable[InodeId], known: int = 0) -> int:
+        """Release units that no recall names. Returns the version up to which their leases end, at least ``known``.
+
+        The mount does not know the version of a unit that it has kept or made, and a late grant can have that version.
+        """
+        versions = {unit: self.held.pop(unit, 0) for unit in units}
+        newest = max((known, *versions.values()))
+        for unit in versions:
+            self._returned[unit] = max(newest, self._returned.get(unit, 0))
         return newest
 
-    def rest(self) -> int:
-        """Release everything, and stop reading. Returns the newest version of the leases."""
-        newest = self.released(list(self.held))
+    def rest(self, known: int = 0) -> int:
+        """Release everything, and stop reading. Returns the same as ``released``."""
+        newest = self.released(list(self.held), known)
         self.foreign.clear()
         self.foreign[WHOLE_SPACE] = self.version
         self.version = 0

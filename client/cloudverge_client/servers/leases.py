@@ -323,14 +323,14 @@ class Leases(SoleUse):
         if self._under_way:
             return
         units = tuple(self.known.held)
-        version = max(self._newest, self.known.rest())
+        version = self.known.rest(self._newest)
         self._update()
         await forget()
         await self.report(0, units, version=version, rests=True)
 
     async def release(self, units: Units) -> None:
         """See ``SoleUse``. All changes are committed, and the mount is paused."""
-        version = max(self._newest, self.known.released([InodeId(unit) for unit in units]))
+        version = self.known.released([InodeId(unit) for unit in units], self._newest)
         await self.report(0, units, version=version)
 
     def confirm(self, recall: Recall) -> None:

@@ -252,7 +252,7 @@ class PastRequests:
                 if names := _names(path):
                     jobs.append(Job(item, await self._folder(restoring, names[:-1]), names[-1], shown(names)))
                     jobs += await restoring.logs_for(jobs[-1], names[-1])
-            left = await restoring.run(dict.fromkeys(jobs))
+            left = await restoring.run(dict.fromkeys(jobs)) or restoring.refused_logs(set(jobs))
         finally:
             restoring.finish()
             if made is not None:

@@ -60,7 +60,7 @@ _VERSIONS: Final = f"""
         ) i
         where i.version < n.until and i.version >= n.version
     )
-    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted,
+    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, i.until,
         extract(epoch from meta.date_of(i.ended_at))::float8 as ended_s,
         who.at_s, who.user_name, who.device_name, (
             select m.number from meta.moments m where m.space = $1 and m.seq >= i.version and m.seq < i.until
@@ -289,4 +289,5 @@ def _version(rows: list[asyncpg.Record], authors: Authors) -> Version:
         oldest["user_name"] or "",
         authors.label(oldest["user_name"] or "", oldest["device_name"] or ""),
         newest["ended_s"] or 0.0 if newest["deleted"] else 0.0,
+        newest["until"] if newest["deleted"] else 0,
     )

@@ -51,7 +51,8 @@ class Versions(Message, frozen=True):
 class Version(Message, frozen=True):
     """One of them. ``at_s``: when it was committed, by ``user`` on ``device`` (empty: not known any more).
 
-    ``ended_s``: when it was deleted; 0: it was changed, or it is the current one.
+    ``ended_s``: when it was deleted; 0: it was changed, or it is the current one. ``ended_seq``: the seq of that
+    deletion, which orders those of one commit.
     """
 
     inode: Inode
@@ -59,6 +60,7 @@ class Version(Message, frozen=True):
     user: str
     device: str
     ended_s: float = 0.0
+    ended_seq: int = 0
 
 
 class VersionsReply(Message, frozen=True):

@@ -1,11 +1,13 @@
 """Cases about databases and their logs in the trash. Only the names, sizes and times of the files matter."""
 
+import os
+
 import pytest
 import trio
 
 from cloudverge_client.space.pastrequests import PastRequests
 from cloudverge_protocol.errors import CloudVergeError
-from tests.simulation.world.cases import ask_past
+from tests.simulation.world.cases import VIDEO, ask_past
 
 OLD_S = 70  # younger files do not go to the trash
 PAGE = b"1" * 4096
@@ -53,7 +55,8 @@ async def a_guest_gets_a_database_back_with_a_log_that_was_deleted_first(world):
 async def a_database_from_the_trash_of_the_page_has_the_journal_of_its_unfinished_transaction(world):
     laptop = await _database(world, "db-journal")
     await laptop.write("videos/db", b"2" * 4096, syncs=True)
-    await _delete(laptop, "db", "db-journal")
+    await laptop.unlink("videos/db")  # both in one commit
+    await laptop.unlink("videos/db-journal")
     deleted = (await ask_past(laptop, "trash", path="videos"))["deleted"]
     chosen = [(each["path"], each["item"]) for each in deleted if each["path"] == "/videos/db"]
     assert await PastRequests(laptop.space.vfs, laptop.space.meta).undelete(chosen) == []
@@ -106,6 +109,68 @@ async def a_deleted_log_does_not_come_back_beside_a_new_database(world):
         with pytest.raises(CloudVergeError, match="the old log would damage it"):
             await ask_past(laptop, "restore", path=path)
     assert await laptop.listdir("videos") == ["db"]
+
+
+async def a_finished_log_that_was_restored_first_gives_way_to_its_database(world):
+    laptop = await _database(world)
+    await _commit(laptop, "db-wal")
+    await _delete(laptop, "db")
+    await ask_past(laptop, "restore", path="videos/db-wal")
+    await ask_past(laptop, "restore", path="videos/db")
+    assert await laptop.listdir("videos") == ["db"]
+
+
+async def a_log_with_newer_rows_that_was_restored_first_stays_with_its_database(world):
+    laptop = await _database(world)
+    await _delete(laptop, "db-wal", "db")
+    await ask_past(laptop, "restore", path="videos/db-wal")
+    await ask_past(laptop, "restore", path="videos/db")
+    assert await laptop.read("videos/db-wal") == b"a row"
+
+
+async def a_finished_log_is_outdated_although_its_deletion_has_waited_for_an_upload(world):
+    laptop = await _database(world)
+    laptop.link.bytes_per_s = 100e3
+    await laptop.write("videos/part", VIDEO)
+    await laptop.rename("videos/part", "videos/video")
+    await laptop.unlink("videos/db-wal")
+    await laptop.write("videos/db", b"2" * 4096, syncs=True)
+    await laptop.unlink("videos/db")
+    await laptop.sync()
+    await ask_past(laptop, "restore", path="videos")
+    assert await laptop.listdir("videos") == ["db", "video"]
+
+
+async def a_finished_log_that_is_chosen_on_the_page_is_named_as_left(world):
+    laptop = await _database(world)
+    await _commit(laptop, "db-wal")
+    await _delete(laptop, "db")
+    chosen = [(each["path"], each["item"]) for each in (await ask_past(laptop, "trash", path=""))["deleted"]]
+    with pytest.raises(CloudVergeError, match="1 are left: /videos/db-wal"):
+        await PastRequests(laptop.space.vfs, laptop.space.meta).undelete(chosen)
+    assert await laptop.listdir("videos") == ["db"]
+
+
+async def a_database_that_is_not_restored_does_not_get_the_log_of_the_earlier_one(world):
+    laptop = await _database(world)
+    await _delete(laptop, "db", "db-wal")
+    await laptop.write("videos/db", b"2" * 4096, syncs=True)
+    desktop = world.devices[1]
+    desktop.link.bytes_per_s = 50e3
+    async with desktop.open("videos/db", os.O_WRONLY) as file:
+        await file.write(VIDEO)
+    with pytest.raises(CloudVergeError, match="still storing"):
+        await ask_past(laptop, "restore", path="videos/db")
+    assert await laptop.listdir("videos") == ["db"]
+
+
+async def a_database_that_a_program_has_open_without_a_log_is_restored_with_its_log(world):
+    laptop = await _database(world)
+    await _delete(laptop, "db", "db-wal")
+    await laptop.write("videos/db", b"2" * 4096, syncs=True)
+    async with laptop.open("videos/db", os.O_RDWR):
+        await ask_past(laptop, "restore", path="videos/db")
+    assert (await laptop.read("videos/db"), await laptop.read("videos/db-wal")) == (PAGE, b"a row")
 
 
 CASES = {name: each for name, each in list(globals().items()) if name.startswith("a_") and callable(each)}
