@@ -51,7 +51,7 @@ ENVIRONMENT: Final = {
     "XDG_STATE_HOME": "Unsent changes and the logs of mounts are in its folder cloudverge. Default: ~/.local/state.",
     "XDG_CACHE_HOME": "Cached file contents are in its folder cloudverge. Default: ~/.cache.",
     "XDG_DATA_HOME": "Holds a user's own cluster, manual pages and completions. Default: ~/.local/share.",
-    "XDG_RUNTIME_DIR": "Holds the records by which cv finds the running mounts.",
+    "XDG_RUNTIME_DIR": "Holds the records by which cv finds the running mounts. Root uses /run/cloudverge instead.",
 }
 
 

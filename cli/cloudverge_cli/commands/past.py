@@ -135,7 +135,7 @@ def restore(
     if len(stayed) > SHOWN:
         say("and more")
     for each in answer.get("outdated_logs", [])[:SHOWN]:
-        say(f"{each} stays in the trash: it is an old log, and would damage its database")
+        say(f"{each} stays in the trash: this log seems to be older than its database, and would damage it")
     if stayed and not answer["restored"]:
         raise Refused(Code.EXISTS, "nothing was restored, because the names are in use: add --to PATH")
     if answer["restored"]:

@@ -5,6 +5,7 @@ take back half of a transaction. A log that its program has deleted is outdated,
 """
 
 from collections.abc import Sequence
+from itertools import product
 from math import inf
 from typing import Final, Protocol
 
@@ -14,6 +15,7 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Trash, TrashReply, Version, Versions, VersionsReply
 from cloudverge_protocol.moments import moment_of, present
 
+FINISH_S: Final = 5.0  # a program deletes its log within this time after it has changed the database
 SEARCHED_MAX: Final = 5  # files of one restore; further ones get only logs that the trash lists
 
 
@@ -24,14 +26,22 @@ class LogSource(Protocol):
     async def trash(self, request: Trash) -> TrashReply: ...
 
 
-def belongs(log: Version, database: Version, history: Sequence[Version]) -> bool:
-    """Whether a version of a log fits one of a database. ``history``: all versions of the database's name. Pure."""
+def belongs(log: Version, database: Version, history: Sequence[Version], *, is_named: bool = False) -> bool:
+    """Whether a version of a log fits one of a database. Pure.
+
+    ``history``: all versions of the database's name. ``is_named``: the user has asked for just this log.
+    """
     last_s = log.ended_s or log.at_s  # a log that lived for less than a minute is only in a moment
     if last_s < database.at_s or present(_owner(log, history).inode.ino) != present(database.inode.ino):
         return False
-    # The time between two commits proves nothing: an upload or a broken network can delay a deletion.
-    has_outlived = 0 < database.ended_seq < log.ended_seq
-    return has_outlived or log.inode.mtime_ns > database.inode.ctime_ns
+    if log.inode.mtime_ns > database.inode.ctime_ns or 0 < database.ended_seq < log.ended_seq:
+        return True  # it has newer rows, or has outlived the database
+    if log.ended_seq <= database.inode.version:
+        return False
+    # The database has not changed since the log was deleted: by its program right after a change, or by the user.
+    if database.ended_s:
+        return database.ended_s - log.ended_s < log.ended_s - database.at_s
+    return is_named and log.ended_s > database.at_s + FINISH_S
 
 
 def _owner(log: Version, history: Sequence[Version]) -> Version:
@@ -69,7 +79,7 @@ class DeletedLogs:
                 found.setdefault(end, log.inode)
         return found
 
-    async def is_outdated(self, log: Inode, name: bytes, database: Inode) -> bool:
+    async def is_outdated(self, log: Inode, name: bytes, database: Inode, *, is_named: bool = False) -> bool:
         """Whether a log from the trash does not fit a database. One of the two can be back already."""
         if name.endswith(INDEX):
             return False
@@ -78,7 +88,8 @@ class DeletedLogs:
         if not deleted:
             return False  # it was never deleted, or had another name
         history = await self._versions(*database_of((folder, name)))
-        return not any(belongs(one, each, history) for one in deleted for each in _like(database, history))
+        pairs = product(deleted, _like(database, history))
+        return not any(belongs(*pair, history, is_named=is_named) for pair in pairs)
 
     def _folder_of(self, inode: Inode) -> InodeId:
         folder = present(inode.parent)

@@ -346,7 +346,8 @@ class Restoring:
             return False  # its turn reports that
         if database is None or not log.is_file or not may_be_database(database):
             return False
-        return await self._deleted_logs.is_outdated(log, job.name, database)
+        is_named = self._manner.replaces and len(sources) == 1
+        return await self._deleted_logs.is_outdated(log, job.name, database, is_named=is_named)
 
     async def _remove_other_logs(self, job: Job, row: Inode, there: Inode | None) -> None:
         """sqlite would apply another log to the restored database. The history keeps it with its own one."""
@@ -613,8 +614,8 @@ def _outdated(log: Job) -> Refused:
     database = os.fsdecode(database_of((log.parent, log.name))[1])
     return Refused(
         Code.EXISTS,
-        f"the database {database} has changed since, and the old log would damage it. "
-        "Restore the log to another folder if you need it",
+        f"the log seems to be older than the database {database}, and would then damage it. "
+        "If you need the log, restore it to another folder",
     )
 
 

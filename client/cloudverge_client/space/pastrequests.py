@@ -343,7 +343,7 @@ class PastRequests:
             raise make_error(
                 left[-1][1].code,
                 f"the {what} is incomplete: {left[-1][1].message}. {restoring.count} files and folders are back,"
-                f" {len(left)} are left: {paths}{more}. {advice}",
+                f" {len(left)} {'are' if left[1:] else 'is'} left: {paths}{more}. {advice}",
             )
 
     async def _is_folder(self, restoring: Restoring, path: tuple[bytes, ...], is_needed: bool) -> bool:

@@ -35,6 +35,7 @@ async def _commit(device, log):
     """As the program does: it changes the database, and then deletes the log."""
     await device.write("videos/db", b"2" * 4096, syncs=True)
     await _delete(device, log)
+    await trio.sleep(1)
 
 
 async def a_deleted_database_comes_back_with_the_last_rows_of_its_log(world):
@@ -106,7 +107,7 @@ async def a_deleted_log_does_not_come_back_beside_a_new_database(world):
     await trio.sleep(10)
     await _delete(laptop, "db-wal")
     for path in ("videos", "videos/db-wal"):
-        with pytest.raises(CloudVergeError, match="the old log would damage it"):
+        with pytest.raises(CloudVergeError, match="would then damage it"):
             await ask_past(laptop, "restore", path=path)
     assert await laptop.listdir("videos") == ["db"]
 
@@ -135,9 +136,9 @@ async def a_finished_log_is_outdated_although_its_deletion_has_waited_for_an_upl
     await laptop.rename("videos/part", "videos/video")
     await laptop.unlink("videos/db-wal")
     await laptop.write("videos/db", b"2" * 4096, syncs=True)
-    await laptop.unlink("videos/db")
     await laptop.sync()
-    await ask_past(laptop, "restore", path="videos")
+    with pytest.raises(CloudVergeError, match="would then damage it"):
+        await ask_past(laptop, "restore", path="videos")
     assert await laptop.listdir("videos") == ["db", "video"]
 
 
@@ -146,7 +147,7 @@ async def a_finished_log_that_is_chosen_on_the_page_is_named_as_left(world):
     await _commit(laptop, "db-wal")
     await _delete(laptop, "db")
     chosen = [(each["path"], each["item"]) for each in (await ask_past(laptop, "trash", path=""))["deleted"]]
-    with pytest.raises(CloudVergeError, match="1 are left: /videos/db-wal"):
+    with pytest.raises(CloudVergeError, match="1 is left: /videos/db-wal"):
         await PastRequests(laptop.space.vfs, laptop.space.meta).undelete(chosen)
     assert await laptop.listdir("videos") == ["db"]
 
@@ -171,6 +172,28 @@ async def a_database_that_a_program_has_open_without_a_log_is_restored_with_its_
     async with laptop.open("videos/db", os.O_RDWR):
         await ask_past(laptop, "restore", path="videos/db")
     assert (await laptop.read("videos/db"), await laptop.read("videos/db-wal")) == (PAGE, b"a row")
+
+
+async def _unfinished_transaction(world):
+    laptop = await _database(world, "db-journal")
+    await laptop.write("videos/db", b"2" * 4096, syncs=True)
+    await trio.sleep(10)
+    return laptop
+
+
+async def a_folder_comes_back_with_the_journal_that_rsync_has_deleted_just_before_its_database(world):
+    laptop = await _unfinished_transaction(world)
+    await _delete(laptop, "db-journal", "db")
+    await laptop.rmdir("videos")
+    await ask_past(laptop, "restore", path="videos")
+    assert await laptop.listdir("videos") == ["db", "db-journal"]
+
+
+async def a_journal_that_was_deleted_by_mistake_comes_back_by_its_name(world):
+    laptop = await _unfinished_transaction(world)
+    await _delete(laptop, "db-journal")
+    await ask_past(laptop, "restore", path="videos/db-journal")
+    assert await laptop.listdir("videos") == ["db", "db-journal"]
 
 
 CASES = {name: each for name, each in list(globals().items()) if name.startswith("a_") and callable(each)}
