@@ -25,6 +25,7 @@ from hypothesis import HealthCheck, settings
 sys.path.insert(0, str(Path(__file__).parents[1]))  # for tests.fixtures, however pytest was started
 os.environ.setdefault("CLOUDVERGE_WEB", "no")  # a process less for each cluster; tests/web starts its own
 
+from cloudverge_client.space.memory import YOUNG_OBJECTS
 from tests import tiers
 from tests.fixtures.cluster import Cluster, is_running
 from tests.fixtures.postgres import database, postgres
@@ -115,6 +116,7 @@ def pytest_collection_finish() -> None:
     """Thousands of tests and their modules stay until the end. Each full collection would go through all of them."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(YOUNG_OBJECTS)
 
 
 @pytest.fixture(scope="session")

@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 
 from cloudverge_embedded import certificates
 from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.ports import Reserved
 from tests.fixtures.cluster import is_running, wait_until
 from tests.fixtures.postgres import run_async
 
@@ -127,7 +128,8 @@ def reached(tmp_path_factory, browsers_ca):
         run("down", *cluster)
 
 
-def test_a_storage_host_joins_with_one_line_serves_over_tls_and_comes_back(reached):
+def test_a_storage_host_joins_with_one_line_serves_over_tls_and_comes_back(reached, request):
+    request.addfinalizer((reserved := Reserved()).close)
     node, dsn = reached["root"] / "node", reached["dsn"]
     cluster = ["--dir", str(reached["root"] / "cluster")]
     (line,) = run("add-node", *cluster).splitlines()
@@ -138,6 +140,7 @@ def test_a_storage_host_joins_with_one_line_serves_over_tls_and_comes_back(reach
             _let_expire_soon(node, Folder(reached["root"] / "cluster"))
         run(verb, *words, "--dir", str(node))
         assert _days_left(node) > 360
+        stored = json.loads((node / "node.json").read_text())
         pid = json.loads((node / "ready.json").read_text())["pid"]
         try:
             assert [host for host, _ in registered(dsn)] == ["127.0.0.1"] * 2
@@ -153,6 +156,7 @@ def test_a_storage_host_joins_with_one_line_serves_over_tls_and_comes_back(reach
                 wait_until(lambda pid=pid: not is_running(pid), 20, "the removed node ends by itself")
         finally:
             said = run("down", "--dir", str(node))
+        reserved.keep((stored["port"], stored["frame_port"]))  # or the cluster of another test can take them
         assert ("there is no running" if again else "stopped the") in said
         assert not is_running(pid)
     second = subprocess.run(

@@ -37,6 +37,7 @@ from cloudverge_protocol.messages import (
 from tests.faults.test_sharing import PASSWORD, Someone
 from tests.fixtures.cluster import Cluster, Mount, program
 from tests.fixtures.framecaller import FrameCaller
+from tests.fixtures.waiting import wait_until
 
 MIB = 1 << 20
 FILE_BYTES = 8 * MIB
@@ -212,10 +213,7 @@ def _delay_s(greedy: Greedy, take_back: Callable[[], str]) -> float:
     reader = threading.Thread(target=greedy.run)
     reader.start()
     try:
-        deadline = time.monotonic() + 20
-        while greedy.reads < 20:
-            assert time.monotonic() < deadline, "nothing was served while there was a right"
-            time.sleep(0.01)
+        wait_until(lambda: greedy.reads >= 20, 20, "bytes are served while there is a right")
         began_s = time.monotonic()
         take_back()
         time.sleep(GREEDY_FOR_S)

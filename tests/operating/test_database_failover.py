@@ -57,6 +57,14 @@ postgresql:
 pytestmark = [needs("patroni"), needs("etcd"), pytest.mark.timeout(3600)]
 
 
+def _etcd_is_healthy() -> bool:
+    try:
+        with urlopen("http://127.0.0.1:12379/health", timeout=2) as answer:
+            return json.load(answer)["health"] == "true"
+    except OSError:
+        return False
+
+
 class Databases:
     """Two PostgreSQL servers with Patroni, and one etcd."""
 
@@ -74,7 +82,7 @@ class Databases:
             "--listen-peer-urls", "http://127.0.0.1:12380", "--initial-advertise-peer-urls", "http://127.0.0.1:12380",
             "--initial-cluster", "e1=http://127.0.0.1:12380",
         )  # fmt: skip
-        time.sleep(3)
+        wait_until(_etcd_is_healthy, what="etcd answers")
         self.start(1)
         wait_until(lambda: self.role(1) in ("master", "primary"), 60, "the first server is the primary")
         self.start(2)

@@ -135,10 +135,7 @@ def test_an_operation_without_a_reply_may_raise(mount, folder, operation):
         os.unlink(folder / "a symlink")
     else:
         exercise(folder, asked)
-    deadline = time.monotonic() + 5
-    while f"{asked} was told to fail" not in mount.log():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
+    wait_until(lambda: f"{asked} was told to fail" in mount.log(), what="the failure is logged")
     mount.fail()
     assert (folder / "file").read_bytes() == b"content"
 

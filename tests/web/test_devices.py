@@ -12,6 +12,7 @@ from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_web.devices import Devices
 from cloudverge_web.visits import COOKIE
 from tests.fixtures.accounts import PASSWORD
+from tests.fixtures.waiting import wait_until
 from tests.web.browsing import Visitor
 
 
@@ -23,10 +24,10 @@ def test_a_revoked_browser_is_signed_out_within_five_seconds(ann, web_url):
         page = ann.get("/devices").text
         number = page.split('name="device" value="')[1].split('"')[0]  # the newest is the first
         assert ann.post("/devices", data={"device": number}).status_code == 200
-        end = time.monotonic() + 5
-        while other.get(f"/watch/{ann.space}?seq=0", headers={"accept": "*/*"}).status_code != 401:
-            assert time.monotonic() < end
-            time.sleep(0.2)
+        watch = f"/watch/{ann.space}?seq=0"
+        wait_until(
+            lambda: other.get(watch, headers={"accept": "*/*"}).status_code == 401, 5, "it is signed out"
+        )
     assert ann.listed() == []
 
 

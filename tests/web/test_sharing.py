@@ -1,7 +1,6 @@
 """Sharing on the page: folders with users, files by links, and what administrators see."""
 
 import re
-import time
 
 import httpx
 
@@ -51,7 +50,7 @@ def test_the_log_says_who_changed_a_file(ann):
 def test_only_administrators_see_the_accounts(ann, bob, cluster):
     assert ann.get("/admin").status_code == 403
     cluster.sql("update auth.users set admin = true where name = $1", ann.name)
-    time.sleep(2.1)  # until auth is asked again
+    wait_until(lambda: ann.get("/admin").status_code == 200, what="the web server asks auth again")
     assert bob.name in ann.get("/admin").text
     assert "Set the quota" in ann.post("/admin", data={"do": "quota", "user": bob.name, "size": "5G"}).text
     assert "5.0 GiB" in ann.get("/admin").text
