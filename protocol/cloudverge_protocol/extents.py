@@ -63,6 +63,8 @@ def cut(extents: Extents, start: int, end: int) -> Extents:
     first, last = extents[low], extents[high - 1]
     left = (_part(first, first.offset, start),) if first.offset < start else ()
     right = (_part(last, end, last.end),) if end < last.end else ()
+    if isinstance(extents, PackedExtents) and len(extents) - (high - low) > LONG:
+        return extents.cut(low, high, (*left, *right))
     return (*extents[:low], *left, *right, *extents[high:])
 
 

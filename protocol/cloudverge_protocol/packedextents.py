@@ -2,8 +2,8 @@
 
 An ``Extent`` and its numbers need about 180 bytes, here 20. A ``PackedExtents`` can be used like a tuple of extents.
 
-After ``count_changes``, ``splice`` also counts by how much each chunk is used more. So two versions with the same
-``origin`` can be compared without reading them.
+After ``count_changes``, ``splice`` and ``cut`` also count by how much each chunk is used more. So two versions
+with the same ``origin`` can be compared without reading them.
 """
 
 import sys
@@ -72,6 +72,21 @@ class PackedExtents:
                     low, rows[0] = low - 1, (last[0], last[1] + rows[0][1], *last[2:])
             for column, kind, values in zip(columns, _TYPES, zip(*rows, strict=True), strict=True):
                 column[low:high] = array(kind, values)
+        return self._successor(columns, changes)
+
+    def cut(self, low: int, high: int, kept: Extents) -> "PackedExtents":
+        """The extents with those from index ``low`` to ``high`` replaced by their ``kept`` parts. One must remain."""
+        columns = _, lengths, _, chunks = [column[:] for column in self._columns]
+        changes = [(chunks[at], -lengths[at]) for at in range(low, high)]
+        changes += [(each.chunk, each.length) for each in kept]
+        rows = [_row(self._base, each) for each in kept]
+        for index, column in enumerate(columns):
+            column[low:high] = array(column.typecode, [row[index] for row in rows])
+        return self._successor(columns, changes)
+
+    def _successor(
+        self, columns: Iterable["array[int]"], changes: Iterable[tuple[int, int]]
+    ) -> "PackedExtents":
         result = PackedExtents(self._base, columns)
         if self.origin is not None:
             result.origin, result.gained = self.origin, self.gained.copy()

@@ -82,3 +82,15 @@ def test_only_long_lists_are_packed() -> None:
     assert arithmetic.pack(few) is few
     assert isinstance(arithmetic.pack(many), PackedExtents)
     assert arithmetic.pack(many) == many
+
+
+@given(lists(), st.integers(0, PAGES), st.integers(0, PAGES))
+def test_a_hole_in_a_long_list_leaves_it_packed_and_counts_the_freed_bytes(few, start, end) -> None:
+    old = (*few, *(Extent(BASE + PAGES + 2 * n, 1, ChunkId(4), 0) for n in range(arithmetic.LONG + 1)))
+    packed = PackedExtents.of(old).count_changes()
+    after, expected = (arithmetic.cut(each, BASE + start, BASE + end) for each in (packed, old))
+    assert isinstance(after, PackedExtents)
+    assert (after, packed) == (expected, old)
+    gained = Counter(chunk for chunk, _ in bytes_of(expected).values())
+    gained.subtract(chunk for chunk, _ in bytes_of(old).values())
+    assert after.gained == gained

@@ -59,6 +59,7 @@ from cloudverge_protocol.operations import (
     Entry,
     Link,
     Operation,
+    PunchHole,
     Removexattr,
     Rename,
     Setattr,
@@ -72,7 +73,9 @@ _log = structlog.get_logger()
 
 WORK_MAX = 1_000_000  # of one batch, see BatchSet.work: about a quarter of a second
 CLONED_WEIGHS = 4  # the cost of a new extent, relative to one that is only read
-COPIED_AT_ONCE = 32  # extents that a write only copies, with the list of their region, at the cost of one
+COPIED_AT_ONCE = (
+    32  # extents that a write or a hole only copies, with the list of their region, at the cost of one
+)
 
 
 class IdRanges:
@@ -242,6 +245,8 @@ class Applier:
             self._ws.work += CLONED_WEIGHS * (self._ws.work - before)
         elif type(op) is Write and self._bytes_exact is None:
             self._ws.work = before + (self._ws.work - before) // COPIED_AT_ONCE + len(op.extents)
+        elif type(op) is PunchHole and self._bytes_exact is None:
+            self._ws.work = before + (self._ws.work - before) // COPIED_AT_ONCE + 1
         if self._ws.is_too_fragmented():
             raise Refused(Code.FILE_TOO_BIG, f"more than {PIECES_PER_REGION} pieces in 64 MiB of a file")
         used = self.result.used_inodes + self._ws.inodes_grown()

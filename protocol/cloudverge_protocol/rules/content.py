@@ -137,16 +137,16 @@ def punch_hole(op: PunchHole, ws: WorkingSet) -> None:
     inode = regular(ws, op.ino)
     start, end = op.offset, op.offset + op.length
     before = {region: ws.extents(op.ino, region) for region in _regions_within(ws, op.ino, start, end)}
-    # Nothing is left of regions that lie completely in the range.
-    inside = range(region_of(start + REGION_BYTES - 1), region_of(end))
-    after = {
-        region: () if region in inside else arithmetic.cut(extents, start, end)
-        for region, extents in before.items()
-    }
-    holes = _holes(inode, inode.size, _gained(ws, op.ino, after))
-    for region, kept in after.items():
-        if kept is not before[region]:
-            ws.put_extents(op.ino, region, kept)
+    inside, freed = range(region_of(start + REGION_BYTES - 1), region_of(end)), 0
+    for region, extents in before.items():
+        if region in inside:  # nothing is left of it, so the metaserver may have loaded only its sums
+            freed += arithmetic.bytes_in(extents)
+            ws.put_extents(op.ino, region, ())
+        elif within := arithmetic.bytes_within(extents, start, end):
+            freed += within
+            # Packed, so that each further hole costs one copy of the memory, and no step for each extent.
+            ws.put_extents(op.ino, region, arithmetic.cut(arithmetic.pack(extents), start, end))
+    holes = _holes(inode, inode.size, -freed)
     mode = with_permissions(inode, op.mode)
     ws.put_inode(replace(inode, mode=mode, mtime_ns=op.now_ns, ctime_ns=op.now_ns, hole_bytes=holes))
 

@@ -59,6 +59,14 @@ async def test_a_batch_of_many_clones_ends_before_it_is_too_much_and_goes_on_whe
     assert reply.used_bytes == 21 * PIECES
 
 
+async def test_thousands_of_holes_in_one_region_are_one_batch_and_are_counted_exactly(roomy, world):
+    ino = await in_pieces(roomy, b"f", 6000)
+    for first in (0, 2):  # the second batch finds the region packed
+        reply = await roomy.do(*(PunchHole(ino, first + 6 * n, 1, NOW_NS) for n in range(2000)))
+        assert (len(reply.seqs), reply.refused_number) == (2000, 0)
+    assert reply.used_bytes == await world.value("select sum(live_bytes) from meta.chunks") == 2000
+
+
 async def test_many_moves_at_a_great_depth_end_early_too(roomy):
     depth = 6_000
     chain = [roomy.create(1, b"c", 0o40755)]
