@@ -43,34 +43,6 @@ def test_a_database_comes_back_with_the_log_that_it_had(mount, restored, had_a_l
     assert rows(database) == ([1, 2] if had_a_log else [1])
 
 
-@pytest.mark.parametrize("way", ["command", "file manager"])
-def test_a_deleted_database_comes_back_with_the_rows_in_its_deleted_log(mount, way):
-    database = mount / "data.db"
-    crash_after(database, "pragma journal_mode=wal; create table t(x); insert into t values (1)")
-    for end in ("-wal", "-shm", ""):
-        os.unlink(f"{database}{end}")
-    mount.sync()
-    assert not os.path.exists(f"{database}-wal")  # the kernel remembers this answer
-    if way == "command":
-        program("cv", "restore", database)
-    else:
-        os.rename(mount / f".Trash-{os.getuid()}/files/data.db", database)
-        wait_until(lambda: os.path.exists(f"{database}-wal"), what="the log is visible")
-    assert rows(database) == [1]
-
-
-def test_a_deleted_folder_comes_back_without_the_log_that_sqlite_has_deleted(mount):
-    database = mount / "app" / "data.db"
-    database.parent.mkdir()
-    crash_after(database, "pragma journal_mode=wal; create table t(x); insert into t values (1)")
-    with contextlib.closing(sqlite3.connect(database)) as connection:
-        connection.executescript("pragma journal_mode=memory; insert into t values (2)")
-    mount.sync()
-    shutil.rmtree(database.parent)
-    assert "data.db-wal stays in the trash" in try_program("cv", "restore", database.parent).stderr
-    assert rows(database) == [1, 2]
-
-
 def test_a_database_that_is_open_with_its_log_is_not_restored(mount):
     database = mount / "data.db"
     crash_after(database, "pragma journal_mode=wal; create table t(x); insert into t values (1)")

@@ -15,7 +15,6 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Trash, TrashReply, Version, Versions, VersionsReply
 from cloudverge_protocol.moments import moment_of, present
 
-FINISH_S: Final = 5.0  # a program deletes its log within this time after it has changed the database
 SEARCHED_MAX: Final = 5  # files of one restore; further ones get only logs that the trash lists
 
 
@@ -34,14 +33,23 @@ def belongs(log: Version, database: Version, history: Sequence[Version], *, is_n
     last_s = log.ended_s or log.at_s  # a log that lived for less than a minute is only in a moment
     if last_s < database.at_s or present(_owner(log, history).inode.ino) != present(database.inode.ino):
         return False
+    if any(_is_between(each, database, last_s) for each in history):
+        return False
     if log.inode.mtime_ns > database.inode.ctime_ns or 0 < database.ended_seq < log.ended_seq:
         return True  # it has newer rows, or has outlived the database
-    if log.ended_seq <= database.inode.version:
+    if not log.is_trashed or log.ended_seq <= database.inode.version:
         return False
-    # The database has not changed since the log was deleted: by its program right after a change, or by the user.
-    if database.ended_s:
-        return database.ended_s - log.ended_s < log.ended_s - database.at_s
-    return is_named and log.ended_s > database.at_s + FINISH_S
+    # The user has deleted it: with the database, by mistake, or after copying another database over this one.
+    return database.ended_s - log.ended_s <= log.ended_s - database.at_s if database.ended_s else is_named
+
+
+def _is_between(other: Version, database: Version, until_s: float) -> bool:
+    """Whether the database had changed to this other version by then."""
+    is_later = (
+        present(other.inode.ino) == present(database.inode.ino)
+        and other.inode.version > database.inode.version
+    )
+    return is_later and other.at_s <= until_s and not _like(database.inode, [other])
 
 
 def _owner(log: Version, history: Sequence[Version]) -> Version:
@@ -80,15 +88,16 @@ class DeletedLogs:
         return found
 
     async def is_outdated(self, log: Inode, name: bytes, database: Inode, *, is_named: bool = False) -> bool:
-        """Whether a log from the trash does not fit a database. One of the two can be back already."""
+        """Whether a log of the past does not fit a database. One of the two can be back already."""
         if name.endswith(INDEX):
             return False
         folder = self._folder_of(log if moment_of(log.ino) else database)
-        deleted = [each for each in _like(log, await self._versions(folder, name)) if each.ended_s]
-        if not deleted:
+        versions = _like(log, await self._versions(folder, name))
+        earlier = [each for each in versions if each.ended_s or moment_of(log.ino)]
+        if not earlier:
             return False  # it was never deleted, or had another name
         history = await self._versions(*database_of((folder, name)))
-        pairs = product(deleted, _like(database, history))
+        pairs = product(earlier, _like(database, history))
         return not any(belongs(*pair, history, is_named=is_named) for pair in pairs)
 
     def _folder_of(self, inode: Inode) -> InodeId:

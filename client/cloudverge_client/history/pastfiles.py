@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from cloudverge_client.journal.accept import Ledger
-from cloudverge_client.journal.merging.programfiles import LOGS
+from cloudverge_client.journal.merging.programfiles import database_of
 from cloudverge_client.metadata.momentnames import distinct, is_listed, just_before, micros, moment_called
 from cloudverge_client.metadata.virtualfolders import PastSource
 from cloudverge_client.operations.inodeview import InodeView
@@ -20,6 +20,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import (
+    Deleted,
     Moment,
     Moments,
     Snapshot,
@@ -273,9 +274,17 @@ class PastFiles:
             raise Refused(
                 Code.NOT_FOUND, f"nothing that was deleted from {shown(path)} is kept: see cv trash"
             )
-        # Programs delete their logs all the time, and that must not hide what the user has deleted before.
-        last_s = next((each for each in deleted if not each.name.endswith(LOGS)), deleted[0]).at_s
-        return [Source((*path, each.name), each.inode) for each in deleted if each.at_s > last_s - TOGETHER_S]
+        last_s = await self._last_deletion(folder, deleted)
+        together = [each for each in deleted if abs(each.at_s - last_s) < TOGETHER_S]
+        return [Source((*path, each.name), each.inode) for each in together]
+
+    async def _last_deletion(self, folder: InodeId, deleted: Sequence[Deleted]) -> float:
+        """Programs delete the logs of their databases all the time. That must not hide what the user has deleted."""
+        for each in deleted:
+            _, database = database_of((folder, each.name))
+            if database == each.name or not each.inode.is_file or await self.now((database,), folder) is None:
+                return each.at_s
+        return deleted[0].at_s
 
 
 def _is_half_saved(then: Inode, now: Inode) -> bool:

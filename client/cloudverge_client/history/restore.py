@@ -335,8 +335,8 @@ class Restoring:
 
     async def _is_outdated(self, job: Job, sources: Mapping[Place, int]) -> bool:
         place = database_of((job.parent, job.name))
-        if moment_of(job.source) != DELETED:
-            return False
+        if moment_of(job.source) != DELETED and place in sources:
+            return False  # both are from one moment
         try:
             log = await self._runner.retry(self._view.row, job.source)
             database = await self._runner.retry(self._there, *place)
@@ -351,21 +351,26 @@ class Restoring:
 
     async def _remove_other_logs(self, job: Job, row: Inode, there: Inode | None) -> None:
         """sqlite would apply another log to the restored database. The history keeps it with its own one."""
-        for place in logs_of((job.parent, job.name)):
-            log = await self._runner.retry(self._there, *place)
-            if log is None or not log.is_file:
-                continue
-            if there is None:
-                if moment_of(row.ino) == DELETED and await self._has_stayed(log, place[1], row):
-                    continue
-            elif await self._runner.retry(same_contents, self._ledger, self._content, row, there):
-                if place in self._logs:
-                    continue
-            else:  # a database that cannot be replaced must keep its log
-                await self._runner.change(self._check_replaceable, job.parent, job.name, there.ino)
-                await self._runner.retry(self._check_room, _stored(row) - _stored(there), False)
+        places = logs_of((job.parent, job.name))
+        found = {place: await self._runner.retry(self._there, *place) for place in places}
+        logs = {place: log for place, log in found.items() if log is not None and log.is_file}
+        if not logs:
+            return
+        if there is None:
+            if moment_of(row.ino) == DELETED:
+                logs = {at: log for at, log in logs.items() if not await self._has_stayed(log, at[1], row)}
+        elif await self._runner.retry(same_contents, self._ledger, self._content, row, there):
+            logs = {place: log for place, log in logs.items() if place not in self._logs}
+        else:  # a database that cannot be replaced must keep its log
+            await self._runner.change(self._check_replaceable, job.parent, job.name, there.ino)
+            freed = [each for each in logs.values() if each.nlink == 1]
+            freed += [there] if there.nlink == 1 or self._is_rewritten_with_links(row, there) else []
+            await self._runner.retry(self._check_room, _stored(row) - sum(map(_stored, freed)), False)
+        for place, log in logs.items():
             await self.remove(*place, log)
             self.count += place not in self._logs
+        if logs and not self._fits(row):
+            await self.make_room()
 
     async def _check_closed(self, job: Job) -> None:
         """A program that has a database and its log open would mix their old and restored pages."""
@@ -445,8 +450,8 @@ class Restoring:
             same_state, self._ledger, self._view, self._content, row, there
         ):
             return True
-        if there.nlink > 1:  # its other names change, too, which is wrong for links that were made since
-            is_better = is_itself and there.nlink <= row.nlink and self._manner.relinks
+        if there.nlink > 1:
+            is_better = self._is_rewritten_with_links(row, there)
         elif row.is_file and there.is_file and self._needs_same_inode(row, there):
             is_better = True
         else:
@@ -454,6 +459,10 @@ class Restoring:
         if is_better:
             await self.rewrite(row.ino, there.ino)
         return is_better
+
+    def _is_rewritten_with_links(self, row: Inode, there: Inode) -> bool:
+        # Its other names change, too, which is wrong for links that were made since.
+        return present(row.ino) == there.ino and there.nlink <= row.nlink and self._manner.relinks
 
     def _needs_same_inode(self, row: Inode, there: Inode) -> bool:
         # After a rename, a program that has the file open would save into one without a name.

@@ -8,9 +8,11 @@ from cachetools import LRUCache
 
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.merging.programfiles import INDEX, JOURNAL, LOGS, PAGE_BYTES_MIN, database_of
 from cloudverge_client.operations.context import NotStored
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.openfiles import Handles
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
@@ -23,9 +25,18 @@ NAMES_MAX: Final = 10_000
 
 
 class Preserver:
-    """It also gets the last save of a file into the trash, if a program deletes the file soon after it."""
+    """It also gets the last save of a file into the trash, if a program deletes the file soon after it.
 
-    def __init__(self, ledger: Ledger, view: InodeView, guard: LeaseGuard, content: FileData) -> None:
+    So it does with a log that the user deletes: however young that is, an old database can be damaged without it.
+    """
+
+    def __init__(
+        self, ledger: Ledger, view: InodeView, guard: LeaseGuard, content: FileData, handles: Handles
+    ) -> None:
+        self._handles = handles
+        self._databases: LRUCache[tuple[int, bytes], None] = LRUCache(
+            NAMES_MAX
+        )  # old files that were deleted
         self._ledger, self._view, self._guard, self._content = ledger, view, guard, content
         self._skip_until = float("-inf")
         self._old_names: LRUCache[tuple[int, bytes], int] = LRUCache(NAMES_MAX)  # and when a rename met them
@@ -35,25 +46,43 @@ class Preserver:
         if self._old_file(parent, name) is not None:
             self._old_names[parent, name] = self._ledger.clock_ns()
 
-    def _old_file(self, parent: int, name: bytes) -> Inode | None:
-        rows, young_ns = self._ledger.rows, self._ledger.clock_ns() - YOUNG_NS
+    def _file(self, parent: int, name: bytes) -> Inode | None:
+        rows = self._ledger.rows
         entry = rows.name(parent, name)
         node = rows.node(entry.ino) if type(entry) is Dentry else None
-        if node is None or node.row is None or not node.row.is_file:
+        return node.row if node is not None and node.row is not None and node.row.is_file else None
+
+    def _old_file(self, parent: int, name: bytes) -> Inode | None:
+        row, young_ns = self._file(parent, name), self._ledger.clock_ns() - YOUNG_NS
+        if row is None:
             return None
-        is_old = node.row.btime_ns <= young_ns or self._old_names.get((parent, name), young_ns) > young_ns
-        return node.row if is_old else None
+        is_old = row.btime_ns <= young_ns or self._old_names.get((parent, name), young_ns) > young_ns
+        return row if is_old else None
+
+    def _is_by_program(self, parent: int, log: bytes) -> bool | None:
+        """Whether a log is deleted by its program, which has the database open then. None: there is no database."""
+        place = database_of((parent, log))
+        if (database := self._file(*place)) is not None:
+            return self._handles.has_writer(database.ino)
+        return False if place in self._databases else None
 
     async def store_last_save(self, parent: int, name: bytes) -> bool:
         """Upload the save. Returns whether there is one to keep.
 
         Deleting must work on full disks and slow lines, so one failure ends the waiting for a while.
         """
-        row = self._old_file(parent, name)
+        is_log = name.endswith(LOGS) and not name.endswith(INDEX)
+        by_program = self._is_by_program(parent, name) if is_log else None
+        if by_program and name.endswith(JOURNAL):
+            return False  # its transaction has ended, and a restore must know that
+        row = self._file(parent, name) if by_program is False else self._old_file(parent, name)
         if row is None or row.nlink != 1:
             return False
+        if row.size and not row.size % PAGE_BYTES_MIN:
+            self._databases[parent, name] = None
         if not self._content.is_dirty(row.ino):
-            return max(row.mtime_ns, row.btime_ns) > self._ledger.clock_ns() - YOUNG_NS and row.size > 0
+            is_saved = max(row.mtime_ns, row.btime_ns) > self._ledger.clock_ns() - YOUNG_NS
+            return (is_saved or by_program is False) and row.size > 0
         if self._ledger.rights.contact.is_away or trio.current_time() < self._skip_until:
             return False
         with trio.move_on_after(UPLOAD_WITHIN_S), suppress(CloudVergeError):

@@ -164,7 +164,7 @@ class Vfs:
         self.incomplete = IncompleteFiles(self.ledger, self.runner, self.view, self.guard)
         self.orphans = Orphans(self.ledger, self.handles)
         self.acls = AccessLists(self.ledger, self.view)
-        self.preserver = Preserver(self.ledger, self.view, self.guard, self.content)
+        self.preserver = Preserver(self.ledger, self.view, self.guard, self.content, self.handles)
         self.attributes = Attributes(
             self.ledger, self.runner, self.view, self.guard, self.content, self.handles, self.aside, self.acls
         )

@@ -21,12 +21,19 @@ from cloudverge_metaserver.database.authors import Authors, authors_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.places import names_above
 from cloudverge_metaserver.database.restoring import announce_restore
-from cloudverge_metaserver.database.rows import INODE, INODE_FIELDS, KEPT_COLUMNS, Connection
+from cloudverge_metaserver.database.rows import (
+    INODE,
+    INODE_FIELDS,
+    KEPT_COLUMNS,
+    Connection,
+    unpack_operation,
+)
 from cloudverge_metaserver.namespace.past import inode_then
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 from cloudverge_protocol.inodes import Inode, is_cut_short
 from cloudverge_protocol.messages import Deleted, Trash, TrashReply, Version, Versions, VersionsReply
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
+from cloudverge_protocol.operations import preserved_by
 from cloudverge_protocol.retention import retention_of
 
 ROWS_MAX: Final = 5_000
@@ -60,13 +67,16 @@ _VERSIONS: Final = f"""
         ) i
         where i.version < n.until and i.version >= n.version
     )
-    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, i.until,
+    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, gone.seq as ended_seq,
+        (select op from meta.oplog where space = $1 and seq = gone.seq) as ended_by,
         extract(epoch from meta.date_of(i.ended_at))::float8 as ended_s,
         who.at_s, who.user_name, who.device_name, (
             select m.number from meta.moments m where m.space = $1 and m.seq >= i.version and m.seq < i.until
             order by m.seq desc limit 1
         ) as number
-    from rows i {_WHO.format("i.version")} order by i.version desc limit {ROWS_MAX}
+    from rows i {_WHO.format("i.version")}
+    left join (select ino, max(until) as seq from names group by ino) gone on i.deleted and gone.ino = i.ino
+    order by i.version desc limit {ROWS_MAX}
 """  # noqa: S608  # column lists and our own numbers
 # When the contents or extended attributes of these files changed. Size and mtime do not always show it.
 _CHANGES: Final = """
@@ -289,5 +299,6 @@ def _version(rows: list[asyncpg.Record], authors: Authors) -> Version:
         oldest["user_name"] or "",
         authors.label(oldest["user_name"] or "", oldest["device_name"] or ""),
         newest["ended_s"] or 0.0 if newest["deleted"] else 0.0,
-        newest["until"] if newest["deleted"] else 0,
+        newest["ended_seq"] or 0,
+        bool(newest["ended_by"]) and preserved_by(unpack_operation(newest["ended_by"])) == newest["ino"],
     )

@@ -52,7 +52,7 @@ class Version(Message, frozen=True):
     """One of them. ``at_s``: when it was committed, by ``user`` on ``device`` (empty: not known any more).
 
     ``ended_s``: when it was deleted; 0: it was changed, or it is the current one. ``ended_seq``: the seq of that
-    deletion, which orders those of one commit.
+    deletion, which orders those of one commit. ``is_trashed``: see ``Unlink.trashed``.
     """
 
     inode: Inode
@@ -61,6 +61,7 @@ class Version(Message, frozen=True):
     device: str
     ended_s: float = 0.0
     ended_seq: int = 0
+    is_trashed: bool = False
 
 
 class VersionsReply(Message, frozen=True):

@@ -33,8 +33,10 @@ async def _delete(device, *names):
 
 async def _commit(device, log):
     """As the program does: it changes the database, and then deletes the log."""
-    await device.write("videos/db", b"2" * 4096, syncs=True)
-    await _delete(device, log)
+    async with device.open("videos/db", os.O_RDWR) as database:
+        await database.write(b"2" * 4096)
+        await database.fsync()
+        await _delete(device, log)
     await trio.sleep(1)
 
 
@@ -194,6 +196,16 @@ async def a_journal_that_was_deleted_by_mistake_comes_back_by_its_name(world):
     await _delete(laptop, "db-journal")
     await ask_past(laptop, "restore", path="videos/db-journal")
     assert await laptop.listdir("videos") == ["db", "db-journal"]
+
+
+async def a_journal_of_a_few_seconds_comes_back_with_its_old_database(world):
+    laptop = await _database(world, "notes")
+    await laptop.write("videos/db-journal", b"earlier pages", syncs=True)
+    await laptop.write("videos/db", b"2" * 4096, syncs=True)
+    await laptop.unlink("videos/db")
+    await laptop.unlink("videos/db-journal")
+    await ask_past(laptop, "restore", path="videos/db")
+    assert await laptop.read("videos/db-journal") == b"earlier pages"
 
 
 CASES = {name: each for name, each in list(globals().items()) if name.startswith("a_") and callable(each)}

@@ -1,0 +1,157 @@
+"""Databases of the real sqlite in the trash, with logs that they need and logs that would damage them."""
+
+import contextlib
+import os
+import shutil
+import sqlite3
+import subprocess
+import sys
+
+import pytest
+
+from tests.fixtures.cluster import program, try_program, wait_until
+from tests.fixtures.sharing import Sharer
+from tests.history.test_together import crash_after, rows
+
+FILL = """create table t(x); create index i on t(x);
+    with recursive n(i) as (select 1 union all select i + 1 from n where i < 1000)
+    insert into t select 'old' || hex(randomblob(200)) from n;"""
+UPDATE = "update t set x = 'new' || hex(randomblob(300));"
+HALF_AN_UPDATE = f"pragma cache_size=2; begin; {UPDATE}"  # the small cache makes sqlite write pages at once
+KILLED = (
+    "import os, sqlite3, sys; d = sqlite3.connect(sys.argv[1]); d.executescript(sys.argv[2]); os._exit(0)"
+)
+
+
+def run(database, script):
+    with contextlib.closing(sqlite3.connect(database)) as connection:
+        connection.executescript(script)
+
+
+def filled(mount, mode="delete"):
+    database = mount / "app" / "data.db"
+    database.parent.mkdir()
+    run(database, f"pragma journal_mode={mode}; {FILL}")
+    return database
+
+
+def kill_during_an_update(mount):
+    database = filled(mount)
+    subprocess.run([sys.executable, "-c", KILLED, database, HALF_AN_UPDATE], check=True)
+    assert os.path.getsize(f"{database}-journal")
+    wait_until(lambda: not mount.status()["open_handles"], what="the kernel has closed its files")
+    return database
+
+
+def expect_rows(database, kind):
+    with contextlib.closing(sqlite3.connect(database)) as connection:
+        assert connection.execute("pragma integrity_check").fetchall() == [("ok",)]
+    assert [row[:3] for row in rows(database)] == [kind] * 1000
+
+
+@pytest.mark.parametrize("way", ["command", "file manager"])
+def test_a_deleted_database_comes_back_with_the_rows_in_its_deleted_log(mount, way):
+    database = mount / "data.db"
+    crash_after(database, "pragma journal_mode=wal; create table t(x); insert into t values (1)")
+    for end in ("-wal", "-shm", ""):
+        os.unlink(f"{database}{end}")
+    mount.sync()
+    assert not os.path.exists(f"{database}-wal")  # the kernel remembers this answer
+    if way == "command":
+        program("cv", "restore", database)
+    else:
+        os.rename(mount / f".Trash-{os.getuid()}/files/data.db", database)
+        wait_until(lambda: os.path.exists(f"{database}-wal"), what="the log is visible")
+    assert rows(database) == [1]
+
+
+def test_a_deleted_folder_comes_back_without_the_log_that_sqlite_has_deleted(mount):
+    database = mount / "app" / "data.db"
+    database.parent.mkdir()
+    crash_after(database, "pragma journal_mode=wal; create table t(x); insert into t values (1)")
+    with contextlib.closing(sqlite3.connect(database)) as connection:
+        connection.executescript("pragma journal_mode=memory; insert into t values (2)")
+    mount.sync()
+    shutil.rmtree(database.parent)
+    assert "data.db-wal stays in the trash" in try_program("cv", "restore", database.parent).stderr
+    assert rows(database) == [1, 2]
+
+
+def test_a_folder_that_rsync_has_deleted_comes_back_with_the_journal_of_a_killed_program(mount, tmp_path):
+    database = kill_during_an_update(mount)
+    mount.sync()
+    subprocess.run(["rsync", "-r", "--delete", f"{tmp_path}/", f"{mount.path}/"], check=True)
+    program("cv", "restore", database.parent)
+    expect_rows(database, "old")
+
+
+def test_a_young_journal_that_was_deleted_by_mistake_makes_its_database_whole_again(cluster):
+    database = kill_during_an_update(cluster.mount())  # this space keeps no other young files
+    os.unlink(f"{database}-journal")
+    program("cv", "restore", f"{database}-journal")
+    expect_rows(database, "old")
+
+
+def test_a_commit_just_before_the_deletion_is_not_taken_back(mount):
+    run(database := filled(mount), f"{HALF_AN_UPDATE} commit")
+    shutil.rmtree(database.parent)
+    program("cv", "restore", database.parent)
+    expect_rows(database, "new")
+
+
+def test_the_log_that_a_restore_has_removed_does_not_come_back_with_another_file(mount):
+    database = filled(mount, "wal")
+    (database.parent / "notes").write_text("notes")
+    program("cv", "snapshot", mount.path, "good")
+    run(database, UPDATE)
+    crash_after(database, "delete from t where rowid % 50 = 0")
+    program("cv", "restore", database, "--at", "good")
+    (database.parent / "notes").unlink()
+    program("cv", "restore", database.parent)
+    expect_rows(database, "old")
+
+
+def test_the_journal_of_an_earlier_transaction_is_not_restored_from_a_snapshot(cluster):
+    database = filled(mount := cluster.mount())
+    with contextlib.closing(sqlite3.connect(database, isolation_level=None)) as connection:
+        connection.executescript(HALF_AN_UPDATE)
+        program("cv", "snapshot", mount.path, "halfway")
+        connection.execute("commit")
+    run(database, UPDATE)
+    assert "would then damage it" in try_program("cv", "restore", f"{database}-journal").stderr
+    expect_rows(database, "new")
+
+
+@pytest.fixture
+def near_the_quota(cluster):
+    """A mount with 1,000 KiB whose snapshot has a database of 400 KiB, and a function that saves so many KiB."""
+    ann = Sharer(cluster, "ann")
+    cluster.sql("update auth.spaces set quota_bytes = $2 where name = $1", ann.name, 1000 * 1024)
+    mount = ann.mount()
+
+    def save(name, kib):
+        (mount / name).write_bytes(os.urandom(kib * 1024))
+        mount.sync()
+
+    save("db", 400)
+    program("cv", "snapshot", mount.path, "good")
+    return mount, save
+
+
+def test_a_database_is_restored_if_it_fits_in_place_of_its_log(near_the_quota):
+    mount, save = near_the_quota
+    save("db", 100)
+    save("db-wal", 800)
+    program("cv", "restore", mount / "db", "--at", "good")
+    assert (mount / "db").read_bytes() == (mount / ".snapshots/good/db").read_bytes()
+    assert not (mount / "db-wal").exists()
+
+
+def test_a_database_that_does_not_fit_leaves_the_present_one_its_log(near_the_quota):
+    mount, save = near_the_quota
+    save("db", 400)
+    os.link(mount / "db", mount / "link")
+    save("db-wal", 50)
+    save("other", 450)
+    assert "quota" in try_program("cv", "restore", mount / "db", "--at", "good").stderr
+    assert (mount / "db-wal").exists()
