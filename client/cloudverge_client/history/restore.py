@@ -283,11 +283,11 @@ class Restoring:
 
     async def _do_folder(self, job: Job, row: Inode, there: Inode | None) -> list[Job]:
         source, parent, name, path = job
-        below, cut, pace = dict[bytes, InodeId](), list[bytes](), Pace()
+        below, cut, pace = dict[bytes, InodeId](), set[bytes](), Pace()
         async for each, inode in self._listing.children(source):
             below[each] = inode.ino
             if inode.upload:
-                cut.append(each)
+                cut.add(each)
             await pace.give_way()
         below |= self._links.get(source, {})
         if there is None or not there.is_dir:
@@ -306,8 +306,9 @@ class Restoring:
             Job(ino, folder, each, f"{path.rstrip('/')}/{os.fsdecode(each)}")
             async for each, ino in paced(below.items())
         ]
-        self._cut.update(database_of((folder, each)) for each in cut)
-        return await self._without_outdated_logs(jobs)
+        jobs = await self._without_outdated_logs(jobs)
+        self._cut.update(database_of((folder, job.name)) for job in jobs if job.name in cut)
+        return jobs
 
     async def _put_part(self, row: Inode, job: Job) -> None:
         """A part of a file may be all that there is, but it must replace nothing. A database and its logs are one."""
@@ -330,8 +331,20 @@ class Restoring:
         sources = {(job.parent, job.name): job.source for job in jobs}
         outdated = {job for job in logs if await self._is_outdated(job, sources)}
         self.outdated += outdated
-        self._logs.update((job.parent, job.name) for job in logs if job not in outdated)
-        return [job for job in jobs if job not in outdated]
+        left_out = outdated | {job for job in logs if await self._is_cut_index(job, sources)}
+        self._logs.update((job.parent, job.name) for job in logs if job not in left_out)
+        return [job for job in jobs if job not in left_out]
+
+    async def _is_cut_index(self, job: Job, sources: Mapping[Place, int]) -> bool:
+        """sqlite builds its index again, so a part of one must not keep the database from coming back."""
+        database = sources.get(database_of((job.parent, job.name)))
+        if database is None or not job.name.endswith(INDEX):
+            return False
+        try:
+            index, row = [await self._runner.retry(self._view.row, ino) for ino in (job.source, database)]
+        except Refused:
+            return False  # its turn reports that
+        return bool(index.upload) and may_be_database(row)
 
     async def _is_outdated(self, job: Job, sources: Mapping[Place, int]) -> bool:
         place = database_of((job.parent, job.name))

@@ -208,4 +208,18 @@ async def a_journal_of_a_few_seconds_comes_back_with_its_old_database(world):
     assert await laptop.read("videos/db-journal") == b"earlier pages"
 
 
+async def a_database_is_restored_although_the_snapshot_has_only_a_part_of_its_index(world):
+    laptop = await _database(world)
+    desktop = world.devices[1]
+    laptop.link.bytes_per_s = 100e3
+    await laptop.write("videos/db-shm", VIDEO)
+    await trio.sleep(5)
+    await ask_past(desktop, "snapshot", path="", name="early")
+    await laptop.sync()
+    for path in ("videos", "videos/db"):
+        await desktop.write("videos/db", b"2" * 4096, syncs=True)
+        await ask_past(desktop, "restore", path=path, name="early")
+        assert (await desktop.listdir("videos"), await desktop.read("videos/db")) == (["db", "db-wal"], PAGE)
+
+
 CASES = {name: each for name, each in list(globals().items()) if name.startswith("a_") and callable(each)}
