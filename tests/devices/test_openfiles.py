@@ -1,5 +1,6 @@
 """Files that a program has open on one device while another device deletes or replaces them."""
 
+import errno
 import os
 import shutil
 import subprocess
@@ -40,6 +41,19 @@ def test_a_file_that_another_device_deletes_stays_for_the_programs_that_have_it_
         opened.seek(4 * SIZE)
         assert opened.read() == b"more"
     assert sorted(os.listdir(pair.bob.path)) == (["report"] if is_replaced else [])
+
+
+def test_a_file_that_another_device_keeps_replacing_is_never_missing(pair):
+    (pair.ann / "state").write_text("0")
+    script = 'for n in $(seq 150); do echo -n $n > "$1.new" && mv "$1.new" "$1"; done'
+    with subprocess.Popen(["sh", "-c", script, "sh", pair.ann / "state"]) as replacing:
+        while replacing.poll() is None:
+            try:
+                assert (pair.bob / "state").read_text().isdigit()
+            except OSError as error:  # Linux tries only twice
+                if error.errno != errno.ESTALE:
+                    raise
+    assert (pair.bob / "state").read_text() == "150"
 
 
 def test_a_program_runs_on_when_another_device_replaces_it(pair):

@@ -82,6 +82,14 @@ class LeaseHolder(Protocol):
         """``Leases.others`` has changed."""
 
 
+class _Request:
+    """An ACQUIRE under way. ``once``: the units that it may read as they are committed."""
+
+    def __init__(self) -> None:
+        self.ended = trio.Event()
+        self.once: Units = ()
+
+
 class Leases(SoleUse):
     """Operations need no rights until ``begin``, while the state in the cache folder is restored."""
 
@@ -103,7 +111,7 @@ class Leases(SoleUse):
         self._pause: trio.Event | None = None  # set when a recall has been answered
         self._leaving = Leaving(set())
         self._newest = 0  # version of leases that the metaserver has told
-        self._under_way: dict[tuple[frozenset[int], frozenset[int]], trio.Event] = {}
+        self._under_way: dict[tuple[frozenset[int], frozenset[int]], _Request] = {}
         self._request_ended = Signal()
         self._recalls = deque[Recall]()  # that wait for their turn; the metaserver bounds them
         self._has_paused_grant = False
@@ -175,22 +183,30 @@ class Leases(SoleUse):
         if self.session.confined:  # its inode numbers do not tell in which folders its files are
             read = () if change else (WHOLE_SPACE,)
         wanted = frozenset(change), frozenset(read) - frozenset(change)
-        under_way = self._under_way.get(wanted)
-        if self._pause is not None and any(unit in self._leaving for unit in (*change, *read)):
-            under_way = self._pause
-        if under_way is not None:
-            await under_way.wait()
+        if self._pause is not None and self._is_paused(*change, *read):
+            await self._pause.wait()
             return ()
-        self._under_way[wanted] = event = trio.Event()
+        if (earlier := self._under_way.get(wanted)) is not None:
+            await earlier.ended.wait()
+            if not earlier.once or self._is_paused(*change, *read):
+                return ()
+            # Its answer can be older than this call. All that have waited share the next one, or some would starve.
+            if (later := self._under_way.get(wanted)) is not None:
+                await later.ended.wait()
+                return later.once
+        self._under_way[wanted] = request = _Request()
         try:
             with self.session.contact.limited(0):
-                return await self._acquire(*wanted)
-            return ()
+                request.once = await self._acquire(*wanted)
+            return request.once
         finally:
             del self._under_way[wanted]
             self.waits_for = ()
-            event.set()
+            request.ended.set()
             self._request_ended.notify()
+
+    def _is_paused(self, *units: int) -> bool:
+        return any(unit in self._leaving for unit in units)
 
     async def _acquire(self, change: frozenset[int], read: frozenset[int]) -> Units:
         self._request += 1

@@ -639,3 +639,36 @@ async def a_snapshot_knows_that_a_file_is_half_overwritten_although_its_last_wri
         await file.write(b"x", len(VIDEO))
     await trio.sleep(5)
     assert "cannot be read" in str(await ask_past(desktop, "snapshot", path="", name="early"))
+
+
+@case
+async def a_file_that_another_device_replaces_after_its_lookup_is_opened_by_its_new_inode(world):
+    async def replace_first(name, *arguments, **options):
+        if name == "open":
+            desktop.call = call
+            await laptop.write("pinned/new", b"new")
+            await laptop.rename("pinned/new", THESIS)
+        return await call(name, *arguments, **options)
+
+    laptop, desktop, _ = await world.start()
+    call, desktop.call = desktop.call, replace_first
+    assert await desktop.read(THESIS) == b"new"
+
+
+@case
+async def no_call_of_a_guest_waits_for_ever_behind_its_other_reads_beside_an_upload(world):
+    async def keep_reading():
+        while True:
+            await guest.stat("videos/old")
+
+    await _uploading(world)
+    guest = await world.add_device("guest", "videos")
+    guest.link.delay_s = 0.02
+    await guest.stat("videos/old")
+    async with trio.open_nursery() as nursery:
+        for _ in range(20):
+            nursery.start_soon(keep_reading)
+        for _ in range(10):
+            with _takes(0, 1.5):
+                await guest.stat("videos/old")
+        nursery.cancel_scope.cancel()

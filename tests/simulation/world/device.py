@@ -21,8 +21,9 @@ from cloudverge_client.space import openspace
 from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.openspace import OpenSpace, SpaceUse
 from cloudverge_client.space.startup import OwnerPolicy
+from cloudverge_mount.kernel.refusals import errno_after
 from cloudverge_mount.kernel.timeouts import Timeouts
-from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, errno_of
+from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from tests.simulation.world.cluster import AUTH_PORT, HOST, METASERVER_PORT
 from tests.simulation.world.database import CLUSTER
 from tests.simulation.world.network import round_trip
@@ -132,7 +133,7 @@ class Device:
                 if wait.verdict != errno.ENOTCONN:
                     return result
             except CloudVergeError as error:
-                raise OSError(errno_of(error), f"{name}: {error.message}") from None
+                raise OSError(errno_after(error, name), f"{name}: {error.message}") from None
             finally:
                 timeouts.end(wait)
         raise OSError(wait.verdict, f"{name} was cancelled")
@@ -143,6 +144,17 @@ class Device:
             ino = (await self.call("lookup", ino, name.encode())).ino
         return ino
 
+    async def _on_path(self, path, name, *arguments):
+        """Returns the inode and the result. After ESTALE, Linux looks the path up once more."""
+        for is_last in (False, True):
+            ino = await self._inode(path)
+            try:
+                return ino, await self.call(name, ino, *arguments)
+            except OSError as error:
+                if is_last or error.errno != errno.ESTALE:
+                    raise
+        raise AssertionError("unreachable")
+
     async def _place(self, path):
         return await self._inode(os.path.dirname(path)), os.path.basename(path).encode()
 
@@ -152,8 +164,8 @@ class Device:
             fh, inode = await self.call("create", *await self._place(path), 0o644, flags, CALLER)
             ino = inode.ino
         else:
-            ino = await self._inode(path)
-            fh = (await self.call("open", ino, flags, CALLER)).fh
+            ino, opened = await self._on_path(path, "open", flags, CALLER)
+            fh = opened.fh
         file = File(self, ino, fh)
         try:
             yield file
@@ -183,7 +195,7 @@ class Device:
         await self.call("rename", *await self._place(path), *await self._place(to), int(not replaces))
 
     async def stat(self, path):
-        return await self.call("getattr", await self._inode(path))
+        return (await self._on_path(path, "getattr"))[1]
 
     async def listdir(self, path):
         listed = await self.call("listdir", await self._inode(path), 0, 100_000)
