@@ -43,7 +43,8 @@ def test_a_file_that_another_device_deletes_stays_for_the_programs_that_have_it_
     assert sorted(os.listdir(pair.bob.path)) == (["report"] if is_replaced else [])
 
 
-def test_a_file_that_another_device_keeps_replacing_is_never_missing(pair):
+def test_a_file_that_another_device_keeps_replacing_is_never_missing(mixed_pair):
+    pair = mixed_pair
     (pair.ann / "state").write_text("0")
     script = 'for n in $(seq 150); do echo -n $n > "$1.new" && mv "$1.new" "$1"; done'
     with subprocess.Popen(["sh", "-c", script, "sh", pair.ann / "state"]) as replacing:
@@ -54,6 +55,17 @@ def test_a_file_that_another_device_keeps_replacing_is_never_missing(pair):
                 if error.errno != errno.ESTALE:
                     raise
     assert (pair.bob / "state").read_text() == "150"
+
+
+def test_a_path_in_a_folder_that_another_device_has_deleted_does_not_exist(mixed_pair):
+    (mixed_pair.ann / "gone").mkdir()
+    folder = os.open(mixed_pair.bob / "gone", os.O_PATH)
+    (mixed_pair.ann / "gone").rmdir()
+    assert os.listdir(mixed_pair.bob.path) == []
+    for call in (lambda: os.open("x", os.O_RDONLY, dir_fd=folder), lambda: os.stat("x", dir_fd=folder)):
+        with pytest.raises(FileNotFoundError):
+            call()
+    os.close(folder)
 
 
 def test_a_program_runs_on_when_another_device_replaces_it(pair):

@@ -15,6 +15,7 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Trash, TrashReply, Version, Versions, VersionsReply
 from cloudverge_protocol.moments import moment_of, present
 
+FINISH_S: Final = 60.0  # a program deletes its log within this time after it has changed the database
 SEARCHED_MAX: Final = 5  # files of one restore; further ones get only logs that the trash lists
 
 
@@ -37,7 +38,8 @@ def belongs(log: Version, database: Version, history: Sequence[Version], *, is_n
         return False
     if log.inode.mtime_ns > database.inode.ctime_ns or 0 < database.ended_seq < log.ended_seq:
         return True  # it has newer rows, or has outlived the database
-    if not log.is_trashed or log.ended_seq <= database.inode.version:
+    is_by_user = log.is_trashed or log.ended_s > database.at_s + FINISH_S  # earlier releases do not tell
+    if not is_by_user or log.ended_seq <= database.inode.version:
         return False
     # The user has deleted it: with the database, by mistake, or after copying another database over this one.
     return database.ended_s - log.ended_s <= log.ended_s - database.at_s if database.ended_s else is_named

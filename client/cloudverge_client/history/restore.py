@@ -369,6 +369,7 @@ class Restoring:
         logs = {place: log for place, log in found.items() if log is not None and log.is_file}
         if not logs:
             return
+        needs_room = False
         if there is None:
             if moment_of(row.ino) == DELETED:
                 logs = {at: log for at, log in logs.items() if not await self._has_stayed(log, at[1], row)}
@@ -379,10 +380,12 @@ class Restoring:
             freed = [each for each in logs.values() if each.nlink == 1]
             freed += [there] if there.nlink == 1 or self._is_rewritten_with_links(row, there) else []
             await self._runner.retry(self._check_room, _stored(row) - sum(map(_stored, freed)), False)
+            if needs_room := not self._fits(row):
+                await self.make_room()  # this can take long or fail, which it must not do without the log
         for place, log in logs.items():
             await self.remove(*place, log)
             self.count += place not in self._logs
-        if logs and not self._fits(row):
+        if needs_room:
             await self.make_room()
 
     async def _check_closed(self, job: Job) -> None:

@@ -24,6 +24,7 @@ import trio
 
 from cloudverge_client.operations.filesystem import Caller, FileSystem, Lock, SetattrRequest
 from cloudverge_mount.kernel.filesizes import FileSizes
+from cloudverge_mount.kernel.goneinodes import GoneInodes
 from cloudverge_mount.kernel.kernelcache import absence_s, attributes_s
 from cloudverge_mount.kernel.listingsize import ListingSize, Names
 from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S, Lasting
@@ -118,6 +119,7 @@ class Handlers:
         self._after_acl = after_acl
         self.sizes = FileSizes()
         self._is_revoked = False
+        self._gone = GoneInodes()
         self._ragged: set[int] = set()
         self.handlers = {int(opcode): handler for opcode, handler in self._table().items()}
 
@@ -181,7 +183,8 @@ class Handlers:
     def errno_after(self, error: BaseException, request: Request, verdict: int) -> int:
         """The errno for an error of a handler. See ``refusals.errno_after``."""
         operation = _NAMES.get(request.opcode, str(request.opcode))
-        return errno_after(error, operation, errno.EACCES if self._is_revoked else verdict)
+        found = errno_after(error, operation, errno.EACCES if self._is_revoked else verdict)
+        return self._gone.answer(found, operation, request.node, request.pid)
 
     def _entry(self, request: Request, inode: Inode) -> bytes:
         cache_s = self._lasting.of(request.node, inode)

@@ -20,8 +20,6 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Denied
 from cloudverge_protocol.errors import errno_of as errno_of
 
 IGNORED_AFTER_REVOCATION: Final = ("forget", "flush", "release", "releasedir")
-# They follow a lookup, and name only its inode. Another device can have replaced that file in between.
-AFTER_A_LOOKUP: Final = ("open", "getattr", "statx", "readlink", "access")
 _log = structlog.get_logger()
 
 
@@ -46,8 +44,6 @@ def errno_after(error: BaseException, operation: str, verdict: int = 0) -> int:
         found = errno_of(refusals[0])
         if found == errno.EIO:  # the program cannot see the reason
             _log.warning("a request failed", operation=operation, reason=refusals[0].message)
-        if found == errno.ENOENT and operation.lower() in AFTER_A_LOOKUP:
-            return errno.ESTALE  # the kernel looks the path up again, and finds the new file or none
         return found
     _log.error("a request failed unexpectedly", operation=operation, exc_info=error)
     return errno.EIO

@@ -153,7 +153,7 @@ async def test_an_error_becomes_an_errno_before_and_after_the_handler_waited(ker
 
     files.act = refuse
     kernel.ask(GETATTR, 1)
-    assert await kernel.hear(1) == [errno.ESTALE]  # so that the kernel looks the name up again
+    assert await kernel.hear(1) == [errno.ENOENT]
     files.act = fail_later
     kernel.ask(GETATTR, 2)
     assert await kernel.hear(2) == [errno.EIO]

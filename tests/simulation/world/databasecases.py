@@ -222,4 +222,14 @@ async def a_database_is_restored_although_the_snapshot_has_only_a_part_of_its_in
         assert (await desktop.listdir("videos"), await desktop.read("videos/db")) == (["db", "db-wal"], PAGE)
 
 
+async def a_journal_of_an_old_crash_comes_back_although_its_deletion_was_not_marked(world):
+    laptop = await _unfinished_transaction(world)
+    await trio.sleep(OLD_S)
+    async with laptop.open("videos/db", os.O_RDWR):  # so it is like one of an earlier release
+        await _delete(laptop, "db-journal")
+    await _delete(laptop, "db")
+    await ask_past(laptop, "restore", path="videos/db")
+    assert await laptop.listdir("videos") == ["db", "db-journal"]
+
+
 CASES = {name: each for name, each in list(globals().items()) if name.startswith("a_") and callable(each)}

@@ -21,9 +21,9 @@ from cloudverge_client.space import openspace
 from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.openspace import OpenSpace, SpaceUse
 from cloudverge_client.space.startup import OwnerPolicy
-from cloudverge_mount.kernel.refusals import errno_after
+from cloudverge_mount.kernel.goneinodes import GoneInodes
 from cloudverge_mount.kernel.timeouts import Timeouts
-from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
+from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, errno_of
 from tests.simulation.world.cluster import AUTH_PORT, HOST, METASERVER_PORT
 from tests.simulation.world.database import CLUSTER
 from tests.simulation.world.network import round_trip
@@ -133,7 +133,8 @@ class Device:
                 if wait.verdict != errno.ENOTCONN:
                     return result
             except CloudVergeError as error:
-                raise OSError(errno_after(error, name), f"{name}: {error.message}") from None
+                found = GoneInodes().answer(errno_of(error), name, arguments[0], CALLER.pid)
+                raise OSError(found, f"{name}: {error.message}") from None
             finally:
                 timeouts.end(wait)
         raise OSError(wait.verdict, f"{name} was cancelled")

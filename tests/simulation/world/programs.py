@@ -88,6 +88,8 @@ class Programs:
             try:
                 data = await self.device.read(path)
             except OSError as error:
+                if error.errno == errno.ESTALE:  # it was replaced twice
+                    return
                 if error.errno not in (errno.ENOENT, errno.EBUSY):  # EBUSY: its rename is pending
                     raise
             self._oracle.read(self._name, path, began, data)

@@ -31,6 +31,7 @@ from pyfuse3 import (
 
 from cloudverge_client.operations.filesystem import Caller, FileSystem, SetattrRequest
 from cloudverge_client.waiting import Rounds
+from cloudverge_mount.kernel.goneinodes import AFTER_A_LOOKUP, GoneInodes
 from cloudverge_mount.kernel.kernelcache import attributes_s
 from cloudverge_mount.kernel.listingsize import ListingSize
 from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S, Lasting
@@ -94,6 +95,7 @@ class PyfuseHandlers(pyfuse3.Operations):
             trio.CancelScope, tuple[str, float, int | None]
         ] = {}  # bounded by pyfuse3's max_tasks
         self._is_revoked = False
+        self.gone = GoneInodes()
 
     def revoke(self) -> None:
         """Access to the files was revoked: all calls fail from now on, also those that are running."""
@@ -364,7 +366,11 @@ def _guarded(operation: str, handler: Handler) -> Handler:
     async def guarded(self: PyfuseHandlers, *arguments: Any) -> Any:  # noqa: ANN401
         try:
             return await self.limited(operation, partial(handler, self, *arguments))
-        except FUSEError:
+        except FUSEError as error:
+            if operation in AFTER_A_LOOKUP:  # their arguments begin with the inode, and end with the caller
+                raise FUSEError(
+                    self.gone.answer(error.errno, operation, arguments[0], arguments[-1].pid)
+                ) from None
             if operation != "forget":  # it has no answer
                 raise
 
