@@ -367,10 +367,9 @@ def _guarded(operation: str, handler: Handler) -> Handler:
         try:
             return await self.limited(operation, partial(handler, self, *arguments))
         except FUSEError as error:
-            if operation in AFTER_A_LOOKUP:  # their arguments begin with the inode, and end with the caller
-                raise FUSEError(
-                    self.gone.answer(error.errno, operation, arguments[0], arguments[-1].pid)
-                ) from None
+            if error.errno == errno.ENOENT and operation in AFTER_A_LOOKUP:
+                ino, caller = arguments[0], arguments[-1]
+                raise FUSEError(self.gone.answer(error.errno, operation, ino, caller.pid)) from None
             if operation != "forget":  # it has no answer
                 raise
 
