@@ -62,6 +62,11 @@ class Child:
         return self.phase is Phase.READY and self._replaced_by_s is None
 
     @property
+    def is_dying(self) -> bool:
+        """Whether it only seems ready. ``poll`` notices the end of a process only when all its threads have ended."""
+        return self.is_ready and self.identity is not None and not self.identity.is_alive()
+
+    @property
     def waits_for_disk(self) -> bool:
         """Whether it cannot start, because its disk is away."""
         return self.phase is Phase.DOWN and lacks_disk(self.spec.data_dir)

@@ -22,6 +22,7 @@ class Fleet:
         self.children: dict[str, Child] = {}
         self.restart = Restart.ALWAYS
         self._leaving: list[Child] = []  # no longer in the plan, but still running
+        self._retried: set[str] | None = None  # for the current request; None: there is none
 
     def follow(self, specs: Sequence[ChildSpec], restart: Restart) -> None:
         """Use a new plan. Processes continue, except those whose command has changed: they start again.
@@ -39,8 +40,11 @@ class Fleet:
                 self.children[spec.name] = Child(spec)
 
     def request(self) -> None:
-        """The user wants all children to run."""
+        """The user wants all children to run. This holds until all are ready, or until ``give_up``."""
+        self._retried = set()
         for child in self.children.values():
+            if child.is_dying:
+                child.end(time.monotonic())
             child.request()
 
     def tick(self, now_s: float) -> None:
@@ -48,10 +52,25 @@ class Fleet:
         for child in (*self.children.values(), *self._leaving):
             child.poll(now_s)
         self._leaving = [child for child in self._leaving if child.pid]
+        self._follow_request()
         standings = [child.standing for child in self._able]
         for name in to_start(standings, self.restart, now_s):
             self.children[name].start(now_s)
         self._hold_waiting()
+
+    def _follow_request(self) -> None:
+        """A child that ends during a request gets one more start, and is then a trouble. So each request ends."""
+        if self._retried is None or self.is_ready:
+            self._retried = None
+            return
+        for name, child in self.children.items():
+            if child.phase is not Phase.DOWN or child.requested:
+                continue
+            if name in self._retried:
+                child.requested = True  # unlike ``request``, this keeps its trouble
+            else:
+                self._retried.add(name)
+                child.request()
 
     def _hold_waiting(self) -> None:
         """Requested children that wait for others load meanwhile."""
@@ -85,6 +104,7 @@ class Fleet:
 
     def give_up(self) -> None:
         """The request has failed: children that are down stay down, unless the restart rule says otherwise."""
+        self._retried = None
         for child in self._able:
             child.requested = False
 

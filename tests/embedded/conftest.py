@@ -23,6 +23,11 @@ SCRIPTS = {
     "fail": "import sys; sys.exit('the stand-in says no')",
     "stubborn": READY
     + "import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); ready(); time.sleep(600)",
+    # Like a killed server with a thread that still waits for a disk, until the next signal.
+    "dying": READY
+    + "import ctypes, signal, threading; threading.Thread(target=time.sleep, args=(600,)).start(); "
+    + "signal.signal(signal.SIGUSR1, lambda *_: ctypes.CDLL(None).pthread_exit(0)); ready()\n"
+    + "while True: time.sleep(0.05)",
     "silent": "import time; time.sleep(600)",
 }
 

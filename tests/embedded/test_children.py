@@ -64,6 +64,41 @@ def test_with_restart_never_a_killed_child_stays_down_until_it_is_requested(flee
     assert fleet.children["b"].pid == other
 
 
+def test_a_request_replaces_a_child_whose_last_threads_are_still_ending(fleet, stand_in, wait_for):
+    fleet.follow([stand_in("a", "dying")], Restart.NEVER)
+    fleet.request()
+    wait_for(fleet, lambda: fleet.is_ready)
+    first = fleet.children["a"].pid
+    os.kill(first, signal.SIGUSR1)
+    wait_for(fleet, lambda: Identity.of(first) is None)
+    fleet.request()
+    wait_for(fleet, lambda: fleet.is_ready)
+    assert fleet.children["a"].pid != first
+
+
+def test_a_child_that_dies_during_a_request_is_started_again_once_and_then_reported(
+    fleet, stand_in, wait_for
+):
+    fleet.follow([stand_in("a"), stand_in("slow", "silent", limit_s=200)], Restart.NEVER)
+    fleet.request()
+    child = fleet.children["a"]
+    wait_for(fleet, lambda: child.is_ready)
+    os.kill(first := child.pid, signal.SIGKILL)
+    wait_for(fleet, lambda: fleet.troubles or (child.is_ready and child.pid != first))
+    assert not fleet.troubles
+    os.kill(child.pid, signal.SIGKILL)
+    wait_for(fleet, lambda: fleet.troubles)
+    assert fleet.troubles == ["a was killed by signal 9"]
+
+
+def test_a_request_reports_a_failing_child_that_was_just_being_restarted(fleet, stand_in, wait_for):
+    fleet.follow([stand_in("bad", "fail")], Restart.ALWAYS)
+    wait_for(fleet, lambda: fleet.is_starting)
+    fleet.request()
+    wait_for(fleet, lambda: fleet.troubles)
+    assert "the stand-in says no" in fleet.troubles[0]
+
+
 def test_after_giving_up_a_failing_child_is_not_tried_again_with_restart_never(fleet, stand_in, wait_for):
     fleet.follow([stand_in("bad", "fail")], Restart.NEVER)
     fleet.request()
