@@ -18,6 +18,7 @@ from cloudverge_client.journal.uploadmarks import UploadMarks
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.runner import Runner
+from cloudverge_client.servers.soleuse import NameComing
 from cloudverge_client.waiting import Signal
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import InodeId
@@ -37,10 +38,6 @@ class CutShort(Refused):
 
     def __init__(self, consequence: str) -> None:
         super().__init__(Code.DAMAGED, f"the upload of the file had not ended at that time, so {consequence}")
-
-
-class NameComing(Exception):
-    """Not an error: another device has changed a name, but that waits for an upload."""
 
 
 class IncompleteFiles(Subscriber):

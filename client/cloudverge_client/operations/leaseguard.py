@@ -75,7 +75,7 @@ class LeaseGuard:
         unit = self.name_unit(folder, name)
         must_claim = leases.known.is_by_parts if changes else self._may_miss_rename()
         if must_claim and folder < PRESENT_END and not leases.may_change(unit):
-            raise NotHeld((folder, unit))
+            raise NotHeld((folder, unit), read=() if changes else (unit,))
         if unit in leases.known.foreign:
             if changes:
                 raise NotHeld((unit,))

@@ -17,14 +17,14 @@ from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.aclupdates import OWNER_ONLY, AccessLists, Inherited
 from cloudverge_client.operations.context import Behaviour
 from cloudverge_client.operations.filesystem import Caller
-from cloudverge_client.operations.incomplete import IncompleteFiles, NameComing
+from cloudverge_client.operations.incomplete import IncompleteFiles
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.keeping import Preserver
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.nameless import Orphans
 from cloudverge_client.operations.openfiles import KNOWN, Handles
 from cloudverge_client.operations.runner import Runner
-from cloudverge_client.servers.soleuse import SoleUse
+from cloudverge_client.servers.soleuse import NameComing, SoleUse
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE, DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from cloudverge_client.servers.heldleases import HeldLeases
 from cloudverge_client.servers.lease import boottime
 from cloudverge_client.servers.sessioninfo import Standing
-from cloudverge_client.servers.soleuse import Leaving, SoleUse, Units
+from cloudverge_client.servers.soleuse import Leaving, NameComing, SoleUse, Units
 from cloudverge_client.status import MountStatus
 from cloudverge_client.waiting import RetryPolicy, Signal
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
@@ -45,6 +45,7 @@ PATIENCE_S: Final = 20.0  # for other mounts, before an operation fails
 RETRY: Final = RetryPolicy(0.5)
 REPORT_RETRY: Final = RetryPolicy(0.1)
 NEW_LOCK_S: Final = 60.0
+LOOKUP_WAIT_S: Final = 1.0  # until a guest hears whether a name is pending
 LET_READ: Final = 1  # kinds of a recall: the mount may go on reading,
 GIVE_UP: Final = 2  # it may not,
 STOP_READING: Final = 3  # or it had no lease anyway
@@ -181,8 +182,10 @@ class Leases(SoleUse):
             await self.session.refresh()
             return ()
         if self.session.confined:  # its inode numbers do not tell in which folders its files are
-            read = () if change else (WHOLE_SPACE,)
-        wanted = frozenset(change), frozenset(read) - frozenset(change)
+            read = frozenset(read).intersection(change) if change else (WHOLE_SPACE,)
+        else:
+            read = frozenset(read).difference(change)
+        wanted = frozenset(change), frozenset(read)
         if self._pause is not None and self._is_paused(*change, *read):
             await self._pause.wait()
             return ()
@@ -211,6 +214,8 @@ class Leases(SoleUse):
     async def _acquire(self, change: frozenset[int], read: frozenset[int]) -> Units:
         self._request += 1
         number, give_up_at = self._request, trio.current_time() + PATIENCE_S
+        looked_up, read = read & change, read - change
+        wait_s = LOOKUP_WAIT_S if looked_up else LEASE_WAIT_S / 4
         parts: tuple[InodeId, ...] = ()
         if self.session.confined and change:
             parts, change = tuple(map(InodeId, change)), frozenset((WHOLE_SPACE,))
@@ -223,7 +228,7 @@ class Leases(SoleUse):
             asked, ref = self.term, self.session.ref()
             request = Acquire(
                 ref.session, ref.incarnation, ref.lease_epoch, asked, number, tuple(map(InodeId, change)),
-                tuple(map(InodeId, read)), min(LEASE_WAIT_S / 4, left_s), self.known.version, self.seq, parts,
+                tuple(map(InodeId, read)), min(wait_s, left_s), self.known.version, self.seq, parts,
             )  # fmt: skip
             try:
                 reply = await self._source.acquire(request)
@@ -238,6 +243,8 @@ class Leases(SoleUse):
                 )  # the slow holder may have had this lock, and changed what it protects
             elif await self._take(reply):
                 return reply.once
+            elif not looked_up.isdisjoint(reply.kept):
+                raise NameComing
 
     async def _take(self, reply: AcquireReply) -> bool:
         """Use the granted rights, after the changes before them are known. Returns whether there are any."""

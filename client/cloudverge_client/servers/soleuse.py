@@ -7,6 +7,10 @@ from cloudverge_client.servers.heldleases import HeldLeases
 Units = Collection[int]
 
 
+class NameComing(Exception):
+    """Not an error: another device has changed a name, but that waits for an upload."""
+
+
 class Leaving:
     """The units that are being committed for other mounts: these, or with ``is_all`` everything but these."""
 
@@ -52,6 +56,9 @@ class SoleUse:
 
         Returns the units that their holder cannot release now. Only the operation that has waited may read them, as
         they are committed. A later one must ask again, because the holder may have finished.
+
+        A guest claims a name that it only looks up, and gives it in both arguments. That raises NameComing if another
+        mount keeps the name.
         """
         return ()
 

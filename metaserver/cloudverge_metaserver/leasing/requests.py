@@ -292,6 +292,7 @@ class Leasing:
             version,
             () if identity.is_confined else taken,
             () if identity.is_confined else leases.changes_after(message.seq),
+            leases.kept_names(message.parts, message.session),
         )
 
     async def _settle(self, space: SpaceId, leases: SpaceLeases) -> None:

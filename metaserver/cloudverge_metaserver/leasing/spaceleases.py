@@ -211,6 +211,11 @@ class SpaceLeases:
         """The other sessions that have answered a recall of just these units, and hold them nevertheless."""
         return {self._owed[unit] for unit in wanted.all & self._owed.keys()} - {me}
 
+    def kept_names(self, units: Iterable[InodeId], me: SessionId) -> tuple[InodeId, ...]:
+        """The names among these units that another session holds, although it has answered their recall."""
+        owed = (unit for unit in units if unit >= NAME_UNITS and self._owed.get(unit, me) != me)
+        return tuple(unit for unit in owed if self._has(self._owed[unit], unit))
+
     def leave(self, me: SessionId, request: int, *, is_done: bool) -> None:
         """A request was answered without a grant. It keeps its age if it is repeated soon."""
         if is_done:

@@ -112,7 +112,8 @@ class AcquireReply(Message, frozen=True):
     The mount may use them after it has applied all changes up to ``seq``. Units in ``once`` may be read as they are
     committed, for a moment: their holder is still storing changes. ``waits_for`` names the devices that have not
     answered. ``taken``: the leases of other mounts after the version of the request, up to ``version``. The mount may
-    read everything else. ``changes``: as in EVENTS.
+    read everything else. ``changes``: as in EVENTS. ``kept``: the names among the request's ``parts`` that another
+    mount has refused to release.
     """
 
     term: int
@@ -126,6 +127,7 @@ class AcquireReply(Message, frozen=True):
     version: int = 0
     taken: tuple[tuple[InodeId, int], ...] = ()
     changes: tuple[Change, ...] = ()
+    kept: Units = ()
 
 
 class Release(Message, frozen=True):

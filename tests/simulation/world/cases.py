@@ -228,13 +228,28 @@ async def the_next_owner_of_a_lock_never_reads_a_file_that_the_last_one_has_repl
         await laptop.rename("videos/new", "videos/old")
     async with desktop.open(LOCK, os.O_RDWR) as lock:
         await lock.flock()
-        with pytest.raises(OSError, match="Errno 16"):
+        with _takes(0, 10), pytest.raises(OSError, match="Errno 16.*still uploading"):
             await desktop.read("videos/old")
 
 
 @case
 async def a_guest_with_a_lock_never_reads_a_file_that_the_last_owner_has_replaced(world):
     await the_next_owner_of_a_lock_never_reads_a_file_that_the_last_one_has_replaced(world, ["desktop"])
+
+
+@case
+async def a_guest_with_a_lock_gets_a_pending_name_that_arrives_within_seconds(world):
+    laptop, desktop = await _uploading(world, "videos/part", ["desktop"])
+    await laptop.rename("videos/part", "videos/old")
+
+    async def speed_up():
+        await trio.sleep(3)
+        laptop.link.bytes_per_s = 100e6
+
+    async with desktop.open(LOCK, os.O_RDWR) as lock, trio.open_nursery() as nursery:
+        await lock.flock()
+        nursery.start_soon(speed_up)
+        assert await desktop.read("videos/old") == VIDEO
 
 
 @case
