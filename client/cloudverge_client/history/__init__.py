@@ -1,4 +1,4 @@
 """Earlier states of files and folders, and bringing them back.
 
-Reading order: pastfiles, restore, deletedlogs, undoplan, undo, trashfolder.
+Reading order: pastfiles, restorejob, restore, restoredlogs, deletedlogs, undoplan, undo, trashfolder.
 """

@@ -12,7 +12,7 @@ The kernel does not know of these changes. ``finish`` makes it forget the names 
 import os
 import stat
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -21,8 +21,10 @@ from msgspec.structs import replace
 
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.history.deletedlogs import DeletedLogs
+from cloudverge_client.history.restoredlogs import RestoredLogs, logs_last, may_be_database
+from cloudverge_client.history.restorejob import Job
 from cloudverge_client.journal.accept import Ledger
-from cloudverge_client.journal.merging.programfiles import INDEX, LOGS, PAGE_BYTES_MIN, database_of, logs_of
+from cloudverge_client.journal.merging.programfiles import database_of, logs_of
 from cloudverge_client.journal.reconcile import Place
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.loader import Loader
@@ -54,15 +56,6 @@ MANY_LINKS: Final = (
     "the trash cannot list so many hard links, but --at with a time before the deletion has all"
 )
 KERNEL_PATIENCE_S: Final = 10.0
-
-
-class Job(NamedTuple):
-    """Put ``source`` at a name. Without a name, it is a folder that ``parent`` shall equal."""
-
-    source: int
-    parent: int
-    name: bytes
-    path: str
 
 
 class Manner(NamedTuple):
@@ -107,11 +100,11 @@ class Restoring:
             preserver,
             copying,
         )
-        self._names, self._listing, self._deleted_logs = names, listing, deleted_logs
+        self._names, self._listing = names, listing
+        self.logs = RestoredLogs(runner, view, deleted_logs, self._there, replaces=manner.replaces)
         self._manner = manner
         self.count = 0
         self.stayed: list[str] = []
-        self.outdated: list[Job] = []  # logs that stay in the trash
         self.made: dict[int, Inode] = {}  # the source of each new inode
         self._changed: set[int] = set()  # files and folders that the kernel may know
         self._changed_names: set[tuple[int, bytes]] = set()
@@ -122,7 +115,6 @@ class Restoring:
         self._copies: dict[int, InodeId] = {}  # of each source, for its other names
         self._reused: set[int] = set()  # existing files among these copies
         self._links: dict[int, dict[bytes, InodeId]] = {}  # of deleted folders, to files that exist
-        self._logs: set[Place] = set()  # names of logs that are restored, too
         self._cut: set[Place] = set()  # files that lack their end, or whose log does
         self._parts: list[tuple[Job, CloudVergeError]] = []  # files that are back without their end
 
@@ -166,46 +158,18 @@ class Restoring:
         In an existing folder, files that are not in ``source`` stay.
         """
         job = Job(source, parent, name, os.fsdecode(name))
-        if left := await self.run([job, *await self.logs_for(job, old_name)]):
+        if left := await self.run([job, *await self.logs.jobs_for(job, old_name)]):
             raise left[0][1]
-
-    async def logs_for(self, job: Job, old_name: bytes) -> list[Job]:
-        """The jobs for the logs of an item of the trash, if it is a database: they have a part of its rows."""
-        try:
-            row = await self._runner.retry(self._view.row, job.source)
-        except Refused:
-            return []  # its turn reports that
-        if not may_be_database(row):
-            return []
-        logs = await self._deleted_logs.of(row, old_name)
-        if logs and await self._runner.retry(self._there, job.parent, job.name) is None:
-            for place in logs_of((job.parent, job.name)):
-                log = await self._runner.retry(self._there, *place)
-                if log and not place[1].endswith(INDEX) and await self._has_stayed(log, place[1], row):
-                    return []
-        elif not self._manner.replaces:
-            return []
-        return [
-            Job(log.ino, job.parent, job.name + end, job.path + end.decode()) for end, log in logs.items()
-        ]
-
-    async def _has_stayed(self, log: Inode, name: bytes, database: Inode) -> bool:
-        """Whether a present log goes with a database from the trash. It can be an outdated one that was restored."""
-        return not await self._deleted_logs.is_outdated(log, name, database)
-
-    def refused_logs(self, jobs: Collection[Job]) -> list[tuple[Job, CloudVergeError]]:
-        """After ``run``: those of these jobs that were left out."""
-        return [(job, _outdated(job)) for job in self.outdated if job in jobs]
 
     async def run(self, jobs: Iterable[Job]) -> list[tuple[Job, CloudVergeError]]:
         """Do as much as possible. Returns what is left."""
         waiting, left = list(jobs), list[tuple[Job, CloudVergeError]]()
         try:
-            waiting = await self._without_outdated_logs(waiting)
+            waiting = await self.logs.without_outdated(waiting)
             if not waiting:
-                return self.refused_logs(set(self.outdated))
+                return self.logs.refused(set(self.logs.outdated))
             incomplete = [job for job in waiting if not await self._load_links(job.source)]
-            for job in waiting if self._logs else ():
+            for job in waiting if self.logs.places else ():
                 with suppress(Refused):  # its turn reports that
                     if (await self._runner.retry(self._view.row, job.source)).upload:
                         self._cut.add(database_of((job.parent, job.name)))
@@ -234,7 +198,7 @@ class Restoring:
 
     async def _pass(self, waiting: list[Job], left: list[tuple[Job, CloudVergeError]]) -> None:
         done, pace, refused = 0, Pace(), dict[Place, CloudVergeError]()
-        waiting[:] = _logs_last(waiting)
+        waiting[:] = logs_last(waiting)
         while waiting:
             await pace.give_way()
             job = waiting[-1]
@@ -242,10 +206,10 @@ class Restoring:
                 left.append((waiting.pop(), error))  # it must not come beside the database that has stayed
                 continue
             try:
-                waiting[-1:] = _logs_last(reversed(await self._do(job)))
+                waiting[-1:] = logs_last(reversed(await self._do(job)))
             except (Refused, NoRoom) as refusal:
                 left.append((waiting.pop(), refusal.with_traceback(None)))
-                if self._logs and not self._logs.isdisjoint(logs_of((job.parent, job.name))):
+                if self.logs.places and not self.logs.places.isdisjoint(logs_of((job.parent, job.name))):
                     refused[job.parent, job.name] = refusal
             done += 1
             if done % TURN == 0:
@@ -306,7 +270,7 @@ class Restoring:
             Job(ino, folder, each, f"{path.rstrip('/')}/{os.fsdecode(each)}")
             async for each, ino in paced(below.items())
         ]
-        jobs = await self._without_outdated_logs(jobs)
+        jobs = await self.logs.without_outdated(jobs)
         self._cut.update(database_of((folder, job.name)) for job in jobs if job.name in cut)
         return jobs
 
@@ -323,45 +287,6 @@ class Restoring:
         if row.upload:
             self._parts.append((job, CutShort("only a part of it is back")))
 
-    async def _without_outdated_logs(self, jobs: list[Job]) -> list[Job]:
-        """The jobs of one folder, or of the whole restore. sqlite would apply any log to the database beside it."""
-        logs = [job for job in jobs if job.name.endswith(LOGS)]
-        if not logs:
-            return jobs
-        sources = {(job.parent, job.name): job.source for job in jobs}
-        outdated = {job for job in logs if await self._is_outdated(job, sources)}
-        self.outdated += outdated
-        left_out = outdated | {job for job in logs if await self._is_cut_index(job, sources)}
-        self._logs.update((job.parent, job.name) for job in logs if job not in left_out)
-        return [job for job in jobs if job not in left_out]
-
-    async def _is_cut_index(self, job: Job, sources: Mapping[Place, int]) -> bool:
-        """sqlite builds its index again, so a part of one must not keep the database from coming back."""
-        database = sources.get(database_of((job.parent, job.name)))
-        if database is None or not job.name.endswith(INDEX):
-            return False
-        try:
-            index, row = [await self._runner.retry(self._view.row, ino) for ino in (job.source, database)]
-        except Refused:
-            return False  # its turn reports that
-        return bool(index.upload) and may_be_database(row)
-
-    async def _is_outdated(self, job: Job, sources: Mapping[Place, int]) -> bool:
-        place = database_of((job.parent, job.name))
-        if moment_of(job.source) != DELETED and place in sources:
-            return False  # both are from one moment
-        try:
-            log = await self._runner.retry(self._view.row, job.source)
-            database = await self._runner.retry(self._there, *place)
-            if place in sources and (database is None or self._manner.replaces):
-                database = await self._runner.retry(self._view.row, sources[place])
-        except Refused:
-            return False  # its turn reports that
-        if database is None or not log.is_file or not may_be_database(database):
-            return False
-        is_named = self._manner.replaces and len(sources) == 1
-        return await self._deleted_logs.is_outdated(log, job.name, database, is_named=is_named)
-
     async def _remove_other_logs(self, job: Job, row: Inode, there: Inode | None) -> None:
         """sqlite would apply another log to the restored database. The history keeps it with its own one."""
         places = logs_of((job.parent, job.name))
@@ -372,9 +297,11 @@ class Restoring:
         needs_room = False
         if there is None:
             if moment_of(row.ino) == DELETED:
-                logs = {at: log for at, log in logs.items() if not await self._has_stayed(log, at[1], row)}
+                logs = {
+                    at: log for at, log in logs.items() if not await self.logs.has_stayed(log, at[1], row)
+                }
         elif await self._runner.retry(same_contents, self._ledger, self._content, row, there):
-            logs = {place: log for place, log in logs.items() if place not in self._logs}
+            logs = {place: log for place, log in logs.items() if place not in self.logs.places}
         else:  # a database that cannot be replaced must keep its log
             await self._runner.change(self._check_replaceable, job.parent, job.name, there.ino)
             freed = [each for each in logs.values() if each.nlink == 1]
@@ -384,7 +311,7 @@ class Restoring:
                 await self.make_room()  # this can take long or fail, which it must not do without the log
         for place, log in logs.items():
             await self.remove(*place, log)
-            self.count += place not in self._logs
+            self.count += place not in self.logs.places
         if needs_room:
             await self.make_room()
 
@@ -623,25 +550,6 @@ class Restoring:
         for op in ops:
             self._note_inode(ino)
             self._ledger.accept(op)
-
-
-def may_be_database(row: Inode) -> bool:
-    """Whether a file consists of whole pages."""
-    return row.is_file and row.size > 0 and not row.size % PAGE_BYTES_MIN
-
-
-def _logs_last(jobs: Iterable[Job]) -> list[Job]:
-    """Jobs are taken from the end of the list."""
-    return sorted(jobs, key=lambda job: not job.name.endswith(LOGS))
-
-
-def _outdated(log: Job) -> Refused:
-    database = os.fsdecode(database_of((log.parent, log.name))[1])
-    return Refused(
-        Code.EXISTS,
-        f"the log seems to be older than the database {database}, and would then damage it. "
-        "If you need the log, restore it to another folder",
-    )
 
 
 def _stored(row: Inode) -> int:

@@ -13,7 +13,9 @@ from typing import Final, TypeVar
 from msgspec.structs import asdict
 
 from cloudverge_client.history.pastfiles import PastFiles, Source, shown
-from cloudverge_client.history.restore import PLAIN, Job, Manner, Restoring, may_be_database
+from cloudverge_client.history.restore import PLAIN, Manner, Restoring
+from cloudverge_client.history.restoredlogs import may_be_database
+from cloudverge_client.history.restorejob import Job
 from cloudverge_client.history.undo import Undo
 from cloudverge_client.journal.fulldisk import is_unsent
 from cloudverge_client.journal.merging.programfiles import LOGS
@@ -228,7 +230,7 @@ class PastRequests:
         finally:
             restoring.finish()
         await self._commit(restoring, "restore", left, but)
-        outdated = {job.source for job in restoring.outdated}
+        outdated = {job.source for job in restoring.logs.outdated}
         sources = [source for source in sources if source.inode.ino not in outdated]
         return {
             "restored": restoring.count,
@@ -236,7 +238,7 @@ class PastRequests:
             "at": sources[0].at_s or None,
             "name": request.name if moment else "",
             "stayed": restoring.stayed[:SHOWN_MAX],
-            "outdated_logs": sorted(job.path for job in restoring.outdated)[:SHOWN_MAX],
+            "outdated_logs": sorted(job.path for job in restoring.logs.outdated)[:SHOWN_MAX],
         }
 
     async def undelete(
@@ -251,8 +253,8 @@ class PastRequests:
             for path, item in items:
                 if names := _names(path):
                     jobs.append(Job(item, await self._folder(restoring, names[:-1]), names[-1], shown(names)))
-                    jobs += await restoring.logs_for(jobs[-1], names[-1])
-            left = await restoring.run(dict.fromkeys(jobs)) or restoring.refused_logs(set(jobs))
+                    jobs += await restoring.logs.jobs_for(jobs[-1], names[-1])
+            left = await restoring.run(dict.fromkeys(jobs)) or restoring.logs.refused(set(jobs))
         finally:
             restoring.finish()
             if made is not None:
@@ -308,7 +310,7 @@ class PastRequests:
         if not may_be_database(source.inode):
             return []
         if moment_of(source.inode.ino) == DELETED:
-            return await restoring.logs_for(job, source.path[-1])
+            return await restoring.logs.jobs_for(job, source.path[-1])
         jobs = []
         for end in LOGS:
             with suppress(Refused):  # no such name, or one that is too long

@@ -1,0 +1,118 @@
+"""Chooses the logs that a restore brings back with a database, and those that it leaves out. It changes no file."""
+
+import os
+from collections.abc import Callable, Collection, Iterable, Mapping
+
+from cloudverge_client.history.deletedlogs import DeletedLogs
+from cloudverge_client.history.restorejob import Job
+from cloudverge_client.journal.merging.programfiles import INDEX, LOGS, PAGE_BYTES_MIN, database_of, logs_of
+from cloudverge_client.journal.reconcile import Place
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.runner import Runner
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.moments import DELETED, moment_of
+
+
+class RestoredLogs:
+    """For one restore. ``there``: an attempt that gives the present file of a name. ``replaces``: as in ``Manner``."""
+
+    def __init__(
+        self,
+        runner: Runner,
+        view: InodeView,
+        deleted_logs: DeletedLogs,
+        there: Callable[[int, bytes], Inode | None],
+        *,
+        replaces: bool,
+    ) -> None:
+        self._runner, self._view, self._deleted_logs = runner, view, deleted_logs
+        self._there, self._replaces = there, replaces
+        self.places: set[Place] = set()  # of the logs that are restored
+        self.outdated: list[Job] = []  # logs that stay in the trash
+
+    async def jobs_for(self, job: Job, old_name: bytes) -> list[Job]:
+        """The jobs for the logs of an item of the trash, if it is a database: they have a part of its rows."""
+        try:
+            row = await self._runner.retry(self._view.row, job.source)
+        except Refused:
+            return []  # its turn reports that
+        if not may_be_database(row):
+            return []
+        logs = await self._deleted_logs.of(row, old_name)
+        if logs and await self._runner.retry(self._there, job.parent, job.name) is None:
+            for place in logs_of((job.parent, job.name)):
+                log = await self._runner.retry(self._there, *place)
+                if log and not place[1].endswith(INDEX) and await self.has_stayed(log, place[1], row):
+                    return []
+        elif not self._replaces:
+            return []
+        return [
+            Job(log.ino, job.parent, job.name + end, job.path + end.decode()) for end, log in logs.items()
+        ]
+
+    async def has_stayed(self, log: Inode, name: bytes, database: Inode) -> bool:
+        """Whether a present log goes with a database from the trash. It can be an outdated one that was restored."""
+        return not await self._deleted_logs.is_outdated(log, name, database)
+
+    def refused(self, jobs: Collection[Job]) -> list[tuple[Job, CloudVergeError]]:
+        """After the restore: those of these jobs that were left out."""
+        return [(job, _outdated(job)) for job in self.outdated if job in jobs]
+
+    async def without_outdated(self, jobs: list[Job]) -> list[Job]:
+        """The jobs of one folder, or of the whole restore. sqlite would apply any log to the database beside it."""
+        logs = [job for job in jobs if job.name.endswith(LOGS)]
+        if not logs:
+            return jobs
+        sources = {(job.parent, job.name): job.source for job in jobs}
+        outdated = {job for job in logs if await self._is_outdated(job, sources)}
+        self.outdated += outdated
+        left_out = outdated | {job for job in logs if await self._is_cut_index(job, sources)}
+        self.places.update((job.parent, job.name) for job in logs if job not in left_out)
+        return [job for job in jobs if job not in left_out]
+
+    async def _is_cut_index(self, job: Job, sources: Mapping[Place, int]) -> bool:
+        """sqlite builds its index again, so a part of one must not keep the database from coming back."""
+        database = sources.get(database_of((job.parent, job.name)))
+        if database is None or not job.name.endswith(INDEX):
+            return False
+        try:
+            index, row = [await self._runner.retry(self._view.row, ino) for ino in (job.source, database)]
+        except Refused:
+            return False  # its turn reports that
+        return bool(index.upload) and may_be_database(row)
+
+    async def _is_outdated(self, job: Job, sources: Mapping[Place, int]) -> bool:
+        place = database_of((job.parent, job.name))
+        if moment_of(job.source) != DELETED and place in sources:
+            return False  # both are from one moment
+        try:
+            log = await self._runner.retry(self._view.row, job.source)
+            database = await self._runner.retry(self._there, *place)
+            if place in sources and (database is None or self._replaces):
+                database = await self._runner.retry(self._view.row, sources[place])
+        except Refused:
+            return False  # its turn reports that
+        if database is None or not log.is_file or not may_be_database(database):
+            return False
+        is_named = self._replaces and len(sources) == 1
+        return await self._deleted_logs.is_outdated(log, job.name, database, is_named=is_named)
+
+
+def may_be_database(row: Inode) -> bool:
+    """Whether a file consists of whole pages."""
+    return row.is_file and row.size > 0 and not row.size % PAGE_BYTES_MIN
+
+
+def logs_last(jobs: Iterable[Job]) -> list[Job]:
+    """Jobs are taken from the end of the list."""
+    return sorted(jobs, key=lambda job: not job.name.endswith(LOGS))
+
+
+def _outdated(log: Job) -> Refused:
+    database = os.fsdecode(database_of((log.parent, log.name))[1])
+    return Refused(
+        Code.EXISTS,
+        f"the log seems to be older than the database {database}, and would then damage it. "
+        "If you need the log, restore it to another folder",
+    )
