@@ -134,6 +134,12 @@ class Child:
         elif self._replaced_by_s is not None:
             if now_s > self._replaced_by_s:
                 self._process.send_signal(signal.SIGKILL)
+            if now_s > self._replaced_by_s + _KILL_LIMIT_S:
+                self.requested = True
+                self.trouble = (
+                    f"{self.spec.name} (pid {self.pid}) does not end although it was killed: "
+                    f"check the disk of {self.spec.data_dir}"
+                )
         elif self.phase is Phase.STARTING:
             if _is_ready(self.spec, self._process.pid):
                 self._became_ready()

@@ -261,9 +261,11 @@ def _await_answer(
         if ended:
             return None
         time.sleep(_POLL_S)
+    late = (load_report(folder) or {}).get("not_ready")
+    which = f" (it waits for {', '.join(late)})" if late and isinstance(late, list) else ""
     raise Unavailable(
         Code.TIMEOUT,
-        f"the cluster was not ready after {_UP_LIMIT_S:.0f} s; see {folder.log_file('supervisor')}",
+        f"the cluster was not ready after {_UP_LIMIT_S:.0f} s{which}; see {folder.log_file('supervisor')}",
     )
 
 

@@ -99,6 +99,21 @@ def test_a_request_reports_a_failing_child_that_was_just_being_restarted(fleet, 
     assert "the stand-in says no" in fleet.troubles[0]
 
 
+def test_a_request_reports_a_child_that_no_signal_ends(fleet, stand_in, wait_for, monkeypatch):
+    old = stand_in("a")
+    fleet.follow([old], Restart.NEVER)
+    fleet.request()
+    wait_for(fleet, lambda: fleet.is_ready)
+    with monkeypatch.context() as patch:
+        patch.setattr("subprocess.Popen.send_signal", lambda *_: None)
+        fleet.follow([replace(old, argv=(*old.argv, "--new"))], Restart.NEVER)
+        fleet.request()
+        fleet.tick(time.monotonic() + 60)
+    assert "does not end" in fleet.troubles[0]
+    os.kill(fleet.children["a"].pid, signal.SIGKILL)
+    wait_for(fleet, lambda: fleet.is_ready)
+
+
 def test_after_giving_up_a_failing_child_is_not_tried_again_with_restart_never(fleet, stand_in, wait_for):
     fleet.follow([stand_in("bad", "fail")], Restart.NEVER)
     fleet.request()
