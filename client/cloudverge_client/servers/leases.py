@@ -89,6 +89,7 @@ class _Request:
     def __init__(self) -> None:
         self.ended = trio.Event()
         self.once: Units = ()
+        self.is_name_kept = False
 
 
 class Leases(SoleUse):
@@ -191,6 +192,8 @@ class Leases(SoleUse):
             return ()
         if (earlier := self._under_way.get(wanted)) is not None:
             await earlier.ended.wait()
+            if earlier.is_name_kept:
+                raise NameComing
             if not earlier.once or self._is_paused(*change, *read):
                 return ()
             # Its answer can be older than this call. All that have waited share the next one, or some would starve.
@@ -202,6 +205,9 @@ class Leases(SoleUse):
             with self.session.contact.limited(0):
                 request.once = await self._acquire(*wanted)
             return request.once
+        except NameComing:
+            request.is_name_kept = True
+            raise
         finally:
             del self._under_way[wanted]
             self.waits_for = ()

@@ -253,6 +253,21 @@ async def a_guest_with_a_lock_gets_a_pending_name_that_arrives_within_seconds(wo
 
 
 @case
+async def all_programs_of_a_guest_hear_together_that_a_name_is_pending(world):
+    laptop, desktop = await _uploading(world, "videos/part", ["desktop"])
+    await laptop.rename("videos/part", "videos/old")
+
+    async def look_up():
+        with _takes(0, 10), pytest.raises(OSError, match="still uploading"):
+            await desktop.stat("videos/old")
+
+    async with desktop.open(LOCK, os.O_RDWR) as lock, trio.open_nursery() as nursery:
+        await lock.flock()
+        for _ in range(15):
+            nursery.start_soon(look_up)
+
+
+@case
 async def a_database_stays_locked_until_its_journal_is_deleted_on_the_servers(world):
     laptop, desktop = await _uploading(world, "videos/part")
     async with laptop.open("videos/old", os.O_RDWR) as database:
