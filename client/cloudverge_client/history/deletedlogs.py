@@ -38,11 +38,20 @@ def belongs(log: Version, database: Version, history: Sequence[Version], *, is_n
         return False
     if log.inode.mtime_ns > database.inode.ctime_ns or 0 < database.ended_seq < log.ended_seq:
         return True  # it has newer rows, or has outlived the database
-    is_by_user = log.is_trashed or log.ended_s > database.at_s + FINISH_S  # earlier releases do not tell
+    is_by_user = log.is_trashed or _was_left_behind(log, database)  # earlier releases do not tell
     if not is_by_user or log.ended_seq <= database.inode.version:
         return False
     # The user has deleted it: with the database, by mistake, or after copying another database over this one.
     return database.ended_s - log.ended_s <= log.ended_s - database.at_s if database.ended_s else is_named
+
+
+def _was_left_behind(log: Version, database: Version) -> bool:
+    """Whether the log was deleted long after the last change of the database.
+
+    Both clocks must say so: on the device, a slow fsync can lie between the two, and on the server a time offline.
+    """
+    on_device_s = (log.unlinked_ns - database.inode.ctime_ns) / 1e9
+    return min(on_device_s, log.ended_s - database.at_s) > FINISH_S
 
 
 def _is_between(other: Version, database: Version, until_s: float) -> bool:

@@ -145,9 +145,9 @@ class Restoring:
             for ino in self._changed:
                 await self._view.settled(ino)
 
-    async def make_room(self) -> None:
-        """Wait until the quota counts what was freed."""
-        await self._barriers.sync()
+    async def make_room(self, folder: int | None = None) -> None:
+        """Wait until the quota counts what was freed, everywhere or in one folder."""
+        await (self._barriers.sync() if folder is None else self._barriers.fsync_folder(folder))
         await self._ledger.rights.ask_promise()
 
     # --- trees -------------------------------------------------------------------------------------------
@@ -289,9 +289,7 @@ class Restoring:
 
     async def _remove_other_logs(self, job: Job, row: Inode, there: Inode | None) -> None:
         """sqlite would apply another log to the restored database. The history keeps it with its own one."""
-        places = logs_of((job.parent, job.name))
-        found = {place: await self._runner.retry(self._there, *place) for place in places}
-        logs = {place: log for place, log in found.items() if log is not None and log.is_file}
+        logs = await self._present_logs(job)
         if not logs:
             return
         needs_room = False
@@ -308,12 +306,19 @@ class Restoring:
             freed += [there] if there.nlink == 1 or self._is_rewritten_with_links(row, there) else []
             await self._runner.retry(self._check_room, _stored(row) - sum(map(_stored, freed)), False)
             if needs_room := not self._fits(row):
-                await self.make_room()  # this can take long or fail, which it must not do without the log
+                await self.make_room(job.parent)  # this can fail, which it must not do without the log
+            logs = await self._present_logs(job)
+        await self._check_closed(job)  # a program can have started during the waits above
         for place, log in logs.items():
             await self.remove(*place, log)
             self.count += place not in self.logs.places
         if needs_room:
-            await self.make_room()
+            await self.make_room(job.parent)
+
+    async def _present_logs(self, job: Job) -> dict[Place, Inode]:
+        places = logs_of((job.parent, job.name))
+        found = {place: await self._runner.retry(self._there, *place) for place in places}
+        return {place: log for place, log in found.items() if log is not None and log.is_file}
 
     async def _check_closed(self, job: Job) -> None:
         """A program that has a database and its log open would mix their old and restored pages."""

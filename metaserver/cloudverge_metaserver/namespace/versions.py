@@ -33,7 +33,7 @@ from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 from cloudverge_protocol.inodes import Inode, is_cut_short
 from cloudverge_protocol.messages import Deleted, Trash, TrashReply, Version, Versions, VersionsReply
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
-from cloudverge_protocol.operations import preserved_by
+from cloudverge_protocol.operations import Unlink, preserved_by
 from cloudverge_protocol.retention import retention_of
 
 ROWS_MAX: Final = 5_000
@@ -293,6 +293,7 @@ def _version(rows: list[asyncpg.Record], authors: Authors) -> Version:
     """``rows`` begin with the newest, from which the contents can be read. The oldest tells who made them."""
     newest, oldest = rows[0], rows[-1]
     number = 0 if newest["is_now"] else DELETED if newest["deleted"] else newest["number"]
+    ended_by = unpack_operation(newest["ended_by"]) if newest["ended_by"] else None
     return Version(
         inode_then(Inode(*newest[:_COLUMNS]), number),
         oldest["at_s"] or oldest["ctime_ns"] / 1e9,
@@ -300,5 +301,6 @@ def _version(rows: list[asyncpg.Record], authors: Authors) -> Version:
         authors.label(oldest["user_name"] or "", oldest["device_name"] or ""),
         newest["ended_s"] or 0.0 if newest["deleted"] else 0.0,
         newest["ended_seq"] or 0,
-        bool(newest["ended_by"]) and preserved_by(unpack_operation(newest["ended_by"])) == newest["ino"],
+        ended_by is not None and preserved_by(ended_by) == newest["ino"],
+        ended_by.now_ns if isinstance(ended_by, Unlink) else 0,
     )

@@ -52,7 +52,8 @@ class Version(Message, frozen=True):
     """One of them. ``at_s``: when it was committed, by ``user`` on ``device`` (empty: not known any more).
 
     ``ended_s``: when it was deleted; 0: it was changed, or it is the current one. ``ended_seq``: the seq of that
-    deletion, which orders those of one commit. ``is_trashed``: see ``Unlink.trashed``.
+    deletion, which orders those of one commit. ``is_trashed``: see ``Unlink.trashed``. ``unlinked_ns``: the time of
+    the ``Unlink`` on its device, which may have sent it much later; 0: not known.
     """
 
     inode: Inode
@@ -62,6 +63,7 @@ class Version(Message, frozen=True):
     ended_s: float = 0.0
     ended_seq: int = 0
     is_trashed: bool = False
+    unlinked_ns: int = 0
 
 
 class VersionsReply(Message, frozen=True):

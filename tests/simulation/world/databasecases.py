@@ -1,6 +1,7 @@
 """Cases about databases and their logs in the trash. Only the names, sizes and times of the files matter."""
 
 import os
+from contextlib import AsyncExitStack
 
 import pytest
 import trio
@@ -230,6 +231,56 @@ async def a_journal_of_an_old_crash_comes_back_although_its_deletion_was_not_mar
     await _delete(laptop, "db")
     await ask_past(laptop, "restore", path="videos/db")
     assert await laptop.listdir("videos") == ["db", "db-journal"]
+
+
+async def a_finished_journal_stays_in_the_trash_although_its_deletion_was_sent_minutes_later(world):
+    laptop = await _database(world, "db-journal")
+    async with laptop.open("videos/db", os.O_RDWR) as database:
+        await database.write(b"2" * 4096)
+        await database.fsync()
+        laptop.link.is_cut = True
+        await laptop.unlink("videos/db-journal")
+    await trio.sleep(OLD_S)
+    laptop.link.is_cut = False
+    await trio.sleep(20)
+    await _delete(laptop, "db")
+    await ask_past(laptop, "restore", path="videos/db")
+    assert await laptop.listdir("videos") == ["db"]
+
+
+async def _near_the_quota_beside_an_upload(world):
+    """The database has changed since the snapshot, and the upload takes 20 s."""
+    laptop = await _database(world, "notes")
+    await ask_past(laptop, "snapshot", path="", name="early")
+    await laptop.write("videos/db", b"2" * 4096, syncs=True)
+    await laptop.write("videos/db-wal", b"a row", syncs=True)
+    laptop.link.bytes_per_s = 200e3
+    await laptop.write("documents/video", VIDEO)
+    laptop.space.vfs.ledger.quota.has_room = lambda more: False
+    return laptop
+
+
+async def a_database_is_restored_near_the_quota_before_an_unrelated_upload_ends(world):
+    laptop = await _near_the_quota_beside_an_upload(world)
+    with trio.fail_after(10):
+        await ask_past(laptop, "restore", path="videos/db", name="early")
+    assert (await laptop.listdir("videos"), await laptop.read("videos/db")) == (["db", "notes"], PAGE)
+
+
+async def a_database_that_is_opened_while_its_restore_waits_for_room_keeps_its_log(world):
+    laptop = await _near_the_quota_beside_an_upload(world)
+    rights = laptop.space.vfs.ledger.rights
+    ask_promise = rights.ask_promise
+    async with AsyncExitStack() as program:
+
+        async def open_meanwhile():
+            await program.enter_async_context(laptop.open("videos/db", os.O_RDWR))
+            await ask_promise()
+
+        rights.ask_promise = open_meanwhile
+        with pytest.raises(CloudVergeError, match="a program has the database db open"):
+            await ask_past(laptop, "restore", path="videos/db", name="early")
+    assert await laptop.read("videos/db-wal") == b"a row"
 
 
 CASES = {name: each for name, each in list(globals().items()) if name.startswith("a_") and callable(each)}
