@@ -184,7 +184,8 @@ class Handlers:
         """The errno for an error of a handler. See ``refusals.errno_after``."""
         operation = _NAMES.get(request.opcode, str(request.opcode))
         found = errno_after(error, operation, errno.EACCES if self._is_revoked else verdict)
-        return self._gone.answer(found, operation, request.node, request.pid)
+        ino = request.body.ino if isinstance(request.body, arguments.Link) else request.node
+        return self._gone.answer(found, operation, ino, request.pid)
 
     def _entry(self, request: Request, inode: Inode) -> bytes:
         cache_s = self._lasting.of(request.node, inode)
