@@ -228,7 +228,7 @@ async def the_next_owner_of_a_lock_never_reads_a_file_that_the_last_one_has_repl
         await laptop.rename("videos/new", "videos/old")
     async with desktop.open(LOCK, os.O_RDWR) as lock:
         await lock.flock()
-        with _takes(0, 10), pytest.raises(OSError, match="Errno 16.*still uploading"):
+        with _takes(0, 10), pytest.raises(OSError, match=r"Errno 16.*still uploading"):
             await desktop.read("videos/old")
 
 
