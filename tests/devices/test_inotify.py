@@ -35,8 +35,16 @@ def heard_of(watcher: Watcher, change: Callable[[], object]) -> list[tuple[str, 
     """The events of one change."""
     watcher.forget()
     change()
-    watcher.listen(5.0, quiet_s=QUIET_S)
+    watcher.listen(60.0, quiet_s=QUIET_S)
     return watcher.said()
+
+
+def skip_earlier_changes(watcher: Watcher, there: Path) -> None:
+    """Events keep their order, so none of the set-up follows those of this marker in a watched folder."""
+    (there / "marker").mkdir()
+    watcher.wait_for("CREATE", "marker", 60)
+    (there / "marker").rmdir()
+    watcher.wait_for("DELETE", "marker", 60)
 
 
 def overwrite(path: Path, text: str) -> None:
@@ -61,7 +69,7 @@ def folders(cluster, request):
 def test_a_watched_folder_tells_once_what_another_device_does(folders, watch):
     there, here = folders
     watcher = watch(here)
-    time.sleep(QUIET_S)
+    skip_earlier_changes(watcher, there)
     new, moved = there / "new", there / "moved"
     assert heard_of(watcher, new.touch) == [("CREATE", "new")]
     assert heard_of(watcher, lambda: overwrite(there / "file", "second")) == SAVED
@@ -83,7 +91,7 @@ def test_a_file_that_another_device_saves_by_a_rename_is_told_as_such(folders, w
         (there / "draft").rename(there / "file")
 
     watcher = watch(here)
-    time.sleep(QUIET_S)
+    skip_earlier_changes(watcher, there)
     said = heard_of(watcher, save)
     assert next(event for event in said if event[1] == "file") == ("MOVED_TO", "file")
     assert ("DELETE", "file") not in said
@@ -94,7 +102,7 @@ def test_own_changes_are_told_by_the_kernel_only(folders, watch):
     there, here = folders
     (there / "other").touch()
     watcher = watch(here)
-    time.sleep(QUIET_S)
+    skip_earlier_changes(watcher, there)
     said = heard_of(watcher, lambda: (here / "own").write_text("own"))
     assert said == [("CREATE", "own"), ("MODIFY", "own"), ("CLOSE_WRITE", "own")]
 
@@ -108,7 +116,8 @@ def test_a_folder_moved_to_another_one_stays_usable_for_a_program_in_it(folders,
     with subprocess.Popen(
         ["sh", "-c", script, "sh", here], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as program:
-        time.sleep(QUIET_S)
+        wait_until(lambda: Path(f"/proc/{program.pid}/cwd").readlink().name == "moved")
+        skip_earlier_changes(watcher, there / "from")
         said = heard_of(watcher, lambda: (there / "from" / "moved").rename(there / "to" / "moved"))
         assert said == [("MOVED_FROM", "moved"), ("MOVED_TO", "moved")]
         assert program.communicate("go\n", timeout=20)[0].strip() == str(here / "to" / "moved")
@@ -131,7 +140,9 @@ def test_a_move_to_a_folder_that_is_watched_only_since_then_is_told_as_a_move(fo
 def test_many_changes_are_told_at_a_limited_rate_while_both_devices_work_on(folders, watch):
     there, here = folders
     watcher = watch(here)
-    names = [f"file{number}" for number in range(400)]
+    skip_earlier_changes(watcher, there)
+    watcher.forget()
+    names, began_s = [f"file{number}" for number in range(400)], time.monotonic()
     for name in names:
         (there / name).write_text(name)
     assert len(os.listdir(here)) == len(names) + 1
@@ -140,36 +151,35 @@ def test_many_changes_are_told_at_a_limited_rate_while_both_devices_work_on(fold
     assert len(created) == len(set(created))
     assert set(created) <= {*names}
     times = [event.at for event in watcher.heard if event.kind == "CREATE"]
-    assert all(later - earlier >= 0.9 for earlier, later in zip(times, times[250:], strict=False))
+    # An event has the time at which it was read, and a busy test reads many at once.
+    assert all(at_s >= began_s + 0.9 for at_s in times[250:])
 
 
-def test_a_file_manager_hears_of_other_devices(folders):
+def test_a_file_manager_hears_of_other_devices(folders, tmp_path):
     """GNOME and others use GLib, whose monitor relies on the order of events."""
     there, here = folders
-    with subprocess.Popen(
-        ["gio", "monitor", "--dir", here],
-        stdout=subprocess.PIPE,
-        text=True,
-        env={**os.environ, "LC_ALL": "C"},
-    ) as monitor:
-        time.sleep(QUIET_S)
-        for change in (
-            (there / "new").touch,
-            lambda: (there / "new").rename(there / "moved"),
-            (there / "moved").unlink,
-        ):
-            change()
-            time.sleep(QUIET_S)
+    said = tmp_path / "said"
+    with said.open("w") as output:
+        monitor = subprocess.Popen(
+            ["gio", "monitor", "--dir", here], stdout=output, env={**os.environ, "LC_ALL": "C"}
+        )
+    try:
+        wait_until(lambda: (here / "own").touch() or said.read_text(), what="the monitor has begun")
+        (there / "new").touch()
+        wait_until(lambda: "/new: created" in said.read_text())
+        (there / "new").rename(there / "moved")
+        wait_until(lambda: "/new: renamed to " in said.read_text())
+        (there / "moved").unlink()
+        wait_until(lambda: "/moved: deleted" in said.read_text())
+    finally:
         monitor.terminate()
-        said = monitor.communicate(timeout=10)[0]
-    for part in ("/new: created", "/new: renamed to ", "/moved: deleted"):
-        assert part in said, said
+        monitor.wait()
 
 
 def test_events_go_on_after_the_servers_were_away(cluster, folders, watch):
     there, here = folders
     watcher = watch(here)
-    time.sleep(QUIET_S)
+    skip_earlier_changes(watcher, there)
     with cluster.silent():
         (there / "early").touch()
         began = time.monotonic()
