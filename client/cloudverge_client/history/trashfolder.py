@@ -31,6 +31,7 @@ from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.operations.removal import Removal
+from cloudverge_client.pacing import Pace
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode
@@ -172,8 +173,29 @@ class TrashFolder:
         if not inode.is_dir:
             await self._barriers.fsync(inode.ino)
         elif not self._ledger.rights.contact.is_away:
-            await self._barriers.sync()
+            await self._barriers.sync(await self._uploads_outside(inode.ino))
         with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
             await Removal(self._names, self._listing, trashed=True).run(parent, name)
         with trio.move_on_after(LISTED_S), contextlib.suppress(CloudVergeError):
             await self._shipper.barrier()
+
+    async def _uploads_outside(self, folder: int) -> set[int]:
+        """The dirty files that nothing at or below this folder needs, so that its deletion need not wait (I29)."""
+        files, folders, pace = set(self._ledger.pendings), [folder], Pace()
+        while folders:
+            if files.isdisjoint(self._ledger.pendings):
+                return set()
+            files -= self._needed_by(folders[-1])
+            try:
+                async for _, inode in self._listing.children(folders.pop()):
+                    files -= self._needed_by(inode.ino)
+                    if inode.is_dir:
+                        folders.append(inode.ino)
+                    await pace.give_way()
+            except Refused:  # another device is changing the tree
+                return set()
+        return files
+
+    def _needed_by(self, ino: int) -> set[int]:
+        """The files whose bytes must be stored before all changes of this inode can be committed."""
+        return {ino}.union(*(held.sources for held in self._ledger.holding.before(ino)))

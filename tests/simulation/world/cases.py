@@ -268,6 +268,20 @@ async def all_programs_of_a_guest_hear_together_that_a_name_is_pending(world):
 
 
 @case
+async def a_folder_goes_to_the_trash_with_its_last_saves_before_an_unrelated_upload_ends(world):
+    laptop, desktop = await _uploading(world)
+    saved = VIDEO[:100_000]
+    await laptop.mkdir("documents/below")
+    await laptop.write("documents/below/plain", saved)
+    await laptop.write("documents/below/part", saved)
+    await laptop.rename("documents/below/part", "documents/renamed")
+    with _takes(0, 12):
+        await laptop.rename("documents", ".Trash-0/files/documents")
+    await ask_past(desktop, "restore", path="documents")
+    assert await desktop.read("documents/below/plain") == await desktop.read("documents/renamed") == saved
+
+
+@case
 async def a_database_stays_locked_until_its_journal_is_deleted_on_the_servers(world):
     laptop, desktop = await _uploading(world, "videos/part")
     async with laptop.open("videos/old", os.O_RDWR) as database:
