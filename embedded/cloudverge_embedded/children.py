@@ -32,6 +32,7 @@ class Fleet:
         self.restart = restart
         for name in self.children.keys() - {spec.name for spec in specs}:
             self._leaving.append(self.children.pop(name))
+            self._leaving[-1].requested = False
             self._leaving[-1].end(time.monotonic())
         for spec in specs:
             if spec.name in self.children:
@@ -100,7 +101,8 @@ class Fleet:
     @property
     def troubles(self) -> list[str]:
         """Why requested children are not running."""
-        return [child.trouble for child in self._able if child.requested and child.trouble]
+        awaited = (*self._able, *self._leaving)
+        return [child.trouble for child in awaited if child.requested and child.trouble]
 
     def give_up(self) -> None:
         """The request has failed: children that are down stay down, unless the restart rule says otherwise."""

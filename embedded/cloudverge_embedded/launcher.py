@@ -262,7 +262,7 @@ def _await_answer(
             return None
         time.sleep(_POLL_S)
     late = (load_report(folder) or {}).get("not_ready")
-    which = f" (it waits for {', '.join(late)})" if late and isinstance(late, list) else ""
+    which = f" (not ready: {', '.join(late)})" if late and isinstance(late, list) else ""
     raise Unavailable(
         Code.TIMEOUT,
         f"the cluster was not ready after {_UP_LIMIT_S:.0f} s{which}; see {folder.log_file('supervisor')}",

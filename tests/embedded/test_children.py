@@ -99,18 +99,20 @@ def test_a_request_reports_a_failing_child_that_was_just_being_restarted(fleet, 
     assert "the stand-in says no" in fleet.troubles[0]
 
 
-def test_a_request_reports_a_child_that_no_signal_ends(fleet, stand_in, wait_for, monkeypatch):
+@pytest.mark.parametrize("stays", [True, False])
+def test_a_request_reports_a_child_that_no_signal_ends(fleet, stand_in, wait_for, monkeypatch, stays):
     old = stand_in("a")
     fleet.follow([old], Restart.NEVER)
     fleet.request()
     wait_for(fleet, lambda: fleet.is_ready)
+    pid = fleet.children["a"].pid
     with monkeypatch.context() as patch:
         patch.setattr("subprocess.Popen.send_signal", lambda *_: None)
-        fleet.follow([replace(old, argv=(*old.argv, "--new"))], Restart.NEVER)
+        fleet.follow([replace(old, argv=(*old.argv, "--new"))] if stays else [], Restart.NEVER)
         fleet.request()
         fleet.tick(time.monotonic() + 60)
     assert "does not end" in fleet.troubles[0]
-    os.kill(fleet.children["a"].pid, signal.SIGKILL)
+    os.kill(pid, signal.SIGKILL)
     wait_for(fleet, lambda: fleet.is_ready)
 
 
