@@ -50,7 +50,7 @@ def _was_left_behind(log: Version, database: Version) -> bool:
 
     Both clocks must say so: on the device, a slow fsync can lie between the two, and on the server a time offline.
     """
-    on_device_s = (log.unlinked_ns - database.inode.ctime_ns) / 1e9
+    on_device_s = (log.unlinked_ns - database.inode.ctime_ns) / 1e9 if log.unlinked_ns else inf
     return min(on_device_s, log.ended_s - database.at_s) > FINISH_S
 
 

@@ -43,7 +43,7 @@ from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.pacing import Pace, paced
 from cloudverge_client.servers.soleuse import SoleUse
-from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused, make_error
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
@@ -300,20 +300,38 @@ class Restoring:
                 }
         elif await self._runner.retry(same_contents, self._ledger, self._content, row, there):
             logs = {place: log for place, log in logs.items() if place not in self.logs.places}
-        else:  # a database that cannot be replaced must keep its log
-            await self._runner.change(self._check_replaceable, job.parent, job.name, there.ino)
-            freed = [each for each in logs.values() if each.nlink == 1]
-            freed += [there] if there.nlink == 1 or self._is_rewritten_with_links(row, there) else []
-            await self._runner.retry(self._check_room, _stored(row) - sum(map(_stored, freed)), False)
-            if needs_room := not self._fits(row):
-                await self.make_room(job.parent)  # this can fail, which it must not do without the log
+        else:
+            needs_room = await self._prepare_replacement(job, row, there.ino)
             logs = await self._present_logs(job)
         await self._check_closed(job)  # a program can have started during the waits above
         for place, log in logs.items():
             await self.remove(*place, log)
-            self.count += place not in self.logs.places
         if needs_room:
+            try:
+                await self.make_room(job.parent)
+                await self._check_closed(job)
+            except CloudVergeError as error:
+                raise make_error(
+                    error.code, f"{error.message}; the log of the present {job.path} is in the trash already"
+                ) from None
+        self.count += len(logs.keys() - self.logs.places)
+
+    async def _prepare_replacement(self, job: Job, row: Inode, ino: int) -> bool:
+        """Do all that can take long or fail, because a database that cannot be replaced must keep its logs.
+
+        Returns whether ``row`` fits only in the room that the logs free.
+        """
+        if is_tight := not self._fits(row):
             await self.make_room(job.parent)
+        await self._runner.change(self._check_replaceable, job.parent, job.name, ino)
+        there = await self._runner.retry(self._there, job.parent, job.name)
+        if there is None or there.ino != ino or (is_tight and self._ledger.holding.before(job.parent)):
+            raise Refused(Code.BUSY, f"the folder of the database {os.fsdecode(job.name)} is being changed")
+        is_freed = there.nlink == 1 or self._is_rewritten_with_links(row, there)
+        growth = _stored(row) - (_stored(there) if is_freed else 0)
+        in_logs = sum(_stored(log) for log in (await self._present_logs(job)).values() if log.nlink == 1)
+        await self._runner.retry(self._check_room, growth - in_logs, False)
+        return growth > 0 and not self._ledger.quota.has_room(growth)
 
     async def _present_logs(self, job: Job) -> dict[Place, Inode]:
         places = logs_of((job.parent, job.name))

@@ -2,6 +2,7 @@
 
 import os
 from contextlib import AsyncExitStack
+from functools import partial
 
 import pytest
 import trio
@@ -267,20 +268,41 @@ async def a_database_is_restored_near_the_quota_before_an_unrelated_upload_ends(
     assert (await laptop.listdir("videos"), await laptop.read("videos/db")) == (["db", "notes"], PAGE)
 
 
-async def a_database_that_is_opened_while_its_restore_waits_for_room_keeps_its_log(world):
-    laptop = await _near_the_quota_beside_an_upload(world)
+async def _restore_is_refused_after(laptop, meanwhile, reason):
+    """``meanwhile`` runs while the restore waits for room."""
     rights = laptop.space.vfs.ledger.rights
     ask_promise = rights.ask_promise
-    async with AsyncExitStack() as program:
 
-        async def open_meanwhile():
-            await program.enter_async_context(laptop.open("videos/db", os.O_RDWR))
-            await ask_promise()
+    async def disturbed():
+        rights.ask_promise = ask_promise
+        async with trio.open_nursery() as nursery:  # a task uses the network of one device
+            nursery.start_soon(meanwhile)
+        await ask_promise()
 
-        rights.ask_promise = open_meanwhile
-        with pytest.raises(CloudVergeError, match="a program has the database db open"):
-            await ask_past(laptop, "restore", path="videos/db", name="early")
+    rights.ask_promise = disturbed
+    with pytest.raises(CloudVergeError, match=reason):
+        await ask_past(laptop, "restore", path="videos/db", name="early")
     assert await laptop.read("videos/db-wal") == b"a row"
+
+
+async def a_database_that_is_opened_while_its_restore_waits_for_room_keeps_its_log(world):
+    laptop = await _near_the_quota_beside_an_upload(world)
+    async with AsyncExitStack() as program:
+        start = partial(program.enter_async_context, laptop.open("videos/db", os.O_RDWR))
+        await _restore_is_refused_after(laptop, start, "a program has the database db open")
+
+
+async def a_database_that_another_device_writes_while_its_restore_waits_for_room_keeps_its_log(world):
+    laptop = await _near_the_quota_beside_an_upload(world)
+    desktop = world.devices[1]
+    desktop.link.bytes_per_s = 50e3
+    await _restore_is_refused_after(laptop, partial(desktop.write, "videos/db", VIDEO), "still storing")
+
+
+async def a_restore_near_the_quota_does_not_delete_a_log_behind_a_pending_rename(world):
+    laptop = await _near_the_quota_beside_an_upload(world)
+    rename = partial(laptop.rename, "documents/video", "videos/video")
+    await _restore_is_refused_after(laptop, rename, "is being changed")
 
 
 CASES = {name: each for name, each in list(globals().items()) if name.startswith("a_") and callable(each)}
