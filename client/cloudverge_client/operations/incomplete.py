@@ -15,6 +15,7 @@ from cachetools import LRUCache
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.journal.uploadmarks import UploadMarks
+from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.runner import Runner
@@ -50,7 +51,8 @@ class IncompleteFiles(Subscriber):
         self._stalled: LRUCache[int, tuple[float, int]] = LRUCache(
             REPORTED_MAX
         )  # session: until when, and the seq
-        self._names: LRUCache[tuple[int, bytes], float] = LRUCache(REPORTED_MAX)  # and when they were wanted
+        # When each name was wanted, and its entry then.
+        self._names: LRUCache[tuple[int, bytes], tuple[float, object]] = LRUCache(REPORTED_MAX)
         self.progress = 0
 
     def taken_in(self) -> None:
@@ -90,16 +92,17 @@ class IncompleteFiles(Subscriber):
                     await self._changed.wait()
                 with suppress(NameComing):
                     return await self._runner.retry(lookup, folder, name)
-        self._names[folder, name] = trio.current_time()
+        if (entry := self._ledger.rows.name(folder, name)) is not UNKNOWN:
+            self._names[folder, name] = trio.current_time(), entry
         raise Refused(Code.BUSY, "another device has changed this name, and is still uploading")
 
     def missing_names(self) -> list[tuple[int, bytes]]:
-        """The names for which programs have lately waited in vain."""
+        """The names for which programs have lately waited in vain, and that have not changed since."""
         since = trio.current_time() - NAME_REPORTED_S
         return [
             place
-            for place, at in self._names.items()
-            if at > since and self._ledger.rows.name(*place) is None
+            for place, (at, entry) in self._names.items()
+            if at > since and self._ledger.rows.name(*place) == entry
         ]
 
     def _latest(self, ino: int) -> Inode:

@@ -282,6 +282,21 @@ async def a_folder_goes_to_the_trash_with_its_last_saves_before_an_unrelated_upl
 
 
 @case
+async def the_status_names_the_old_name_of_a_rename_only_while_that_is_pending(world):
+    laptop, desktop = await _uploading(world, "videos/part")
+    await laptop.rename("videos/part", "videos/video")
+    async with desktop.open(LOCK, os.O_RDWR) as lock:
+        await lock.flock()
+        with pytest.raises(OSError, match="still uploading"):
+            await desktop.stat("videos/part")
+    missing = desktop.space.vfs.incomplete.missing_names
+    assert [name for _, name in missing()] == [b"part"]
+    laptop.link.bytes_per_s = 100e6
+    await laptop.sync()
+    await until(lambda: not missing(), within_s=5)
+
+
+@case
 async def a_database_stays_locked_until_its_journal_is_deleted_on_the_servers(world):
     laptop, desktop = await _uploading(world, "videos/part")
     async with laptop.open("videos/old", os.O_RDWR) as database:
