@@ -5,7 +5,7 @@ Reading order:
 - opening: entering, openspace, startup, vfs;
 - opening without the servers: lastsession, offlinenotes, offlinestart;
 - its folder on the local disk: cachefolder, copiedfolder, seenmark, unsent;
-- while it runs: stalls, memory, requests, pastrequests (requests about earlier states), ondevice (pins and limits),
-  refusedfiles;
+- while it runs: stalls, memory, requests, abandonment, pastrequests (requests about earlier states),
+  ondevice (pins and limits), refusedfiles;
 - after the user has lost access: revoked, salvage, lastcopies.
 """

@@ -24,6 +24,7 @@ from cloudverge_client.metadata.virtualfolders import path_of, snapshots_in
 from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.operations.incomplete import CutShort
 from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.space.abandonment import check_still_wanted
 from cloudverge_client.space.requests import (
     Answer,
     Handler,
@@ -222,6 +223,7 @@ class PastRequests:
         path, to = _names(request.path), None if request.to is None else _names(request.to)
         moment = await self._called(request, request.at)
         sources = await self._sources(request, path, moment)
+        check_still_wanted("restore")
         is_timed = moment is not None or request.at is not None
         is_version = sources[0].path == path and not sources[0].inode.is_dir
         restoring = self._restoring(Manner(is_timed or is_version, to is None, bool(request.item)))
@@ -429,6 +431,7 @@ class PastRequests:
         if not request.go:
             told = [{"do": _TOLD.get(each.kind, each.kind), "path": each.path} for each in steps[:SHOWN_MAX]]
             return answer | {"steps": told, "failed": await undo.impossible()}
+        check_still_wanted("undo")
         try:
             failed = await undo.run(steps)
         finally:
@@ -470,6 +473,7 @@ class PastRequests:
             check_name(name)
         path = _names(request.path) if name else ()
         folder = await self._snapshot_folder(path, name if remove else b"")
+        check_still_wanted("snapshot")
         reply = await self._meta.snapshot(Snapshot(self._space, folder, name, remove=remove))
         folders = dict(reply.folders)
         if name and (now := await self._files.now(path)):  # the name may have meant another state
@@ -523,6 +527,7 @@ class PastRequests:
                 raise refusal  # unsent changes would add states after the purge
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no history of {shown(path)}")
+        check_still_wanted("purge")
         inos = tuple(found)
         for start in range(0, len(inos), PURGED_AT_ONCE):
             await self._purge_some(inos[start : start + PURGED_AT_ONCE], snapshots=not items)

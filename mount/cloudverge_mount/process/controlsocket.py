@@ -17,6 +17,7 @@ the peer. ``controlclient`` has the function that asks.
 import contextlib
 import json
 import os
+import select
 import socket
 import struct
 from collections.abc import Awaitable, Callable, Mapping
@@ -26,6 +27,7 @@ from typing import Any, Final
 import structlog
 import trio
 
+from cloudverge_client.space.abandonment import watching_caller
 from cloudverge_client.space.requests import Answer, Handler, Request
 from cloudverge_client.status import (
     MountStatus,
@@ -125,7 +127,8 @@ class ControlServer:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(show_life)
             try:
-                outcome = await handler(request)
+                with watching_caller(lambda: _has_hung_up(stream)):
+                    outcome = await handler(request)
             except CloudVergeError as error:
                 outcome = {"error": error.message, "code": int(error.code)}
             nursery.cancel_scope.cancel()
@@ -147,6 +150,13 @@ class ControlServer:
             while True:
                 await _say(stream, self._progress())
                 await trio.sleep(PROGRESS_EVERY_S)
+
+
+def _has_hung_up(stream: trio.SocketStream) -> bool:
+    """A client that has only ended its sending still waits for the answer."""
+    poll = select.poll()
+    poll.register(stream.socket.fileno(), select.POLLHUP)
+    return bool(poll.poll(0))
 
 
 def _peer_uid(stream: trio.SocketStream) -> int:
