@@ -155,3 +155,22 @@ def test_a_database_that_does_not_fit_leaves_the_present_one_its_log(near_the_qu
     save("other", 450)
     assert "quota" in try_program("cv", "restore", mount / "db", "--at", "good").stderr
     assert (mount / "db-wal").exists()
+
+
+@pytest.mark.parametrize("command", ["restore", "undo"])
+def test_a_database_that_another_device_has_open_with_its_log_is_left_alone(cluster, mount, command):
+    other, database = cluster.mount(user=mount.user), filled(mount, "wal")
+    (mount / "app/notes").write_text("first")
+    program("cv", "snapshot", mount.path, "early")
+    (mount / "app/notes").unlink()
+    run(database, "delete from t where rowid = 1; insert into t values ('old')")
+    with contextlib.closing(sqlite3.connect(database, isolation_level=None)) as connection:
+        connection.execute("update t set x = 'mid'")
+        mount.sync()
+        words = ("--at", "early") if command == "restore" else ("--since", "early", "--yes")
+        done = try_program("cv", command, other / "app", *words)
+        connection.execute(UPDATE)
+    assert done.returncode, done.stdout
+    assert "has the database data.db open" in done.stderr + done.stdout
+    expect_rows(database, "new")
+    assert (mount / "app/notes").read_text() == "first"

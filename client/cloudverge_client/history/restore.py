@@ -38,6 +38,7 @@ from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.keeping import Preserver
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.listing import Listing
+from cloudverge_client.operations.locking import Locking
 from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.operations.runner import Runner
@@ -89,6 +90,7 @@ class Restoring:
         copying: Copying,
         names: Names,
         listing: Listing,
+        locking: Locking,
         deleted_logs: DeletedLogs,
         manner: Manner = PLAIN,
     ) -> None:
@@ -100,7 +102,7 @@ class Restoring:
             preserver,
             copying,
         )
-        self._names, self._listing = names, listing
+        self._names, self._listing, self._locking = names, listing, locking
         self.logs = RestoredLogs(runner, view, deleted_logs, self._there, replaces=manner.replaces)
         self._manner = manner
         self.count = 0
@@ -238,7 +240,7 @@ class Restoring:
                 self.stayed.append(path)
             return []
         if not row.is_dir:
-            await self._check_closed(job)
+            await self.check_closed(job.parent, job.name)
             if may_be_database(row):
                 await self._remove_other_logs(job, row, there)
             await self.put_file(row, parent, name)
@@ -289,7 +291,7 @@ class Restoring:
 
     async def _remove_other_logs(self, job: Job, row: Inode, there: Inode | None) -> None:
         """sqlite would apply another log to the restored database. The history keeps it with its own one."""
-        logs = await self._present_logs(job)
+        logs = await self._present_logs(job.parent, job.name)
         if not logs:
             return
         needs_room = False
@@ -302,14 +304,14 @@ class Restoring:
             logs = {place: log for place, log in logs.items() if place not in self.logs.places}
         else:
             needs_room = await self._prepare_replacement(job, row, there.ino)
-            logs = await self._present_logs(job)
-        await self._check_closed(job)  # a program can have started during the waits above
+            logs = await self._present_logs(job.parent, job.name)
+        await self.check_closed(job.parent, job.name)  # a program can have started during the waits above
         for place, log in logs.items():
             await self.remove(*place, log)
         if needs_room:
             try:
                 await self.make_room(job.parent)
-                await self._check_closed(job)
+                await self.check_closed(job.parent, job.name)
             except CloudVergeError as error:
                 raise make_error(
                     error.code, f"{error.message}; the log of the present {job.path} is in the trash already"
@@ -329,24 +331,27 @@ class Restoring:
             raise Refused(Code.BUSY, f"the folder of the database {os.fsdecode(job.name)} is being changed")
         is_freed = there.nlink == 1 or self._is_rewritten_with_links(row, there)
         growth = _stored(row) - (_stored(there) if is_freed else 0)
-        in_logs = sum(_stored(log) for log in (await self._present_logs(job)).values() if log.nlink == 1)
+        logs = await self._present_logs(job.parent, job.name)
+        in_logs = sum(_stored(log) for log in logs.values() if log.nlink == 1)
         await self._runner.retry(self._check_room, growth - in_logs, False)
         return growth > 0 and not self._ledger.quota.has_room(growth)
 
-    async def _present_logs(self, job: Job) -> dict[Place, Inode]:
-        places = logs_of((job.parent, job.name))
+    async def _present_logs(self, parent: int, name: bytes) -> dict[Place, Inode]:
+        places = logs_of((parent, name))
         found = {place: await self._runner.retry(self._there, *place) for place in places}
         return {place: log for place, log in found.items() if log is not None and log.is_file}
 
-    async def _check_closed(self, job: Job) -> None:
-        """A program that has a database and its log open would mix their old and restored pages."""
-        database = database_of((job.parent, job.name))
+    async def check_closed(self, parent: int, name: bytes) -> None:
+        """Raise Refused if a program uses this database or log: it would mix old and restored pages."""
+        database = database_of((parent, name))
         there = await self._runner.retry(self._there, *database)
-        if there is not None and may_be_database(there) and self._handles.has_writer(there.ino):
-            for place in logs_of(database):
-                log = await self._runner.retry(self._there, *place)
-                if log is not None and log.ino not in self.made:
-                    raise Refused(Code.BUSY, f"a program has the database {os.fsdecode(database[1])} open")
+        if there is None or not may_be_database(there):
+            return
+        logs = (await self._present_logs(*database)).values()
+        if any(log.ino not in self.made for log in logs) and await self._locking.is_database_in_use(
+            there.ino
+        ):
+            raise Refused(Code.BUSY, f"a program has the database {os.fsdecode(database[1])} open")
 
     def _there(self, parent: int, name: bytes) -> Inode | None:
         self._guard.check_readable(parent)

@@ -19,8 +19,10 @@ from msgspec.structs import replace
 
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.history.restore import TURN, Restoring, same_state
+from cloudverge_client.history.restoredlogs import may_be_database
 from cloudverge_client.history.undoplan import Kind, NamePlan, Place, Step, Wanted
 from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.merging.programfiles import LOGS
 from cloudverge_client.metadata.virtualfolders import path_of
 from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.operations.inodeview import InodeView
@@ -333,6 +335,7 @@ class Undo:
         place = self._successors.get(step.parent, step.parent), step.name
         if now is not None:
             await self._runner.change(self._check, now)
+        await self._check_closed(step)
         if then is None:
             assert now is not None
             if now.ino in self._to_rewrite and now.ino not in self._rewritten and kind != "remove":
@@ -353,6 +356,19 @@ class Undo:
                 self._successors[present(then.ino)] = await self._folder(then, place, there)
             else:
                 await self._restoring.put_file(then, *place)
+
+    async def _check_closed(self, step: Step) -> None:
+        """A database that is in use stays as it is, and so do its logs."""
+        parent, name = _source(step)
+        name = name or os.fsencode(os.path.basename(step.path))
+        if name.endswith(LOGS) or (step.now is not None and may_be_database(step.now)):
+            try:
+                await self._restoring.check_closed(self._successors.get(parent, parent), name)
+            except Refused as error:
+                if error.code == Code.BUSY:  # that code would end the other steps, too
+                    raise Refused(Code.STALE, error.message) from None
+                if error.code != Code.NOT_FOUND:  # a file with hard links can outlast its folder
+                    raise
 
     async def _folder(self, then: Inode, place: Place, there: Inode | None) -> int:
         is_kept = moment_of(then.ino)

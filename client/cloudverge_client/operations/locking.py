@@ -18,6 +18,7 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.lockrules import END_MAX, Claim, Key
 
 WAL_BYTE: Final = 128  # sqlite locks it in its shared memory
+SQLITE_SHARED: Final = 0x4000_0002  # locked during a transaction, and in WAL mode while the database is open
 
 
 class Locking:
@@ -49,6 +50,13 @@ class Locking:
     def _unlocked(self, fh: int) -> None:
         if self._handles.is_exposed and not self._has_locks(fh):
             self._handles.cover(lambda each, ino: each == fh)
+
+    async def is_database_in_use(self, ino: int) -> bool:
+        """Whether a program has this file open for writing here, or sqlite has locked it on any device."""
+        if self._handles.has_writer(ino):
+            return True
+        claim = Claim(0, SQLITE_SHARED, SQLITE_SHARED, exclusive=True, pid=0)
+        return await self.locks.test(Key(ino, is_flock=False), claim) is not None
 
     async def getlk(self, ino: int, fh: int, lock: Lock) -> Lock | None:
         """F_GETLK of fcntl(2): a lock that conflicts with this one. Raises Refused: BAD_HANDLE, INVALID."""

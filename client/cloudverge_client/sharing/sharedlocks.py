@@ -26,6 +26,7 @@ from cloudverge_client.operations.barriers import Barriers
 from cloudverge_client.operations.context import NotHeld
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.locking import SQLITE_SHARED
 from cloudverge_client.operations.locktable import MountLocks, Moved
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.servers.leases import Leases
@@ -51,7 +52,6 @@ RETRY: Final = RetryPolicy(0.2)
 WHILE_BUSY: Final = RetryPolicy(0.2, retries=lambda error: error.code == Code.BUSY)
 PATIENCE_S: Final = 25.0  # for the metaserver, of requests that do not wait for other programs
 LINGER_S: Final = 10.0  # after the servers are back
-SQLITE_SHARED: Final = 0x4000_0002  # locked during a transaction, and in WAL mode while the database is open
 
 Part = tuple[Key, int, int, int, int]  # file, owner, start, end, and the request that ended there, or 0
 _log = structlog.get_logger()

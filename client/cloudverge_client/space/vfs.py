@@ -369,6 +369,7 @@ class Vfs:
             self.copying,
             self.names,
             self.listing,
+            self.locking,
             DeletedLogs(self._meta, self.ledger.rights.space, self._root),
             manner,
         )
