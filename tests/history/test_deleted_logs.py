@@ -174,3 +174,19 @@ def test_a_database_that_another_device_has_open_with_its_log_is_left_alone(clus
     assert "has the database data.db open" in done.stderr + done.stdout
     expect_rows(database, "new")
     assert (mount / "app/notes").read_text() == "first"
+
+
+@pytest.mark.parametrize("words", [("restore", "--at", "early"), ("undo", "--since", "early", "--yes")])
+def test_a_database_in_a_transaction_that_has_no_log_yet_is_left_alone(cluster, mount, words):
+    other, database = cluster.mount(user=mount.user), filled(mount)
+    program("cv", "snapshot", mount.path, "early")
+    run(database, "create table more as select randomblob(50000)")
+    with contextlib.closing(sqlite3.connect(database, isolation_level=None)) as connection:
+        connection.execute("begin immediate")
+        for device in (mount, other):
+            done = try_program("cv", *words, device / "app")
+            assert done.returncode, done.stdout
+            assert "has the database data.db open" in done.stderr + done.stdout
+        connection.execute(UPDATE)
+        connection.execute("commit")
+    expect_rows(database, "new")

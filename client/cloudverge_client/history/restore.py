@@ -12,7 +12,7 @@ The kernel does not know of these changes. ``finish`` makes it forget the names 
 import os
 import stat
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -24,7 +24,7 @@ from cloudverge_client.history.deletedlogs import DeletedLogs
 from cloudverge_client.history.restoredlogs import RestoredLogs, logs_last, may_be_database
 from cloudverge_client.history.restorejob import Job
 from cloudverge_client.journal.accept import Ledger
-from cloudverge_client.journal.merging.programfiles import database_of, logs_of
+from cloudverge_client.journal.merging.programfiles import LOGS, database_of, logs_of
 from cloudverge_client.journal.reconcile import Place
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.loader import Loader
@@ -72,7 +72,10 @@ PLAIN: Final = Manner()
 
 
 class Restoring:
-    """One restore. ``count``: the files and folders that were brought back. ``stayed``: what was not replaced."""
+    """One restore. ``count``: the files and folders that were brought back. ``stayed``: what was not replaced.
+
+    ``on_begin`` is called just before the first change, and can prevent it by an error.
+    """
 
     def __init__(
         self,
@@ -92,7 +95,8 @@ class Restoring:
         listing: Listing,
         locking: Locking,
         deleted_logs: DeletedLogs,
-        manner: Manner = PLAIN,
+        manner: Manner,
+        on_begin: Callable[[], None],
     ) -> None:
         self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
         self._barriers, self._content, self._handles, self._leases = barriers, content, handles, leases
@@ -104,7 +108,7 @@ class Restoring:
         )
         self._names, self._listing, self._locking = names, listing, locking
         self.logs = RestoredLogs(runner, view, deleted_logs, self._there, replaces=manner.replaces)
-        self._manner = manner
+        self._manner, self._on_begin = manner, on_begin
         self.count = 0
         self.stayed: list[str] = []
         self.made: dict[int, Inode] = {}  # the source of each new inode
@@ -122,12 +126,16 @@ class Restoring:
 
     def note(self, parent: int, name: bytes) -> None:
         """This name is about to change."""
+        if not self._changed:
+            self._on_begin()
         if parent not in self._new_folders:
             self._changed_names.add((parent, name))
             self._announce(Touched({parent}, {(parent, name)}))
         self._changed.add(parent)
 
     def _note_inode(self, ino: int) -> None:
+        if not self._changed:
+            self._on_begin()
         if ino not in self._changed and ino not in self.made:
             self._announce(Touched({ino}, set()))
         self._changed.add(ino)
@@ -240,12 +248,31 @@ class Restoring:
                 self.stayed.append(path)
             return []
         if not row.is_dir:
-            await self.check_closed(job.parent, job.name)
-            if may_be_database(row):
-                await self._remove_other_logs(job, row, there)
-            await self.put_file(row, parent, name)
+            await self._do_file(job, row, there)
             return []
         return await self._do_folder(job, row, there)
+
+    async def _do_file(self, job: Job, row: Inode, there: Inode | None) -> None:
+        may_be_in_use = job.name.endswith(LOGS) or (there is not None and may_be_database(there))
+        is_checked = not may_be_in_use or await self._check_change(job, row)
+        if may_be_database(row):
+            await self._remove_other_logs(job, row, there)
+        if not is_checked:  # its program can have changed it meanwhile
+            await self._check_change(job, row)
+        await self.put_file(row, job.parent, job.name)
+
+    async def _check_change(self, job: Job, row: Inode) -> bool:
+        """Returns whether a database or log must change. Only then must it be closed."""
+        there = await self._runner.retry(self._there, job.parent, job.name)
+        if (
+            there is not None
+            and there.nlink == row.nlink == 1
+            and row.ino not in self._copies
+            and await self._runner.retry(same_state, self._ledger, self._view, self._content, row, there)
+        ):
+            return False
+        await self.check_closed(job.parent, job.name)
+        return True
 
     async def _do_folder(self, job: Job, row: Inode, there: Inode | None) -> list[Job]:
         source, parent, name, path = job
@@ -305,7 +332,8 @@ class Restoring:
         else:
             needs_room = await self._prepare_replacement(job, row, there.ino)
             logs = await self._present_logs(job.parent, job.name)
-        await self.check_closed(job.parent, job.name)  # a program can have started during the waits above
+        if logs:  # a program can have started during the waits above
+            await self.check_closed(job.parent, job.name)
         for place, log in logs.items():
             await self.remove(*place, log)
         if needs_room:
@@ -348,10 +376,11 @@ class Restoring:
         if there is None or not may_be_database(there):
             return
         logs = (await self._present_logs(*database)).values()
-        if any(log.ino not in self.made for log in logs) and await self._locking.is_database_in_use(
-            there.ino
-        ):
-            raise Refused(Code.BUSY, f"a program has the database {os.fsdecode(database[1])} open")
+        is_open = f"a program has the database {os.fsdecode(database[1])} open"
+        if self._handles.has_writer(there.ino) and any(log.ino not in self.made for log in logs):
+            raise Refused(Code.BUSY, is_open)
+        if there.ino not in self.made and await self._locking.is_locked_by_sqlite(there.ino):
+            raise Refused(Code.BUSY, f"{is_open}, on this device or another one")
 
     def _there(self, parent: int, name: bytes) -> Inode | None:
         self._guard.check_readable(parent)

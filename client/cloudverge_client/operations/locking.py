@@ -51,12 +51,11 @@ class Locking:
         if self._handles.is_exposed and not self._has_locks(fh):
             self._handles.cover(lambda each, ino: each == fh)
 
-    async def is_database_in_use(self, ino: int) -> bool:
-        """Whether a program has this file open for writing here, or sqlite has locked it on any device."""
-        if self._handles.has_writer(ino):
-            return True
+    async def is_locked_by_sqlite(self, ino: int) -> bool:
+        """Whether a program on any device has the lock of a transaction. One for the whole file is of another kind."""
         claim = Claim(0, SQLITE_SHARED, SQLITE_SHARED, exclusive=True, pid=0)
-        return await self.locks.test(Key(ino, is_flock=False), claim) is not None
+        found = await self.locks.test(Key(ino, is_flock=False), claim)
+        return found is not None and found.start > 0
 
     async def getlk(self, ino: int, fh: int, lock: Lock) -> Lock | None:
         """F_GETLK of fcntl(2): a lock that conflicts with this one. Raises Refused: BAD_HANDLE, INVALID."""

@@ -28,10 +28,8 @@ def watching_caller(has_left: Callable[[], bool]) -> Iterator[None]:
         _HAS_LEFT.reset(token)
 
 
-def check_still_wanted(request: str) -> None:
+def check_still_wanted() -> None:
     """Call it between the waits and the first change. Raises Unavailable if nobody waits for the answer."""
     if _HAS_LEFT.get()():
-        _log.warning("a request was dropped, because its command had ended", request=request)
-        raise Unavailable(
-            Code.UNAVAILABLE, f"the {request} has changed nothing, because its command had ended"
-        )
+        _log.warning("a request was dropped, because its command had ended")
+        raise Unavailable(Code.UNAVAILABLE, "the request has changed nothing, because its command had ended")

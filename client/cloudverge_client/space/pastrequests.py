@@ -103,7 +103,7 @@ class PastRequests:
         return not rights.confined or (method in FOR_GUESTS and not rights.read_only)
 
     def _restoring(self, manner: Manner = PLAIN) -> Restoring:
-        return self._vfs.restoring(manner)
+        return self._vfs.restoring(manner, check_still_wanted)
 
     async def _holding(
         self, action: Callable[..., Awaitable[T]], *arguments: object, but: Collection[int] = ()
@@ -223,7 +223,6 @@ class PastRequests:
         path, to = _names(request.path), None if request.to is None else _names(request.to)
         moment = await self._called(request, request.at)
         sources = await self._sources(request, path, moment)
-        check_still_wanted("restore")
         is_timed = moment is not None or request.at is not None
         is_version = sources[0].path == path and not sources[0].inode.is_dir
         restoring = self._restoring(Manner(is_timed or is_version, to is None, bool(request.item)))
@@ -356,8 +355,8 @@ class PastRequests:
         if there is None and is_needed:
             parent = await self._folder(restoring, path[:-1])
             row = await self._vfs.runner.retry(self._vfs.view.row, parent)
-            there = await self._vfs.names.mkdir(parent, path[-1], 0o755, Caller(row.uid, row.gid, 0, 0))
             restoring.note(parent, path[-1])
+            there = await self._vfs.names.mkdir(parent, path[-1], 0o755, Caller(row.uid, row.gid, 0, 0))
         return there is not None and there.is_dir
 
     async def _folder(self, restoring: Restoring, path: tuple[bytes, ...], moment: int = 0) -> int:
@@ -431,7 +430,6 @@ class PastRequests:
         if not request.go:
             told = [{"do": _TOLD.get(each.kind, each.kind), "path": each.path} for each in steps[:SHOWN_MAX]]
             return answer | {"steps": told, "failed": await undo.impossible()}
-        check_still_wanted("undo")
         try:
             failed = await undo.run(steps)
         finally:
@@ -473,7 +471,7 @@ class PastRequests:
             check_name(name)
         path = _names(request.path) if name else ()
         folder = await self._snapshot_folder(path, name if remove else b"")
-        check_still_wanted("snapshot")
+        check_still_wanted()
         reply = await self._meta.snapshot(Snapshot(self._space, folder, name, remove=remove))
         folders = dict(reply.folders)
         if name and (now := await self._files.now(path)):  # the name may have meant another state
@@ -527,7 +525,7 @@ class PastRequests:
                 raise refusal  # unsent changes would add states after the purge
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no history of {shown(path)}")
-        check_still_wanted("purge")
+        check_still_wanted()
         inos = tuple(found)
         for start in range(0, len(inos), PURGED_AT_ONCE):
             await self._purge_some(inos[start : start + PURGED_AT_ONCE], snapshots=not items)

@@ -352,7 +352,7 @@ class Vfs:
             self.restoring,
         )
 
-    def restoring(self, manner: Manner = PLAIN) -> Restoring:
+    def restoring(self, manner: Manner = PLAIN, on_begin: Callable[[], None] = lambda: None) -> Restoring:
         """A new restore."""
         return Restoring(
             self.ledger,
@@ -372,6 +372,7 @@ class Vfs:
             self.locking,
             DeletedLogs(self._meta, self.ledger.rights.space, self._root),
             manner,
+            on_begin,
         )
 
     def foreign_changes(self) -> ForeignChanges:

@@ -9,6 +9,7 @@ import trio
 from cloudverge_client.api.overwrite import overwrite
 from cloudverge_client.journal import sender
 from cloudverge_client.operations.filesystem import SetattrRequest
+from cloudverge_client.space.abandonment import watching_caller
 from cloudverge_client.space.pastrequests import PastRequests
 from cloudverge_protocol.errors import CloudVergeError
 from tests.fixtures.waiting import until
@@ -294,6 +295,18 @@ async def the_status_names_the_old_name_of_a_rename_only_while_that_is_pending(w
     laptop.link.bytes_per_s = 100e6
     await laptop.sync()
     await until(lambda: not missing(), within_s=5)
+
+
+@case
+async def a_restore_that_is_interrupted_during_the_upload_of_another_device_changes_nothing(world):
+    laptop, desktop, _ = await world.start()
+    await ask_past(laptop, "snapshot", path="", name="early")
+    laptop.link.bytes_per_s = 250e3
+    await laptop.write(THESIS, VIDEO)
+    ends_at = now() + 10
+    with watching_caller(lambda: now() > ends_at), pytest.raises(CloudVergeError, match="changed nothing"):
+        await ask_past(desktop, "restore", path=THESIS, name="early")
+    assert await desktop.read(THESIS) == VIDEO
 
 
 @case

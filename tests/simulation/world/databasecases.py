@@ -305,4 +305,14 @@ async def a_restore_near_the_quota_does_not_delete_a_log_behind_a_pending_rename
     await _restore_is_refused_after(laptop, rename, "is being changed")
 
 
+async def a_folder_is_restored_although_a_program_has_its_unchanged_database_open(world):
+    laptop = await _database(world)
+    await laptop.write("videos/notes", b"first")
+    await ask_past(laptop, "snapshot", path="", name="early")
+    await laptop.write("videos/notes", b"second")
+    async with laptop.open("videos/db", os.O_RDWR):
+        await ask_past(laptop, "restore", path="videos", name="early")
+    assert (await laptop.read("videos/notes"), await laptop.read("videos/db-wal")) == (b"first", b"a row")
+
+
 CASES = {name: each for name, each in list(globals().items()) if name.startswith("a_") and callable(each)}
