@@ -121,6 +121,7 @@ class Restoring:
         self._copies: dict[int, InodeId] = {}  # of each source, for its other names
         self._reused: set[int] = set()  # existing files among these copies
         self._links: dict[int, dict[bytes, InodeId]] = {}  # of deleted folders, to files that exist
+        self._unchanged: dict[Place, Inode] = {}  # sources of the databases with logs that needed no change
         self._cut: set[Place] = set()  # files that lack their end, or whose log does
         self._parts: list[tuple[Job, CloudVergeError]] = []  # files that are back without their end
 
@@ -270,9 +271,23 @@ class Restoring:
             and row.ino not in self._copies
             and await self._runner.retry(same_state, self._ledger, self._view, self._content, row, there)
         ):
+            if not self.logs.places.isdisjoint(logs_of((job.parent, job.name))):
+                self._unchanged[job.parent, job.name] = row
             return False
-        await self.check_closed(job.parent, job.name)
+        self._unchanged.pop((job.parent, job.name), None)
+        in_place = there is not None and (there.nlink > 1 or self._needs_same_inode(row, there))
+        if there is not None and in_place:  # a transaction could begin during a later wait for the lease
+            await self._runner.change(self._check_replaceable, job.parent, job.name, there.ino)
+        await self.check_closed(job.parent, job.name, in_place=in_place)
+        await self._runner.retry(self._check_unchanged, database_of((job.parent, job.name)))
         return True
+
+    def _check_unchanged(self, database: Place) -> None:
+        """Logs come last in their folder, and must not come beside a database that was written since its turn."""
+        if (row := self._unchanged.get(database)) is not None:
+            there = self._there(*database)
+            if there is None or not same_contents(self._ledger, self._content, row, there):
+                raise Refused(Code.BUSY, f"the database {os.fsdecode(database[1])} was changed meanwhile")
 
     async def _do_folder(self, job: Job, row: Inode, there: Inode | None) -> list[Job]:
         source, parent, name, path = job
@@ -329,11 +344,12 @@ class Restoring:
                 }
         elif await self._runner.retry(same_contents, self._ledger, self._content, row, there):
             logs = {place: log for place, log in logs.items() if place not in self.logs.places}
+            if not logs:
+                return
         else:
             needs_room = await self._prepare_replacement(job, row, there.ino)
             logs = await self._present_logs(job.parent, job.name)
-        if logs:  # a program can have started during the waits above
-            await self.check_closed(job.parent, job.name)
+        await self.check_closed(job.parent, job.name)  # a program can have started during the waits above
         for place, log in logs.items():
             await self.remove(*place, log)
         if needs_room:
@@ -369,17 +385,22 @@ class Restoring:
         found = {place: await self._runner.retry(self._there, *place) for place in places}
         return {place: log for place, log in found.items() if log is not None and log.is_file}
 
-    async def check_closed(self, parent: int, name: bytes) -> None:
-        """Raise Refused if a program uses this database or log: it would mix old and restored pages."""
+    async def check_closed(self, parent: int, name: bytes, *, in_place: bool = True) -> None:
+        """Raise Refused if a program uses this database or log: it would mix old and restored pages.
+
+        A file without logs that is not changed ``in_place`` costs no request: sqlite notices that it was replaced.
+        """
         database = database_of((parent, name))
         there = await self._runner.retry(self._there, *database)
         if there is None or not may_be_database(there):
             return
         logs = (await self._present_logs(*database)).values()
         is_open = f"a program has the database {os.fsdecode(database[1])} open"
-        if self._handles.has_writer(there.ino) and any(log.ino not in self.made for log in logs):
+        has_log = any(log.ino not in self.made for log in logs)
+        if has_log and self._handles.has_writer(there.ino):
             raise Refused(Code.BUSY, is_open)
-        if there.ino not in self.made and await self._locking.is_locked_by_sqlite(there.ino):
+        is_at_risk = there.ino not in self.made and (has_log or in_place or name.endswith(LOGS))
+        if is_at_risk and await self._locking.is_database_locked(there.ino, has_log=has_log):
             raise Refused(Code.BUSY, f"{is_open}, on this device or another one")
 
     def _there(self, parent: int, name: bytes) -> Inode | None:

@@ -363,7 +363,8 @@ class Undo:
         name = name or os.fsencode(os.path.basename(step.path))
         if name.endswith(LOGS) or (step.now is not None and may_be_database(step.now)):
             try:
-                await self._restoring.check_closed(self._successors.get(parent, parent), name)
+                folder = self._successors.get(parent, parent)
+                await self._restoring.check_closed(folder, name, in_place=step.kind == "rewrite")
             except Refused as error:
                 if error.code == Code.BUSY:  # that code would end the other steps, too
                     raise Refused(Code.STALE, error.message) from None

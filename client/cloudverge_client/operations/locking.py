@@ -51,11 +51,11 @@ class Locking:
         if self._handles.is_exposed and not self._has_locks(fh):
             self._handles.cover(lambda each, ino: each == fh)
 
-    async def is_locked_by_sqlite(self, ino: int) -> bool:
-        """Whether a program on any device has the lock of a transaction. One for the whole file is of another kind."""
+    async def is_database_locked(self, ino: int, *, has_log: bool) -> bool:
+        """On any device. Without a log, only sqlite's range counts: many programs lock a whole file."""
         claim = Claim(0, SQLITE_SHARED, SQLITE_SHARED, exclusive=True, pid=0)
         found = await self.locks.test(Key(ino, is_flock=False), claim)
-        return found is not None and found.start > 0
+        return found is not None and (has_log or found.start > 0)
 
     async def getlk(self, ino: int, fh: int, lock: Lock) -> Lock | None:
         """F_GETLK of fcntl(2): a lock that conflicts with this one. Raises Refused: BAD_HANDLE, INVALID."""

@@ -315,4 +315,34 @@ async def a_folder_is_restored_although_a_program_has_its_unchanged_database_ope
     assert (await laptop.read("videos/notes"), await laptop.read("videos/db-wal")) == (b"first", b"a row")
 
 
+async def a_log_is_not_restored_if_its_database_has_changed_since_the_restore_passed_it(world):
+    laptop = await _database(world)
+    desktop = world.devices[1]
+    await laptop.write("videos/video", b"first")
+    await ask_past(laptop, "snapshot", path="", name="early")
+    desktop.link.bytes_per_s = 250e3
+    await desktop.write("videos/video", VIDEO)
+
+    async def checkpoint():
+        await trio.sleep(9)
+        await _commit(laptop, "db-wal")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(checkpoint)
+        with pytest.raises(CloudVergeError, match="db was changed meanwhile"):
+            await ask_past(laptop, "restore", path="videos", name="early")
+    assert await laptop.listdir("videos") == ["db", "video"]
+
+
+async def a_lock_of_the_whole_file_on_another_device_protects_a_database_with_a_log(world):
+    laptop = await _database(world, "db.wal")
+    await ask_past(laptop, "snapshot", path="", name="early")
+    await laptop.write("videos/db.wal", b"two rows", syncs=True)
+    async with laptop.open("videos/db", os.O_RDWR) as database:
+        await database.lockf()
+        with pytest.raises(CloudVergeError, match="has the database db open"):
+            await ask_past(world.devices[1], "restore", path="videos", name="early")
+    assert await laptop.read("videos/db.wal") == b"two rows"
+
+
 CASES = {name: each for name, each in list(globals().items()) if name.startswith("a_") and callable(each)}

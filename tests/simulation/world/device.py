@@ -24,6 +24,7 @@ from cloudverge_client.space.startup import OwnerPolicy
 from cloudverge_mount.kernel.goneinodes import GoneInodes
 from cloudverge_mount.kernel.timeouts import Timeouts
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, errno_of
+from cloudverge_protocol.lockrules import END_MAX
 from tests.simulation.world.cluster import AUTH_PORT, HOST, METASERVER_PORT
 from tests.simulation.world.database import CLUSTER
 from tests.simulation.world.network import round_trip
@@ -240,6 +241,10 @@ class File:
 
     async def flock(self):
         await self._call("setlk", self._ino, self._fh, Lock(self._fh, 0, 0, fcntl.F_WRLCK, 1, True), True)
+
+    async def lockf(self):
+        lock = Lock(self._fh, 0, END_MAX, fcntl.F_WRLCK, 1, False)
+        await self._call("setlk", self._ino, self._fh, lock, True)
 
     async def close(self):
         try:
