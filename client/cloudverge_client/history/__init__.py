@@ -1,4 +1,5 @@
 """Earlier states of files and folders, and bringing them back.
 
-Reading order: pastfiles, restorejob, restore, restoredlogs, deletedlogs, undoplan, undo, trashfolder.
+Reading order: pastfiles, comparing, restorejob, restore, opendatabases, restoredlogs, deletedlogs,
+undoplan, undo, trashfolder.
 """

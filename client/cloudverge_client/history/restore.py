@@ -20,7 +20,9 @@ import trio
 from msgspec.structs import replace
 
 from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.history.comparing import same_attributes, same_contents, same_state
 from cloudverge_client.history.deletedlogs import DeletedLogs
+from cloudverge_client.history.opendatabases import OpenDatabases
 from cloudverge_client.history.restoredlogs import RestoredLogs, logs_last, may_be_database
 from cloudverge_client.history.restorejob import Job
 from cloudverge_client.journal.accept import Ledger
@@ -106,12 +108,13 @@ class Restoring:
             preserver,
             copying,
         )
-        self._names, self._listing, self._locking = names, listing, locking
+        self._names, self._listing = names, listing
         self.logs = RestoredLogs(runner, view, deleted_logs, self._there, replaces=manner.replaces)
         self._manner, self._on_begin = manner, on_begin
         self.count = 0
         self.stayed: list[str] = []
         self.made: dict[int, Inode] = {}  # the source of each new inode
+        self.databases = OpenDatabases(runner, handles, locking, self._there, self.made)
         self._changed: set[int] = set()  # files and folders that the kernel may know
         self._changed_names: set[tuple[int, bytes]] = set()
         self._new_folders: set[int] = set()
@@ -278,7 +281,7 @@ class Restoring:
         in_place = there is not None and (there.nlink > 1 or self._needs_same_inode(row, there))
         if there is not None and in_place:  # a transaction could begin during a later wait for the lease
             await self._runner.change(self._check_replaceable, job.parent, job.name, there.ino)
-        await self.check_closed(job.parent, job.name, in_place=in_place)
+        await self.databases.check_closed(job.parent, job.name, in_place=in_place)
         await self._runner.retry(self._check_unchanged, database_of((job.parent, job.name)))
         return True
 
@@ -333,7 +336,7 @@ class Restoring:
 
     async def _remove_other_logs(self, job: Job, row: Inode, there: Inode | None) -> None:
         """sqlite would apply another log to the restored database. The history keeps it with its own one."""
-        logs = await self._present_logs(job.parent, job.name)
+        logs = await self.databases.present_logs(job.parent, job.name)
         if not logs:
             return
         needs_room = False
@@ -348,14 +351,14 @@ class Restoring:
                 return
         else:
             needs_room = await self._prepare_replacement(job, row, there.ino)
-            logs = await self._present_logs(job.parent, job.name)
-        await self.check_closed(job.parent, job.name)  # a program can have started during the waits above
+            logs = await self.databases.present_logs(job.parent, job.name)
+        await self.databases.check_closed(job.parent, job.name)  # again, after the waits above
         for place, log in logs.items():
             await self.remove(*place, log)
         if needs_room:
             try:
                 await self.make_room(job.parent)
-                await self.check_closed(job.parent, job.name)
+                await self.databases.check_closed(job.parent, job.name)
             except CloudVergeError as error:
                 raise make_error(
                     error.code, f"{error.message}; the log of the present {job.path} is in the trash already"
@@ -375,33 +378,10 @@ class Restoring:
             raise Refused(Code.BUSY, f"the folder of the database {os.fsdecode(job.name)} is being changed")
         is_freed = there.nlink == 1 or self._is_rewritten_with_links(row, there)
         growth = _stored(row) - (_stored(there) if is_freed else 0)
-        logs = await self._present_logs(job.parent, job.name)
+        logs = await self.databases.present_logs(job.parent, job.name)
         in_logs = sum(_stored(log) for log in logs.values() if log.nlink == 1)
         await self._runner.retry(self._check_room, growth - in_logs, False)
         return growth > 0 and not self._ledger.quota.has_room(growth)
-
-    async def _present_logs(self, parent: int, name: bytes) -> dict[Place, Inode]:
-        places = logs_of((parent, name))
-        found = {place: await self._runner.retry(self._there, *place) for place in places}
-        return {place: log for place, log in found.items() if log is not None and log.is_file}
-
-    async def check_closed(self, parent: int, name: bytes, *, in_place: bool = True) -> None:
-        """Raise Refused if a program uses this database or log: it would mix old and restored pages.
-
-        A file without logs that is not changed ``in_place`` costs no request: sqlite notices that it was replaced.
-        """
-        database = database_of((parent, name))
-        there = await self._runner.retry(self._there, *database)
-        if there is None or not may_be_database(there):
-            return
-        logs = (await self._present_logs(*database)).values()
-        is_open = f"a program has the database {os.fsdecode(database[1])} open"
-        has_log = any(log.ino not in self.made for log in logs)
-        if has_log and self._handles.has_writer(there.ino):
-            raise Refused(Code.BUSY, is_open)
-        is_at_risk = there.ino not in self.made and (has_log or in_place or name.endswith(LOGS))
-        if is_at_risk and await self._locking.is_database_locked(there.ino, has_log=has_log):
-            raise Refused(Code.BUSY, f"{is_open}, on this device or another one")
 
     def _there(self, parent: int, name: bytes) -> Inode | None:
         self._guard.check_readable(parent)
@@ -634,36 +614,7 @@ def _stored(row: Inode) -> int:
     return max(0, row.size - row.hole_bytes) if row.is_file else 0
 
 
-def _special(row: Inode) -> tuple[int, bytes, int]:
-    return stat.S_IFMT(row.mode), row.target, row.rdev
-
-
 def _load_extents(ledger: Ledger, row: Inode) -> None:
     """An attempt for ``Runner.retry``: the extents of a file are known afterwards."""
     for region in ledger.local.regions(row.ino):
         ledger.local.extents(row.ino, region)
-
-
-def same_contents(ledger: Ledger, content: FileData, then: Inode, now: Inode) -> bool:
-    """Whether two files have the same bytes or target. An attempt for ``Runner.retry``."""
-    if not (then.is_file and now.is_file):
-        return _special(then) == _special(now)
-    if then.size != now.size or content.is_dirty(now.ino) or ledger.is_marked(now.ino):
-        return False
-    local = ledger.local
-    regions = {*local.regions(then.ino), *local.regions(now.ino)}
-    return all(
-        tuple(local.extents(then.ino, each)) == tuple(local.extents(now.ino, each)) for each in regions
-    )
-
-
-def same_attributes(ledger: Ledger, view: InodeView, then: Inode, now: Inode) -> bool:
-    """Whether mode, owner, mtime and extended attributes are equal. An attempt."""
-    return then.mtime_ns == now.mtime_ns and traits_of(ledger, view, then.ino) == traits_of(
-        ledger, view, now.ino
-    )
-
-
-def same_state(ledger: Ledger, view: InodeView, content: FileData, then: Inode, now: Inode) -> bool:
-    """Whether contents and attributes are equal. An attempt."""
-    return same_attributes(ledger, view, then, now) and same_contents(ledger, content, then, now)

@@ -18,7 +18,8 @@ import trio
 from msgspec.structs import replace
 
 from cloudverge_client.filedata.interface import FileData
-from cloudverge_client.history.restore import TURN, Restoring, same_state
+from cloudverge_client.history.comparing import same_state
+from cloudverge_client.history.restore import TURN, Restoring
 from cloudverge_client.history.restoredlogs import may_be_database
 from cloudverge_client.history.undoplan import Kind, NamePlan, Place, Step, Wanted
 from cloudverge_client.journal.accept import Ledger
@@ -364,7 +365,7 @@ class Undo:
         if name.endswith(LOGS) or (step.now is not None and may_be_database(step.now)):
             try:
                 folder = self._successors.get(parent, parent)
-                await self._restoring.check_closed(folder, name, in_place=step.kind == "rewrite")
+                await self._restoring.databases.check_closed(folder, name, in_place=step.kind == "rewrite")
             except Refused as error:
                 if error.code == Code.BUSY:  # that code would end the other steps, too
                     raise Refused(Code.STALE, error.message) from None
