@@ -147,19 +147,24 @@ class Files:
             if not flags & os.O_TRUNC and 0 < row.size <= REGION_BYTES:
                 await self._prepare_writes(ino)
         fh = self._handle(row, flags, ctx)
-        if not self._guard.may_keep_reading(ino):  # another mount may delete the file at any time
-            with self._ledger.rights.contact.limited(0):
-                await self._leases.release(())
-        if flags & os.O_TRUNC:
-            try:
+        try:
+            if not self._guard.may_keep_reading(ino):
+                await self._report_open(ino)
+            if flags & os.O_TRUNC:
                 kept = without_setid(row.mode, self._handles.file(fh).keeps_setgid) if ctx.uid else None
                 await self._runner.change(self._attributes.truncate, ino, 0, kept)
-            except BaseException:
-                await self.release(fh)
-                raise
-        elif flags & os.O_ACCMODE:
-            self._handles.file(fh).opened_size = row.size
+            elif flags & os.O_ACCMODE:
+                self._handles.file(fh).opened_size = row.size
+        except BaseException:
+            await self.release(fh)
+            raise
         return Opened(fh, keep_cache=not self._handles.take_bypassed(ino))
+
+    async def _report_open(self, ino: int) -> None:
+        """Another mount may delete the file at any time. The servers keep it only if they have heard of us before."""
+        with self._ledger.rights.contact.limited(0):
+            await self._leases.release(())
+        await self._runner.retry(self._row_to_open, ino)
 
     async def _prepare_writes(self, ino: int) -> None:
         """Load the extents now: the servers may be away at the first write. That write reports any error."""

@@ -744,3 +744,28 @@ async def no_call_of_a_guest_waits_for_ever_behind_its_other_reads_beside_an_upl
             with _takes(0, 1.5):
                 await guest.stat("videos/old")
         nursery.cancel_scope.cancel()
+
+
+@case
+async def a_file_that_is_replaced_while_a_guest_reports_it_as_open_is_opened_by_its_new_inode(world):
+    async def replace(data):
+        await desktop.write("pinned/new", data, syncs=True)
+        await desktop.rename("pinned/new", THESIS)
+        await desktop.sync()
+
+    async def report_late(units):
+        leases.release = release
+        async with trio.open_nursery() as nursery:  # a task uses the network of one device
+            nursery.start_soon(replace, b"second")
+        leases._holder.opened = opened
+        await release(units)
+
+    _, desktop = await _uploading(world)
+    guest = await world.add_device("guest", "/")
+    leases = guest.space.vfs.leases
+    release, leases.release = leases.release, report_late
+    opened, leases._holder.opened = leases._holder.opened, tuple  # answers to recalls would report it, too
+    async with guest.open(THESIS) as file:
+        await replace(b"third")
+        assert await guest.read(THESIS) == b"third"
+        assert await file.read() == b"second"
