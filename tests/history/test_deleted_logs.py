@@ -183,7 +183,7 @@ def test_a_database_in_a_transaction_that_has_no_log_yet_is_left_alone(cluster, 
     run(database, "create table more as select randomblob(50000)")
     with contextlib.closing(sqlite3.connect(database, isolation_level=None)) as connection:
         connection.execute("begin immediate")
-        for device in (mount, other) if "undo" in words else (mount,):  # these would write into the file
+        for device in (mount, other):
             done = try_program("cv", *words, device / "app")
             assert done.returncode, done.stdout
             assert "has the database data.db open" in done.stderr + done.stdout

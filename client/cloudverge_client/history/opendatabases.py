@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable, Container
 
 from cloudverge_client.history.restoredlogs import may_be_database
-from cloudverge_client.journal.merging.programfiles import LOGS, database_of, logs_of
+from cloudverge_client.journal.merging.programfiles import database_of, logs_of
 from cloudverge_client.journal.reconcile import Place
 from cloudverge_client.operations.locking import Locking
 from cloudverge_client.operations.openfiles import Handles
@@ -32,10 +32,10 @@ class OpenDatabases:
         found = {place: await self._runner.retry(self._there, *place) for place in places}
         return {place: log for place, log in found.items() if log is not None and log.is_file}
 
-    async def check_closed(self, parent: int, name: bytes, *, in_place: bool = True) -> None:
+    async def check_closed(self, parent: int, name: bytes) -> None:
         """Raise Refused if a program uses this database or log: it would mix old and restored pages.
 
-        A file without logs that is not changed ``in_place`` costs no request: sqlite notices that it was replaced.
+        A new file at the name is no safer: without a journal on the disk, sqlite commits into the replaced one.
         """
         database = database_of((parent, name))
         there = await self._runner.retry(self._there, *database)
@@ -46,6 +46,5 @@ class OpenDatabases:
         has_log = any(log.ino not in self._made for log in logs)
         if has_log and self._handles.has_writer(there.ino):
             raise Refused(Code.BUSY, is_open)
-        is_at_risk = there.ino not in self._made and (has_log or in_place or name.endswith(LOGS))
-        if is_at_risk and await self._locking.is_database_locked(there.ino, has_log=has_log):
+        if there.ino not in self._made and await self._locking.is_database_locked(there.ino, has_log=has_log):
             raise Refused(Code.BUSY, f"{is_open}, on this device or another one")

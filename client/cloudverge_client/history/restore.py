@@ -268,20 +268,17 @@ class Restoring:
     async def _check_change(self, job: Job, row: Inode) -> bool:
         """Returns whether a database or log must change. Only then must it be closed."""
         there = await self._runner.retry(self._there, job.parent, job.name)
-        if (
-            there is not None
-            and there.nlink == row.nlink == 1
-            and row.ino not in self._copies
-            and await self._runner.retry(same_state, self._ledger, self._view, self._content, row, there)
-        ):
+        is_same = there is not None and await self._runner.retry(
+            same_state, self._ledger, self._view, self._content, row, there
+        )
+        if there is not None and is_same and there.nlink == row.nlink == 1 and row.ino not in self._copies:
             if not self.logs.places.isdisjoint(logs_of((job.parent, job.name))):
                 self._unchanged[job.parent, job.name] = row
             return False
         self._unchanged.pop((job.parent, job.name), None)
-        in_place = there is not None and (there.nlink > 1 or self._needs_same_inode(row, there))
-        if there is not None and in_place:  # a transaction could begin during a later wait for the lease
+        if there is not None and not is_same:  # a transaction could begin during a later wait for the lease
             await self._runner.change(self._check_replaceable, job.parent, job.name, there.ino)
-        await self.databases.check_closed(job.parent, job.name, in_place=in_place)
+        await self.databases.check_closed(job.parent, job.name)
         await self._runner.retry(self._check_unchanged, database_of((job.parent, job.name)))
         return True
 

@@ -365,7 +365,7 @@ class Undo:
         if name.endswith(LOGS) or (step.now is not None and may_be_database(step.now)):
             try:
                 folder = self._successors.get(parent, parent)
-                await self._restoring.databases.check_closed(folder, name, in_place=step.kind == "rewrite")
+                await self._restoring.databases.check_closed(folder, name)
             except Refused as error:
                 if error.code == Code.BUSY:  # that code would end the other steps, too
                     raise Refused(Code.STALE, error.message) from None
