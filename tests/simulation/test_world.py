@@ -23,6 +23,7 @@ def output_of_cases():
     return simulate("--keep-going", "--scenario", *CASES)[1]
 
 
+@pytest.mark.timeout(30 * len(CASES))  # the first test runs all cases, and each has a limit of its own
 @pytest.mark.parametrize("name", CASES)
 def test_case(name, output_of_cases):
     (line,) = [line for line in output_of_cases.splitlines() if line.startswith(f"{name} ")]
