@@ -1,39 +1,55 @@
-"""Finds out whether a program is using a database that a restore or an undo is about to change."""
+"""Keeps programs out of the databases that a restore or an undo changes, with the lock that sqlite itself uses."""
 
 import os
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Mapping
+from typing import Final
+
+import trio
 
 from cloudverge_client.history.restoredlogs import may_be_database
 from cloudverge_client.journal.merging.programfiles import database_of, logs_of
 from cloudverge_client.journal.reconcile import Place
+from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.locking import Locking
 from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.operations.runner import Runner
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 
+KERNEL_PATIENCE_S: Final = 10.0
+
 
 class OpenDatabases:
-    """``there``: an attempt that gives the present file of a name. ``made``: the files that the restore has made."""
+    """For one restore or undo, which must call ``unlock`` in the end.
+
+    ``there``: an attempt that gives the present file of a name. ``made``: the source of each file that the restore
+    has made. ``is_system_call``: the kernel waits for the restore, and can forget no name until its end.
+    """
 
     def __init__(
         self,
         runner: Runner,
+        view: InodeView,
         handles: Handles,
         locking: Locking,
         there: Callable[[int, bytes], Inode | None],
-        made: Container[int],
+        made: Mapping[int, Inode],
+        *,
+        is_system_call: bool,
     ) -> None:
-        self._runner, self._handles, self._locking = runner, handles, locking
-        self._there, self._made = there, made
+        self._runner, self._view, self._handles, self._locking = runner, view, handles, locking
+        self._there, self._made, self._is_system_call = there, made, is_system_call
+        self._owner = locking.new_owner()
+        self._locked: dict[int, Place] = {}  # for the current step
+        self._kept: dict[int, Place] = {}  # until the end
 
     async def present_logs(self, parent: int, name: bytes) -> dict[Place, Inode]:
         places = logs_of((parent, name))
         found = {place: await self._runner.retry(self._there, *place) for place in places}
         return {place: log for place, log in found.items() if log is not None and log.is_file}
 
-    async def check_closed(self, parent: int, name: bytes) -> None:
-        """Raise Refused if a program uses this database or log: it would mix old and restored pages.
+    async def lock(self, parent: int, name: bytes) -> None:
+        """Lock a database, or that of a log. Raises Refused if a program uses it: it would mix old and restored pages.
 
         A new file at the name is no safer: without a journal on the disk, sqlite commits into the replaced one.
         """
@@ -46,5 +62,49 @@ class OpenDatabases:
         has_log = any(log.ino not in self._made for log in logs)
         if has_log and self._handles.has_writer(there.ino):
             raise Refused(Code.BUSY, is_open)
-        if there.ino not in self._made and await self._locking.is_database_locked(there.ino, has_log=has_log):
+        if not await self._locking.lock_database(there.ino, self._owner, has_log=has_log):
             raise Refused(Code.BUSY, f"{is_open}, on this device or another one")
+        if there.ino not in self._kept:
+            self._locked[there.ino] = database
+        await self._runner.retry(self._check_same, database, there.ino)
+
+    def _check_same(self, database: Place, ino: int) -> None:
+        """A new file had no lock until now. If a program has written to it, the logs of its source would damage it."""
+        there = self._there(*database)
+        if there is None or there.ino != ino:
+            raise changed_meanwhile(database)
+        shown, source = self._view.shown(there), self._made.get(ino)
+        if source is not None and (shown.size, shown.mtime_ns) != (source.size, source.mtime_ns):
+            raise changed_meanwhile(database)
+
+    async def end_step(self, changing_logs: Container[Place]) -> None:
+        """Unlock the databases of one step, but not those that have one of these logs."""
+        for ino, database in list(self._locked.items()):
+            if any(log in changing_logs for log in logs_of(database)):
+                self._kept[ino] = self._locked.pop(ino)
+        await self._unlock_step()
+
+    async def unlock(self) -> None:
+        """Unlock all databases, also after a cancellation."""
+        self._locked, self._kept = self._locked | self._kept, {}
+        await self._unlock_step()
+
+    async def _unlock_step(self) -> None:
+        if not self._locked:
+            return
+        locked, self._locked = self._locked, {}
+        with trio.CancelScope(shield=True):
+            if (
+                not self._is_system_call
+            ):  # the next transaction must not get old pages or names from the kernel
+                names = [place for database in locked.values() for place in (database, *logs_of(database))]
+                self._view.drop_in_kernel(locked, names)
+                with trio.move_on_after(KERNEL_PATIENCE_S):
+                    for ino in locked:
+                        await self._view.settled(ino)
+            for ino in locked:
+                await self._locking.unlock_database(ino, self._owner)
+
+
+def changed_meanwhile(database: Place) -> Refused:
+    return Refused(Code.BUSY, f"the database {os.fsdecode(database[1])} was changed meanwhile")

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.history.comparing import same_attributes, same_contents, same_state
 from cloudverge_client.history.deletedlogs import DeletedLogs
-from cloudverge_client.history.opendatabases import OpenDatabases
+from cloudverge_client.history.opendatabases import KERNEL_PATIENCE_S, OpenDatabases, changed_meanwhile
 from cloudverge_client.history.restoredlogs import RestoredLogs, logs_last, may_be_database
 from cloudverge_client.history.restorejob import Job
 from cloudverge_client.journal.accept import Ledger
@@ -58,7 +58,6 @@ OWN_NAME: Final = b".cv-restore-%d"
 MANY_LINKS: Final = (
     "the trash cannot list so many hard links, but --at with a time before the deletion has all"
 )
-KERNEL_PATIENCE_S: Final = 10.0
 
 
 class Manner(NamedTuple):
@@ -114,7 +113,9 @@ class Restoring:
         self.count = 0
         self.stayed: list[str] = []
         self.made: dict[int, Inode] = {}  # the source of each new inode
-        self.databases = OpenDatabases(runner, handles, locking, self._there, self.made)
+        self.databases = OpenDatabases(
+            runner, view, handles, locking, self._there, self.made, is_system_call=not manner.is_announced
+        )
         self._changed: set[int] = set()  # files and folders that the kernel may know
         self._changed_names: set[tuple[int, bytes]] = set()
         self._new_folders: set[int] = set()
@@ -199,6 +200,8 @@ class Restoring:
             left += [(job, Refused(Code.TOO_MANY_LINKS, MANY_LINKS)) for job in incomplete]
         except CloudVergeError as error:
             left += [(job, error) for job in waiting or self._folders.values()]
+        finally:
+            await self.databases.unlock()
         return left + self._parts
 
     async def _load_links(self, source: int) -> bool:
@@ -225,6 +228,7 @@ class Restoring:
                 left.append((waiting.pop(), refusal.with_traceback(None)))
                 if self.logs.places and not self.logs.places.isdisjoint(logs_of((job.parent, job.name))):
                     refused[job.parent, job.name] = refusal
+            await self.databases.end_step(self.logs.places)
             done += 1
             if done % TURN == 0:
                 await trio.lowlevel.checkpoint()
@@ -238,7 +242,8 @@ class Restoring:
         ):
             await self._put_part(row, job)
             return []
-        if parent in self._new_folders and row.nlink == 1 and not row.is_dir and source not in self._copies:
+        is_plain = row.nlink == 1 and not row.is_dir and not name.endswith(LOGS)
+        if parent in self._new_folders and is_plain and source not in self._copies:
             self._copies[source] = await self._make(source, parent, name)  # most files: nothing to compare
             self._changed.add(parent)
             return []
@@ -276,9 +281,9 @@ class Restoring:
                 self._unchanged[job.parent, job.name] = row
             return False
         self._unchanged.pop((job.parent, job.name), None)
-        if there is not None and not is_same:  # a transaction could begin during a later wait for the lease
+        if there is not None and not is_same:  # programs need not be locked out during this wait
             await self._runner.change(self._check_replaceable, job.parent, job.name, there.ino)
-        await self.databases.check_closed(job.parent, job.name)
+        await self.databases.lock(job.parent, job.name)
         await self._runner.retry(self._check_unchanged, database_of((job.parent, job.name)))
         return True
 
@@ -287,7 +292,7 @@ class Restoring:
         if (row := self._unchanged.get(database)) is not None:
             there = self._there(*database)
             if there is None or not same_contents(self._ledger, self._content, row, there):
-                raise Refused(Code.BUSY, f"the database {os.fsdecode(database[1])} was changed meanwhile")
+                raise changed_meanwhile(database)
 
     async def _do_folder(self, job: Job, row: Inode, there: Inode | None) -> list[Job]:
         source, parent, name, path = job
@@ -349,13 +354,13 @@ class Restoring:
         else:
             needs_room = await self._prepare_replacement(job, row, there.ino)
             logs = await self.databases.present_logs(job.parent, job.name)
-        await self.databases.check_closed(job.parent, job.name)  # again, after the waits above
+        await self.databases.lock(job.parent, job.name)  # again, after the waits above
         for place, log in logs.items():
             await self.remove(*place, log)
         if needs_room:
             try:
                 await self.make_room(job.parent)
-                await self.databases.check_closed(job.parent, job.name)
+                await self.databases.lock(job.parent, job.name)
             except CloudVergeError as error:
                 raise make_error(
                     error.code, f"{error.message}; the log of the present {job.path} is in the trash already"

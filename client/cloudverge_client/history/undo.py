@@ -23,7 +23,7 @@ from cloudverge_client.history.restore import TURN, Restoring
 from cloudverge_client.history.restoredlogs import may_be_database
 from cloudverge_client.history.undoplan import Kind, NamePlan, Place, Step, Wanted
 from cloudverge_client.journal.accept import Ledger
-from cloudverge_client.journal.merging.programfiles import LOGS
+from cloudverge_client.journal.merging.programfiles import LOGS, database_of
 from cloudverge_client.metadata.virtualfolders import path_of
 from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.operations.inodeview import InodeView
@@ -279,6 +279,8 @@ class Undo:
         except CloudVergeError as error:
             waiting = dict.fromkeys(waiting, error)
             stopped.append(f"the times of folders: {error.message}")
+        finally:
+            await self._restoring.databases.unlock()
         aside = [
             f"{self._path(*at)}: its name is {os.fsdecode(name)} now" for at, name in self._aside.items()
         ]
@@ -292,17 +294,24 @@ class Undo:
 
     async def _try(self, waiting: dict[Step, CloudVergeError | None]) -> bool:
         """Returns whether a step was done."""
-        steps = list(waiting)
+        steps, changed = list(waiting), set[Place]()
+        logs = {place for place in map(self._place_of, steps) if place[1].endswith(LOGS)}
         for count, step in enumerate(steps):
             if count % TURN == 0:
                 await trio.lowlevel.checkpoint()
+            place = self._place_of(step)
             try:
+                if place in logs and database_of(place) in changed:
+                    raise Refused(Code.STALE, "it stays as it is, because its database does")
                 await self._do(step)
                 del waiting[step]
             except CloudVergeError as error:
                 if error.code not in LEFT_ALONE:
                     raise
                 waiting[step] = error.with_traceback(None)
+                if error.code == Code.STALE and step.now is not None and may_be_database(step.now):
+                    changed.add(place)
+            await self._restoring.databases.end_step(logs)
         return len(waiting) < len(steps)
 
     async def _move_aside(self, waiting: dict[Step, CloudVergeError | None]) -> bool:
@@ -336,7 +345,8 @@ class Undo:
         place = self._successors.get(step.parent, step.parent), step.name
         if now is not None:
             await self._runner.change(self._check, now)
-        await self._check_closed(step)
+        if await self._lock_database(step) and now is not None:
+            await self._runner.change(self._check, now)  # a transaction may have ended just before the lock
         if then is None:
             assert now is not None
             if now.ino in self._to_rewrite and now.ino not in self._rewritten and kind != "remove":
@@ -358,19 +368,23 @@ class Undo:
             else:
                 await self._restoring.put_file(then, *place)
 
-    async def _check_closed(self, step: Step) -> None:
-        """A database that is in use stays as it is, and so do its logs."""
+    def _place_of(self, step: Step) -> Place:
         parent, name = _source(step)
-        name = name or os.fsencode(os.path.basename(step.path))
-        if name.endswith(LOGS) or (step.now is not None and may_be_database(step.now)):
-            try:
-                folder = self._successors.get(parent, parent)
-                await self._restoring.databases.check_closed(folder, name)
-            except Refused as error:
-                if error.code == Code.BUSY:  # that code would end the other steps, too
-                    raise Refused(Code.STALE, error.message) from None
-                if error.code != Code.NOT_FOUND:  # a file with hard links can outlast its folder
-                    raise
+        return self._successors.get(parent, parent), name or os.fsencode(os.path.basename(step.path))
+
+    async def _lock_database(self, step: Step) -> bool:
+        """A database that is in use stays as it is, and so do its logs. Returns whether the step may concern one."""
+        folder, name = self._place_of(step)
+        if not name.endswith(LOGS) and (step.now is None or not may_be_database(step.now)):
+            return False
+        try:
+            await self._restoring.databases.lock(folder, name)
+        except Refused as error:
+            if error.code == Code.BUSY:  # that code would end the other steps, too
+                raise Refused(Code.STALE, error.message) from None
+            if error.code != Code.NOT_FOUND:  # a file with hard links can outlast its folder
+                raise
+        return True
 
     async def _folder(self, then: Inode, place: Place, there: Inode | None) -> int:
         is_kept = moment_of(then.ino)

@@ -9,6 +9,7 @@ Code that ends locks must never fail or wait. Otherwise, these locks would stay 
 """
 
 import fcntl
+from itertools import count
 from typing import Final
 
 from cloudverge_client.operations.filesystem import Lock
@@ -28,6 +29,7 @@ class Locking:
         self._handles = handles
         self.locks = locks
         self.lockers: dict[int, set[tuple[Key, int]]] = {}
+        self._own_owners = count(1 << 62)  # those of the kernel are hashes of 64 bits
         self._handles.on_fenced = self._take_away
 
     def _has_locks(self, fh: int) -> bool:
@@ -51,11 +53,28 @@ class Locking:
         if self._handles.is_exposed and not self._has_locks(fh):
             self._handles.cover(lambda each, ino: each == fh)
 
-    async def is_database_locked(self, ino: int, *, has_log: bool) -> bool:
-        """On any device. Without a log, only sqlite's range counts: many programs lock a whole file."""
-        claim = Claim(0, SQLITE_SHARED, SQLITE_SHARED, exclusive=True, pid=0)
-        found = await self.locks.test(Key(ino, is_flock=False), claim)
-        return found is not None and (has_log or found.start > 0)
+    def new_owner(self) -> int:
+        """An owner for locks that the mount takes itself."""
+        return next(self._own_owners)
+
+    async def lock_database(self, ino: int, owner: int, *, has_log: bool) -> bool:
+        """Keep sqlite out of a file, on all devices. Returns False if a program uses it as a database.
+
+        Without a log, only sqlite's range is a sign of that: many programs lock a whole file.
+        """
+        key, claim = (
+            Key(ino, is_flock=False),
+            Claim(owner, SQLITE_SHARED, SQLITE_SHARED, exclusive=True, pid=0),
+        )
+        if self.locks.holds(key, owner) or await self.locks.attempt(key, claim):
+            return True
+        found = await self.locks.test(key, claim)
+        if found is None:
+            return await self.locks.attempt(key, claim)
+        return not has_log and found.start == 0
+
+    async def unlock_database(self, ino: int, owner: int) -> None:
+        await self.locks.forget(Key(ino, is_flock=False), owner)
 
     async def getlk(self, ino: int, fh: int, lock: Lock) -> Lock | None:
         """F_GETLK of fcntl(2): a lock that conflicts with this one. Raises Refused: BAD_HANDLE, INVALID."""

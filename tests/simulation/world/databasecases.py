@@ -3,10 +3,13 @@
 import os
 from contextlib import AsyncExitStack
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 import trio
 
+from cloudverge_client.history.restore import Restoring
+from cloudverge_client.history.undo import Undo
 from cloudverge_client.space.pastrequests import PastRequests
 from cloudverge_protocol.errors import CloudVergeError
 from tests.simulation.world.cases import VIDEO, ask_past
@@ -343,6 +346,91 @@ async def a_lock_of_the_whole_file_on_another_device_protects_a_database_with_a_
         with pytest.raises(CloudVergeError, match="has the database db open"):
             await ask_past(world.devices[1], "restore", path="videos", name="early")
     assert await laptop.read("videos/db.wal") == b"two rows"
+
+
+def _around(step, before=None, after=None, of=Restoring):
+    """Run a program before or after the first such step of a restore or undo."""
+    original, programs = getattr(of, step), [(before, after)]
+
+    async def run(program):
+        if program:
+            async with trio.open_nursery() as nursery:  # a task uses the network of one device
+                nursery.start_soon(program)
+
+    async def disturbed(*arguments):
+        first, last = programs.pop() if programs else (None, None)
+        await run(first)
+        result = await original(*arguments)
+        await run(last)
+        return result
+
+    return patch.object(of, step, disturbed)
+
+
+async def _changed_database(world, log="notes"):
+    laptop = await _database(world, log)
+    await ask_past(laptop, "snapshot", path="", name="early")
+    await _commit(laptop, log)
+    return laptop
+
+
+async def _can_begin(device):
+    async with device.open("videos/db", os.O_RDWR) as database:
+        try:
+            await database.begin_transaction()
+        except BlockingIOError:
+            return False
+    return True
+
+
+async def _expect_lock_during(world, step, command, log="notes", **words):
+    laptop, began = await _changed_database(world, log), []
+
+    async def programs():
+        began.extend([await _can_begin(device) for device in world.devices[:2]])
+
+    with _around(step, before=programs):
+        await ask_past(laptop, command, name="early", **words)
+    await programs()
+    assert began == [False, False, True, True]
+    assert await laptop.read("videos/db") == PAGE
+
+
+async def a_transaction_cannot_begin_while_a_restore_replaces_its_database(world):
+    await _expect_lock_during(world, "put_file", "restore", path="videos/db")
+
+
+async def a_transaction_cannot_begin_while_an_undo_rewrites_its_database(world):
+    await _expect_lock_during(world, "rewrite", "undo", path="videos", go=True)
+
+
+async def a_transaction_cannot_begin_before_an_undo_has_returned_the_log(world):
+    await _expect_lock_during(world, "put_file", "undo", "db-wal", path="videos", go=True)
+
+
+async def a_cancelled_restore_leaves_no_lock(world):
+    laptop = await _changed_database(world)
+    async with laptop.open("videos/db", os.O_RDONLY):
+        with _around("put_file", before=trio.sleep_forever), trio.move_on_after(5) as scope:
+            await ask_past(laptop, "restore", path="videos/db", name="early")
+    assert scope.cancelled_caught
+    assert [await _can_begin(device) for device in world.devices[:2]] == [True, True]
+
+
+async def a_log_does_not_follow_a_restored_database_that_a_program_has_changed_since(world):
+    laptop = await _changed_database(world, "db-wal")
+    write = partial(laptop.write, "videos/db", b"3" * 4096, syncs=True)
+    with _around("put_file", after=write), pytest.raises(CloudVergeError, match="db was changed meanwhile"):
+        await ask_past(laptop, "restore", path="videos", name="early")
+    assert await laptop.listdir("videos") == ["db"]
+
+
+async def a_database_that_an_undo_finds_changed_does_not_get_its_old_log(world):
+    laptop = await _changed_database(world, "db-wal")
+    write = partial(laptop.write, "videos/db", b"3" * 8192, syncs=True)
+    with _around("run", before=write, of=Undo):
+        answer = await ask_past(laptop, "undo", path="videos", name="early", go=True)
+    assert (len(answer["failed"]), await laptop.listdir("videos")) == (2, ["db"])
 
 
 CASES = {name: each for name, each in list(globals().items()) if name.startswith("a_") and callable(each)}

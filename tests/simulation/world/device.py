@@ -246,6 +246,11 @@ class File:
         lock = Lock(self._fh, 0, END_MAX, fcntl.F_WRLCK, 1, False)
         await self._call("setlk", self._ino, self._fh, lock, True)
 
+    async def begin_transaction(self):
+        """Take sqlite's first lock. Raises BlockingIOError."""
+        lock = Lock(self._fh, 0x4000_0002, 0x4000_01FF, fcntl.F_RDLCK, 1, False)
+        await self._call("setlk", self._ino, self._fh, lock, False)
+
     async def close(self):
         try:
             await self._call("flush", self._fh)
