@@ -2,6 +2,7 @@
 
 import hashlib
 from collections.abc import Iterable
+from contextlib import suppress
 
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.order import Held
@@ -39,6 +40,19 @@ class LeaseGuard:
         self.check_permitted()
         if not self._leases.is_free() and not self.holds(*inos):
             raise NotHeld(self.units_of(inos))
+
+    def check_parts(self, *places: tuple[int, bytes]) -> None:
+        """For a guest beside an upload: raise NotHeld unless it may change these names and their folders.
+
+        It asks for all at once, because it may lose one of them while it waits for the next.
+        """
+        names = [self.name_unit(folder, name) for folder, name in places if name]
+        folders = [folder for folder, _ in places]
+        with suppress(NotHeld):
+            self.check_writable(*folders)
+            if self._leases.is_free() or all(map(self._leases.may_change, names)):
+                return
+        raise NotHeld((*folders, *names))
 
     def check_permitted(self) -> None:
         """Refuse changes in a read-only space, and while the journal is full and the servers are away."""

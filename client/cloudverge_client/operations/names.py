@@ -152,6 +152,8 @@ class Names:
         return await self._runner.change(self._make, parent, name, mode, ctx, rdev, target)
 
     def _make(self, parent: int, name: bytes, mode: int, ctx: Caller, rdev: int, target: bytes) -> Inode:
+        if self._leases.known.is_by_parts:
+            self._guard.check_parts((parent, name))
         self._guard.check_writable(parent)
         self._shipper.check_room()
         self._ledger.quota.check_inode()
@@ -225,6 +227,8 @@ class Names:
         return await self._runner.change(self._unlink, parent, name, trashed, is_saved)
 
     def _unlink(self, parent: int, name: bytes, trashed: bool, is_saved: bool = False) -> None:
+        if self._leases.known.is_by_parts:
+            self._guard.check_parts((parent, name))
         self._guard.check_writable(parent)
         ino = self._entry(parent, name).ino
         self._guard.check_writable(parent, ino)
@@ -342,6 +346,8 @@ class Names:
     def _rename(
         self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int, trashed: bool = False
     ) -> None:
+        if self._leases.known.is_by_parts:
+            self._guard.check_parts((parent, name), (new_parent, new_name))
         self._guard.check_writable(parent, new_parent)
         if flags & ~_FLAGS:
             raise Refused(Code.INVALID, f"rename flags {flags} are not supported")
