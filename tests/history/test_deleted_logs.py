@@ -190,3 +190,32 @@ def test_a_database_in_a_transaction_that_has_no_log_yet_is_left_alone(cluster, 
         connection.execute(UPDATE)
         connection.execute("commit")
     expect_rows(database, "new")
+
+
+@pytest.mark.parametrize("mode", ["delete", "wal"])
+@pytest.mark.parametrize("words", [("restore", "--at", "early"), ("undo", "--since", "early", "--yes")])
+def test_a_database_with_an_idle_connection_is_left_alone_until_it_is_closed(cluster, mount, words, mode):
+    other, database = cluster.mount(user=mount.user), filled(mount, mode)
+    program("cv", "snapshot", mount.path, "early")
+    run(database, UPDATE)
+    with contextlib.closing(sqlite3.connect(database)):
+        for device in (mount, other):
+            done = try_program("cv", *words, device / "app")
+            assert done.returncode, done.stdout
+            assert "has the database data.db open" in done.stderr + done.stdout
+    program("cv", *words, other / "app")
+    expect_rows(database, "old")
+
+
+def test_an_undo_finds_a_transaction_behind_the_second_name_of_a_database(mount):
+    first, second = filled(mount), mount / "other.db"
+    os.link(first, second)
+    program("cv", "snapshot", mount.path, "early")
+    run(first, "create table more as select randomblob(50000)")
+    first.unlink()
+    with contextlib.closing(sqlite3.connect(second, isolation_level=None)) as connection:
+        connection.execute("begin immediate")
+        assert try_program("cv", "undo", "--since", "early", "--yes", mount.path).returncode
+        connection.execute(UPDATE)
+        connection.execute("commit")
+    expect_rows(second, "new")

@@ -45,7 +45,7 @@ def test_files_that_one_device_has_encrypted_come_back_and_the_work_of_others_st
     (desk / "new").write_text("work")
     desk.sync()
     said = program("cv", "undo", mount.path, "--since", since, "--device", "laptop", "--yes", within_s=60)
-    assert "1 files stay" in said
+    assert "1 file stays" in said
     assert "stays   /folder 1/1.txt" in said
     expected = before | {"folder 1/1.txt": b"the desk has saved its own copy", "new": b"work"}
     assert contents(mount.path) == expected

@@ -209,16 +209,7 @@ def undo(
         raise Refused(Code.INVALID, "a time is missing: add --since 2h, or --since 2027-01-01T18:00")
     place = path or _only_mount()
     plan, device = _plan(place, _state(since, "since"), device)
-    for step in plan["steps"][:SHOWN]:
-        typer.echo(f"{step['do']:8}{clean(step['path'])}")
-    if plan["count"] > SHOWN:
-        typer.echo(f"and {plan['count'] - SHOWN} more")
-    if plan["theirs"]:
-        typer.echo(
-            f"{plan['theirs']} files stay, because others have changed them or taken their names later"
-        )
-    for each in plan.get("staying", [])[:SHOWN]:
-        typer.echo(f"{'stays':8}{clean(each)}")
+    _show_plan(plan)
     if not plan["count"]:
         _fail_if_left(plan.get("failed", []))
         typer.echo("there is nothing to undo")
@@ -236,6 +227,21 @@ def undo(
         f"{'partly done' if answer['failed'] else 'done'}. To undo this: {' '.join(map(_quoted, again))}"
     )
     _fail_if_left(answer["failed"])
+
+
+def _show_plan(plan: dict[str, Any]) -> None:
+    for step in plan["steps"][:SHOWN]:
+        typer.echo(f"{step['do']:8}{clean(step['path'])}")
+    if plan["count"] > SHOWN:
+        typer.echo(f"and {plan['count'] - SHOWN} more")
+    if plan["theirs"]:
+        typer.echo(
+            "1 file stays, because others have changed it or taken its name later"
+            if plan["theirs"] == 1
+            else f"{plan['theirs']} files stay, because others have changed them or taken their names later"
+        )
+    for each in plan.get("staying", [])[:SHOWN]:
+        typer.echo(f"{'stays':8}{clean(each)}")
 
 
 def _plan(place: Path, since: dict[str, object], device: str) -> tuple[dict[str, Any], str]:

@@ -1,5 +1,5 @@
 """Earlier states of files and folders, and bringing them back.
 
 Reading order: pastfiles, comparing, restorejob, restore, opendatabases, restoredlogs, deletedlogs,
-undoplan, undo, trashfolder.
+undoplan, undodatabases, undo, trashfolder.
 """

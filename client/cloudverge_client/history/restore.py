@@ -101,27 +101,21 @@ class Restoring:
     ) -> None:
         self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
         self._barriers, self._content, self._handles, self._leases = barriers, content, handles, leases
-        self._loader, self._attributes, self._preserver, self._copying = (
-            loader,
-            attributes,
-            preserver,
-            copying,
-        )
-        self._names, self._listing = names, listing
+        self._loader, self._attributes, self._preserver = loader, attributes, preserver
+        self._copying, self._names, self._listing = copying, names, listing
         self.logs = RestoredLogs(runner, view, deleted_logs, self._there, replaces=manner.replaces)
         self._manner, self._on_begin = manner, on_begin
         self.count = 0
         self.stayed: list[str] = []
         self.made: dict[int, Inode] = {}  # the source of each new inode
+        in_call = not manner.is_announced
         self.databases = OpenDatabases(
-            runner, view, handles, locking, self._there, self.made, is_system_call=not manner.is_announced
+            runner, view, content, handles, locking, self._there, self.made, is_system_call=in_call
         )
         self._changed: set[int] = set()  # files and folders that the kernel may know
         self._changed_names: set[tuple[int, bytes]] = set()
         self._new_folders: set[int] = set()
-        self._folders: dict[
-            int, Job
-        ] = {}  # they get their attributes last, because new names change their times
+        self._folders: dict[int, Job] = {}  # they get their attributes last: new names change their times
         self._copies: dict[int, InodeId] = {}  # of each source, for its other names
         self._reused: set[int] = set()  # existing files among these copies
         self._links: dict[int, dict[bytes, InodeId]] = {}  # of deleted folders, to files that exist
@@ -222,13 +216,18 @@ class Restoring:
             if error := refused.get(database_of((job.parent, job.name))):
                 left.append((waiting.pop(), error))  # it must not come beside the database that has stayed
                 continue
+            has_logs = bool(self.logs.places) and not self.logs.places.isdisjoint(
+                logs_of((job.parent, job.name))
+            )
             try:
                 waiting[-1:] = logs_last(reversed(await self._do(job)))
             except (Refused, NoRoom) as refusal:
                 left.append((waiting.pop(), refusal.with_traceback(None)))
-                if self.logs.places and not self.logs.places.isdisjoint(logs_of((job.parent, job.name))):
+                if has_logs:
                     refused[job.parent, job.name] = refusal
-            await self.databases.end_step(self.logs.places)
+            if has_logs:
+                await self.databases.lock_new(job.parent, job.name)
+            await self.databases.end_step(keeps=has_logs and (job.parent, job.name) not in refused)
             done += 1
             if done % TURN == 0:
                 await trio.lowlevel.checkpoint()

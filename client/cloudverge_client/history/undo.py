@@ -12,15 +12,17 @@ import os
 import stat
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
 from msgspec.structs import replace
 
 from cloudverge_client.filedata.interface import FileData
-from cloudverge_client.history.comparing import same_state
+from cloudverge_client.history.comparing import same_contents, same_state
 from cloudverge_client.history.restore import TURN, Restoring
 from cloudverge_client.history.restoredlogs import may_be_database
+from cloudverge_client.history.undodatabases import Mismatches, concerns_database, places_of
 from cloudverge_client.history.undoplan import Kind, NamePlan, Place, Step, Wanted
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.programfiles import LOGS, database_of
@@ -52,6 +54,7 @@ LEFT_ALONE: Final = (
 ASIDE: Final = b".cv-undo-%d-%d"
 NOT_KEPT: Final = "its state of that time is not kept"
 LISTED: Final = "cv history lists those that are"
+MISMATCH: Final = "the database and its log would be of different times; cv restore --at brings back both"
 DEPTH_MAX: Final = 2_048
 
 
@@ -79,6 +82,7 @@ class Undo:
         self._top = top
         self.staying: list[str] = []
         self._lost_names: list[Place] = []  # of deleted files whose earlier state is not kept
+        self._mismatches: list[Place] = []  # databases
         self._not_kept: dict[int, None] = {}  # existing inodes of that kind
         self._names_in: dict[int, dict[int, bytes]] = {}  # of each folder, by inode
         self._states: dict[int, tuple[int, bool]] = {}
@@ -112,7 +116,17 @@ class Undo:
         places = {ino: (ino, b"") for ino in theirs.intersection(edited)} | staying
         self.staying = sorted(self._path(*place) for place in places.values())
         # Rewrites come first: after a rename, the history would need another moment to keep the file.
-        return rewrites + [step._replace(path=self._path(step.parent, step.name)) for step in steps]
+        steps = rewrites + [step._replace(path=self._path(step.parent, step.name)) for step in steps]
+        return await self._with_whole_databases(steps, theirs)
+
+    async def _with_whole_databases(self, steps: list[Step], theirs: set[int]) -> list[Step]:
+        """Logs come last, because they must stay as they are if their database does."""
+        compare = partial(self._runner.retry, same_contents, self._ledger, self._content)
+        mismatches = Mismatches(self._named, compare, self._restoring.logs, theirs)
+        found = await mismatches.find(steps, self._old_places)
+        self._mismatches = [place for place in found if self._path(*place) not in self.staying]
+        left_out = {step for group in found.values() for step in group}
+        return sorted((step for step in steps if step not in left_out), key=self._is_log)
 
     async def _meant(self, before: dict[Place, int]) -> dict[Place, int]:
         """The names below the user's path, now or then, and the other end of a folder's move out of it."""
@@ -198,7 +212,16 @@ class Undo:
             then = replace(then, mtime_ns=self._mtimes.get(ino, now.mtime_ns))
         if await self._runner.retry(same_state, self._ledger, self._view, self._content, then, now):
             return None
-        return Step("rewrite", now.parent, b"", then, now, path=self._path(ino, b""))
+        name = os.path.basename(self._paths.get(now.ino, b""))
+        if now.is_file and not name:
+            with suppress(Refused, KeyError):  # a file with hard links can have left its folder
+                name = await self._name_in(now.parent, ino)
+        return Step("rewrite", now.parent, name, then, now, path=self._path(ino, b""))
+
+    async def _name_in(self, folder: int, ino: int) -> bytes:
+        if folder not in self._names_in:
+            self._names_in[folder] = await self._restoring.names_in(folder)
+        return self._names_in[folder][ino]
 
     async def _then(self, ino: int) -> Inode | None:
         """The earlier state. If the inode was only deleted, the trash has it, too."""
@@ -228,7 +251,7 @@ class Undo:
             path = await self._path_now(ino) or self._path(ino, b"")
             old = await self._path_of_name(*self._old_places[ino]) if ino in self._old_places else path
             told.append(f"{path}: {NOT_KEPT}; {LISTED}" + ("" if old == path else f" for its old name {old}"))
-        return told
+        return told + [f"{await self._path_of_name(*at)}: {MISMATCH}" for at in self._mismatches]
 
     async def _path_of_name(self, parent: int, name: bytes) -> str:
         folder = await self._path_now(self._successors.get(parent, parent))
@@ -240,9 +263,7 @@ class Undo:
         with suppress(CloudVergeError, KeyError):
             while ino != ROOT_INODE and len(names) < DEPTH_MAX:
                 parent = (await self._runner.retry(self._current, ino)).parent
-                if parent not in self._names_in:
-                    self._names_in[parent] = await self._restoring.names_in(parent)
-                names.append(self._names_in[parent][ino])
+                names.append(await self._name_in(parent, ino))
                 ino = parent
             return "/" + os.fsdecode(b"/".join(reversed(names)))
         return ""
@@ -281,6 +302,7 @@ class Undo:
             stopped.append(f"the times of folders: {error.message}")
         finally:
             await self._restoring.databases.unlock()
+        self._names_in.clear()
         aside = [
             f"{self._path(*at)}: its name is {os.fsdecode(name)} now" for at, name in self._aside.items()
         ]
@@ -290,29 +312,44 @@ class Undo:
     async def _path_left(self, step: Step) -> str:
         """Where the file of a failed step is, or would be."""
         path = await self._path_now(step.now.ino) if step.now and step.kind in ("rewrite", "rename") else ""
-        return path or (await self._path_of_name(step.parent, step.name) if step.name else step.path)
+        return path or (
+            await self._path_of_name(step.parent, step.name) if step.kind != "rewrite" else step.path
+        )
 
     async def _try(self, waiting: dict[Step, CloudVergeError | None]) -> bool:
         """Returns whether a step was done."""
-        steps, changed = list(waiting), set[Place]()
-        logs = {place for place in map(self._place_of, steps) if place[1].endswith(LOGS)}
+        steps, staying = list(waiting), set[Place]()
+        with_logs = {place for step in steps if self._is_log(step) for place in self._databases_of(step)}
         for count, step in enumerate(steps):
             if count % TURN == 0:
                 await trio.lowlevel.checkpoint()
-            place = self._place_of(step)
+            databases = self._databases_of(step)
             try:
-                if place in logs and database_of(place) in changed:
+                if self._is_log(step) and databases & staying:
                     raise Refused(Code.STALE, "it stays as it is, because its database does")
                 await self._do(step)
+                if databases & with_logs and step.kind in ("restore", "replace"):
+                    await self._restoring.databases.lock_new(
+                        self._successors.get(step.parent, step.parent), step.name
+                    )
                 del waiting[step]
             except CloudVergeError as error:
                 if error.code not in LEFT_ALONE:
                     raise
                 waiting[step] = error.with_traceback(None)
-                if error.code == Code.STALE and step.now is not None and may_be_database(step.now):
-                    changed.add(place)
-            await self._restoring.databases.end_step(logs)
+                if concerns_database(step) and not self._is_log(step):
+                    staying |= databases
+            await self._restoring.databases.end_step(
+                keeps=bool(databases & with_logs) and step not in waiting
+            )
         return len(waiting) < len(steps)
+
+    def _is_log(self, step: Step) -> bool:
+        row = step.then or step.now
+        return row is not None and row.is_file and places_of(step, self._old_places)[1][1].endswith(LOGS)
+
+    def _databases_of(self, step: Step) -> set[Place]:
+        return set(map(database_of, places_of(step, self._old_places)))
 
     async def _move_aside(self, waiting: dict[Step, CloudVergeError | None]) -> bool:
         """Free the names that steps wait for, if other steps will take their inodes away. Returns whether any was."""
@@ -344,6 +381,8 @@ class Undo:
         kind, then, now = step.kind, step.then, step.now
         place = self._successors.get(step.parent, step.parent), step.name
         if now is not None:
+            if kind == "remove" and await self._row(now.ino) is None:
+                return  # its program has deleted it
             await self._runner.change(self._check, now)
         if await self._lock_database(step) and now is not None:
             await self._runner.change(self._check, now)  # a transaction may have ended just before the lock
@@ -368,17 +407,17 @@ class Undo:
             else:
                 await self._restoring.put_file(then, *place)
 
-    def _place_of(self, step: Step) -> Place:
-        parent, name = _source(step)
-        return self._successors.get(parent, parent), name or os.fsencode(os.path.basename(step.path))
-
     async def _lock_database(self, step: Step) -> bool:
         """A database that is in use stays as it is, and so do its logs. Returns whether the step may concern one."""
-        folder, name = self._place_of(step)
-        if not name.endswith(LOGS) and (step.now is None or not may_be_database(step.now)):
-            return False
+        parent, name = _source(step)
+        place, databases = (self._successors.get(parent, parent), name), self._restoring.databases
         try:
-            await self._restoring.databases.lock(folder, name)
+            if name.endswith(LOGS):
+                await databases.lock(*place)
+            elif step.now is not None and may_be_database(step.now):
+                await databases.lock_file(step.now.ino, place)
+            else:
+                return False
         except Refused as error:
             if error.code == Code.BUSY:  # that code would end the other steps, too
                 raise Refused(Code.STALE, error.message) from None

@@ -53,6 +53,9 @@ class LockTable(Protocol):
     def take_away(self, key: Key, owner: int) -> None:
         """End all locks of this owner at once."""
 
+    async def is_open_elsewhere(self, ino: int) -> bool:
+        """Whether a program on another device has this file open. This mount must hold its lease."""
+
 
 class MountLocks:
     """The ``LockTable`` of one mount."""
@@ -68,6 +71,10 @@ class MountLocks:
     def take_away(self, key: Key, owner: int) -> None:
         """See ``LockTable``."""
         self.rules.release(key, owner)
+
+    async def is_open_elsewhere(self, ino: int) -> bool:
+        """See ``LockTable``."""
+        return False
 
     def _wake(self, waiter: Waiter) -> None:
         task = self._parked.pop(waiter, None)

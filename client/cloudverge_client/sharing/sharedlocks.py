@@ -174,6 +174,18 @@ class SharedLocks:
         self.own.take_away(key, owner)
         self._note(key, Claim(owner, 0, END_MAX, exclusive=False, pid=0))
 
+    async def is_open_elsewhere(self, ino: int) -> bool:
+        """See ``LockTable``. Raises Unavailable, too."""
+        key, claim = Key(ino, is_flock=False), Claim(0, 0, 0, exclusive=False, pid=0)
+        with trio.move_on_after(PATIENCE_S):
+            while not self._ledger.rights.contact.is_isolated:
+                term = self._leases.term
+                reply = await self._ask(key, claim, self._next(), tests=True, finds_openers=True)
+                if reply.term == term and not (reply.is_elsewhere or reply.is_waiting):
+                    return reply.has_openers
+            return False
+        raise _no_decision()
+
     async def is_used_elsewhere(self, ino: int) -> bool:
         """Whether sqlite has this database locked on another device. This mount must hold a lease."""
         await self._report_done()
@@ -243,14 +255,21 @@ class SharedLocks:
                 self._note(key, claim, number)
 
     async def _ask(
-        self, key: Key, claim: Claim, number: int, *, waits: bool = False, tests: bool = False
+        self,
+        key: Key,
+        claim: Claim,
+        number: int,
+        *,
+        waits: bool = False,
+        tests: bool = False,
+        finds_openers: bool = False,
     ) -> LockReply:
         """Send one request. An empty reply means: ask again."""
         term, ref = self._leases.term, self._leases.session.ref()
         owner = LockOwner(InodeId(key.ino), key.is_flock, claim.owner)
         request = Lock(
             ref.session, ref.incarnation, ref.lease_epoch, term, number, owner, _range(claim),
-            WAIT_S if waits else 0.0, tests,
+            WAIT_S if waits else 0.0, tests, finds_openers,
         )  # fmt: skip
         try:
             reply = await self._lock(request)

@@ -44,6 +44,8 @@ class FileLocking:
             if leases.undeclared - {me} or leases.holder() not in (me, None):
                 is_waiting = leases.locks.is_waiting(message)
                 return LockReply(leases.term, is_elsewhere=True, is_waiting=is_waiting)
+            if message.finds_openers:
+                return LockReply(leases.term, has_openers=await leases.is_open_elsewhere(key.ino, me))
             # A report can also have ended the request during its wait.
             if not message.tests and leases.locks.is_late(message):
                 return LockReply(leases.term)

@@ -177,15 +177,14 @@ class Leasing:
         leases.declare(message)
         member = leases.members[message.session]
         member.names_parts = message.names_parts
-        if member.opened is None:
-            member.opened = _opened(identity, message)
+        leases.heard_opened(member, _opened(identity, message))
         began_s = time.monotonic()
         while True:
             waited_s = time.monotonic() - began_s
             reply = leases.news_for(message, waited_s, names_others=not identity.is_confined)
             if reply is not None or waited_s >= message.wait_s:
                 return reply or EventsReply(leases.term, leases.seq, (), leases.others(message.session))
-            if leases.news_seq > message.seq:
+            if leases.news_seq > message.seq or member.must_report:
                 await leases.news(QUIET_S - waited_s)
             else:
                 await leases.news_of_others(message.wait_s - waited_s)

@@ -26,6 +26,7 @@ ABANDONED_S: Final = 3.0  # a mount repeats an unanswered request earlier than t
 OVERDUE_S: Final = 1.0  # other mounts do not wait longer for an answer if they need not
 SILENT_S: Final = 30.0  # a mount asks for news more often than this
 QUIET_S: Final = 0.2  # between two replies that tell only changes
+REPORT_S: Final = 2.0  # for a mount to say that it has closed a file
 ROWS_MAX: Final = 50_000  # in the changes that are remembered
 _TERM_BITS: Final = 32
 
@@ -43,6 +44,9 @@ class Member:
     membership_epoch: Epoch
     heard_s: float = field(default_factory=time.monotonic)
     opened: frozenset[InodeId] | None = None  # inodes open when the mount told last; None: it has not told
+    # From EVENTS, which can be older than a RELEASE that it follows. So no deletion may depend on it.
+    last_opened: frozenset[InodeId] = frozenset()
+    must_report: bool = False  # its EVENTS is answered at once, because the next one has its open files
     names_parts: bool = False  # a guest that knows ``Acquire.parts``
 
 
@@ -273,7 +277,7 @@ class SpaceLeases:
         )
         others = self.others(me) if names_others else ()
         changes = self.changes_after(message.seq) if names_others else ()
-        is_due = waited_s >= QUIET_S and self.news_seq > message.seq
+        is_due = waited_s >= QUIET_S and (self.news_seq > message.seq or self.members[me].must_report)
         if recalls or is_due or len(others) != message.others:
             return EventsReply(self.term, self.seq, recalls, others, changes)
         return None
@@ -288,6 +292,28 @@ class SpaceLeases:
         """The other sessions that have this inode open."""
         members = self.members.items()
         return tuple((s, m.incarnation) for s, m in members if s != me and m.opened and ino in m.opened)
+
+    async def is_open_elsewhere(self, ino: int, me: SessionId) -> bool:
+        """Whether another mount has this file open now. Mounts report no close, so those that had it open are asked."""
+        oldest_s, give_up_s = time.monotonic() - SILENT_S, time.monotonic() + REPORT_S
+        others = (m for session, m in self.members.items() if session != me and m.heard_s >= oldest_s)
+        asked = [member for member in others if ino in member.last_opened or ino in (member.opened or ())]
+        for member in asked:
+            member.must_report = True
+        if asked:
+            self.tell()
+        while any(member.must_report for member in asked) and time.monotonic() < give_up_s:
+            await self.news(give_up_s - time.monotonic())
+        return any(member.must_report or ino in member.last_opened for member in asked)
+
+    def heard_opened(self, member: Member, opened: frozenset[InodeId]) -> None:
+        """From an EVENTS request."""
+        member.last_opened = opened
+        if member.opened is None:
+            member.opened = opened
+        if member.must_report:
+            member.must_report = False
+            self.tell()
 
     def names_of(self, sessions: Iterable[SessionId]) -> tuple[str, ...]:
         """The devices of these sessions, as far as they are known."""

@@ -38,7 +38,7 @@ class Lock(Message, frozen=True):
     """Ask for a lock. It is answered when the lock is granted, or after ``wait_s``; 0: do not wait.
 
     A mount repeats a request with the same number, so that the request keeps its place. ``tests``: only tell which lock
-    is in the way.
+    is in the way. ``finds_openers``: only tell whether another mount has the file open (``has_openers``).
     """
 
     session: SessionId
@@ -50,6 +50,7 @@ class Lock(Message, frozen=True):
     wanted: LockedRange
     wait_s: float = 0.0
     tests: bool = False
+    finds_openers: bool = False
 
 
 class LockReply(Message, frozen=True):
@@ -64,6 +65,7 @@ class LockReply(Message, frozen=True):
     is_elsewhere: bool = False
     is_waiting: bool = False
     in_the_way: LockedRange | None = None
+    has_openers: bool = False
 
 
 class OwnedLocks(Message, frozen=True):

@@ -2,6 +2,7 @@
 
 import os
 from contextlib import contextmanager
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -384,6 +385,16 @@ async def a_guest_works_beside_the_upload_of_another_guest(world):
 
 
 @case
+async def a_guest_asks_once_for_a_folder_and_a_new_name_beside_an_upload(world):
+    _, guest = await _uploading(world, guests=("desktop",))
+    await guest.mkdir("videos/first")
+    leases = guest.space.vfs.leases
+    with patch.object(leases, "acquire", wraps=leases.acquire) as acquire:
+        await guest.mkdir("documents/second")
+    assert [len(call.args[0]) for call in acquire.call_args_list if call.args[0]] == [2]
+
+
+@case
 async def two_guests_append_to_one_file_beside_an_upload_and_after_a_restart(world):
     laptop, desktop, _ = await world.start()
     await laptop.mkdir("documents/a")
@@ -420,7 +431,7 @@ async def a_guest_that_waits_for_one_file_delays_no_other_work(world):
         await desktop.write("documents/letter", b"small", syncs=True)
 
 
-async def ask_past(device, do, **request):
+async def ask_past(device, do, /, **request):
     return await PastRequests(device.space.vfs, device.space.meta).handlers[do](request)
 
 

@@ -433,4 +433,77 @@ async def a_database_that_an_undo_finds_changed_does_not_get_its_old_log(world):
     assert (len(answer["failed"]), await laptop.listdir("videos")) == (2, ["db"])
 
 
+async def _expect_lock_at_the_turn_of_the_log(laptop, command, **words):
+    put_file, began = Restoring.put_file, []
+
+    async def watched(restoring, row, parent, name):
+        if name == b"db-wal":
+            began.append(await _can_begin(laptop))
+        await put_file(restoring, row, parent, name)
+
+    with patch.object(Restoring, "put_file", watched):
+        await ask_past(laptop, command, path="videos", name="early", **words)
+    assert (began, await _can_begin(laptop)) == ([False], True)
+    assert (await laptop.read("videos/db"), await laptop.read("videos/db-wal")) == (PAGE, b"a row")
+
+
+async def a_renamed_database_comes_back_with_its_log_by_an_undo(world):
+    laptop = await _changed_database(world, "db-wal")
+    await laptop.rename("videos/db", "videos/renamed")
+    await _expect_lock_at_the_turn_of_the_log(laptop, "undo", go=True)
+
+
+async def a_new_database_is_locked_while_the_restore_passes_the_files_before_its_log(world):
+    laptop, began = await _database(world), []
+    await laptop.write("videos/notes", b"first")
+    await ask_past(laptop, "snapshot", path="", name="early")
+    await _delete(laptop, "db", "db-wal")
+    await laptop.write("videos/notes", b"second")
+
+    async def program():
+        began.append(await _can_begin(laptop))
+
+    with _around("_reuse", before=program):
+        await _expect_lock_at_the_turn_of_the_log(laptop, "restore")
+    assert began == [False]
+
+
+async def _undo_of_the_laptop(world):
+    await world.devices[1].sync()
+    return await ask_past(world.devices[0], "undo", path="videos", name="early", device="laptop", go=True)
+
+
+async def a_database_is_not_undone_beside_the_later_log_of_another_device(world):
+    laptop = await _changed_database(world)
+    await world.devices[1].write("videos/db-wal", b"a later row")
+    (failed,) = (await _undo_of_the_laptop(world))["failed"]
+    assert failed.startswith("/videos/db: the database and its log would be of different times")
+    assert (await laptop.read("videos/db"), await laptop.read("videos/notes")) == (b"2" * 4096, b"a row")
+
+
+async def a_log_is_not_undone_beside_a_database_that_another_device_has_changed_later(world):
+    laptop = await _changed_database(world, "db-wal")
+    await world.devices[1].write("videos/db", b"3" * 4096)
+    answer = await _undo_of_the_laptop(world)
+    assert (answer["staying"], answer["failed"], await laptop.listdir("videos")) == (
+        ["/videos/db"],
+        [],
+        ["db"],
+    )
+
+
+async def a_database_is_undone_beside_its_unchanged_log(world):
+    laptop = await _database(world)
+    await ask_past(laptop, "snapshot", path="", name="early")
+    await laptop.write("videos/db", b"2" * 4096)
+    assert ((await _undo_of_the_laptop(world))["failed"], await laptop.read("videos/db")) == ([], PAGE)
+
+
+async def a_new_file_that_its_program_deletes_during_an_undo_is_no_failure(world):
+    laptop = await _changed_database(world)
+    await laptop.write("videos/db-journal", b"earlier pages")
+    with _around("run", before=partial(_delete, laptop, "db-journal"), of=Undo):
+        assert (await _undo_of_the_laptop(world))["failed"] == []
+
+
 CASES = {name: each for name, each in list(globals().items()) if name.startswith("a_") and callable(each)}
