@@ -26,6 +26,7 @@ from cloudverge_client.history.undodatabases import Mismatches, concerns_databas
 from cloudverge_client.history.undoplan import Kind, NamePlan, Place, Step, Wanted
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.programfiles import LOGS, database_of
+from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.virtualfolders import path_of
 from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.operations.inodeview import InodeView
@@ -54,7 +55,10 @@ LEFT_ALONE: Final = (
 ASIDE: Final = b".cv-undo-%d-%d"
 NOT_KEPT: Final = "its state of that time is not kept"
 LISTED: Final = "cv history lists those that are"
-MISMATCH: Final = "the database and its log would be of different times; cv restore --at brings back both"
+MISMATCH: Final = (
+    "the database and its log would be of different times; "
+    "undo their folder for all devices, or use cv restore --at"
+)
 DEPTH_MAX: Final = 2_048
 
 
@@ -71,13 +75,14 @@ class Undo:
         view: InodeView,
         guard: LeaseGuard,
         content: FileData,
+        loader: Loader,
         names: Names,
         restoring: Restoring,
         is_below: Callable[[int], Awaitable[bool]],
         top: Place | None = None,
     ) -> None:
         self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
-        self._content = content
+        self._content, self._loader = content, loader
         self._names, self._restoring, self._is_below = names, restoring, is_below
         self._top = top
         self.staying: list[str] = []
@@ -117,14 +122,14 @@ class Undo:
         self.staying = sorted(self._path(*place) for place in places.values())
         # Rewrites come first: after a rename, the history would need another moment to keep the file.
         steps = rewrites + [step._replace(path=self._path(step.parent, step.name)) for step in steps]
-        return await self._with_whole_databases(steps, theirs)
+        return await self._with_whole_databases(steps, changed)
 
-    async def _with_whole_databases(self, steps: list[Step], theirs: set[int]) -> list[Step]:
+    async def _with_whole_databases(self, steps: list[Step], changed: ChangedByReply) -> list[Step]:
         """Logs come last, because they must stay as they are if their database does."""
         compare = partial(self._runner.retry, same_contents, self._ledger, self._content)
-        mismatches = Mismatches(self._named, compare, self._restoring.logs, theirs)
-        found = await mismatches.find(steps, self._old_places)
-        self._mismatches = [place for place in found if self._path(*place) not in self.staying]
+        mismatches = Mismatches(changed, self._old_places, self._loader, self._named, self._then, compare)
+        found = await mismatches.find(steps)
+        self._mismatches = list(found)
         left_out = {step for group in found.values() for step in group}
         return sorted((step for step in steps if step not in left_out), key=self._is_log)
 

@@ -1,16 +1,22 @@
 """Finds the steps of an undo that would put a database beside logs of another time. It changes no file.
 
 An undo returns only what one device has changed, or what lies below one path. But sqlite applies any log that it finds.
+So the states of a database and its logs after the undo must once have existed together. Times are seqs of the oplog.
 """
 
+import math
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
-from cloudverge_client.history.restoredlogs import RestoredLogs, may_be_database
+from cloudverge_client.history.restoredlogs import may_be_database
 from cloudverge_client.history.undoplan import Place, Step
 from cloudverge_client.journal.merging.programfiles import INDEX, database_of, logs_of
+from cloudverge_client.metadata.loader import Loader
 from cloudverge_protocol.inodes import Inode
-from cloudverge_protocol.moments import DELETED, at_moment, moment_of
+from cloudverge_protocol.messages import ChangedByReply
+from cloudverge_protocol.moments import present
+
+Span = tuple[float, float]
 
 
 def places_of(step: Step, old_places: Mapping[int, Place]) -> tuple[Place, Place]:
@@ -26,62 +32,82 @@ def concerns_database(step: Step) -> bool:
 
 
 class Mismatches:
-    """``named`` gives the file of a name, also in the past. ``theirs``: the files that others have changed later."""
+    """``named`` gives the present file of a name, and ``earlier`` the state to which an inode would return."""
 
     def __init__(
         self,
+        changed: ChangedByReply,
+        old_places: Mapping[int, Place],
+        loader: Loader,
         named: Callable[[int, bytes], Awaitable[Inode | None]],
+        earlier: Callable[[int], Awaitable[Inode | None]],
         same_contents: Callable[[Inode, Inode], Awaitable[bool]],
-        logs: RestoredLogs,
-        theirs: Container[int],
     ) -> None:
-        self._named, self._same_contents, self._logs, self._theirs = named, same_contents, logs, theirs
+        self._old_places, self._loader, self._named = old_places, loader, named
+        self._earlier, self._same_contents = earlier, same_contents
+        # Servers of earlier releases send no seqs.
+        self._spans: dict[int, Span] = {
+            ino: (start, end or math.inf)
+            for (ino, _, _), (start, end) in zip(changed.states, changed.spans, strict=False)
+        }
+        self._names: dict[Place, tuple[int, float]] = {
+            (parent, name): (ino, seq)
+            for (parent, name, ino), seq in zip(changed.before, changed.name_seqs, strict=False)
+        }
 
-    async def find(self, steps: Sequence[Step], old_places: Mapping[int, Place]) -> dict[Place, list[Step]]:
+    async def find(self, steps: Sequence[Step]) -> dict[Place, list[Step]]:
         """The databases that must stay as they are, with the steps for them and their logs."""
         groups, planned = defaultdict[Place, list[Step]](list), set[Place]()
         for step in steps:
-            before, after = places_of(step, old_places)
-            if concerns_database(step) or database_of(after) != after:
-                groups[database_of(after)].append(step)
+            before, after = places_of(step, self._old_places)
+            groups[database_of(after)].append(step)
             planned.update((before, after))
-        found = {}
-        for database, group in groups.items():
-            for step in group:
-                if not await self._fits(step, places_of(step, old_places)[1], planned):
-                    found[database] = group
-        return found
+        return {
+            database: group
+            for database, group in groups.items()
+            if await self._is_database(database, group) and not await self._fit(group, planned)
+        }
 
-    async def _fits(self, step: Step, place: Place, planned: Container[Place]) -> bool:
-        """Whether the result of a step goes with the files for which there is none."""
-        database = database_of(place)
-        if place != database:
-            return place[1].endswith(INDEX) or database in planned or await self._log_fits(step, place)
-        if step.then is None or not may_be_database(step.then):
+    async def _is_database(self, place: Place, steps: Iterable[Step]) -> bool:
+        """Whether this name has one after the undo."""
+        own = [step for step in steps if places_of(step, self._old_places)[1] == place]
+        if own:
+            return any(step.kind != "remove" and concerns_database(step) for step in own)
+        there = await self._named(*place)
+        return there is not None and may_be_database(there)
+
+    async def _fit(self, steps: Sequence[Step], planned: set[Place]) -> bool:
+        steps = [step for step in steps if not places_of(step, self._old_places)[1][1].endswith(INDEX)]
+        if all([await self._sets_only_attributes(step) for step in steps]):
             return True
-        if step.now is not None and await self._same_contents(step.then, step.now):
-            return True
-        others = [log for log in logs_of(database) if log not in planned and not log[1].endswith(INDEX)]
-        return all([await self._database_fits(step.then, log) for log in others])
+        databases = {database_of(place) for step in steps for place in places_of(step, self._old_places)}
+        others = {place for database in databases for place in (database, *logs_of(database))} - planned
+        spans = [self._span_after(step) for step in steps]
+        spans += [(await self._since(place), math.inf) for place in others if not place[1].endswith(INDEX)]
+        return max(start for start, _ in spans) < min(end for _, end in spans)
 
-    async def _database_fits(self, then: Inode, place: Place) -> bool:
-        log = await self._named(*place)
-        if moment_of(then.ino) == DELETED:
-            return log is None or not log.is_file or await self._logs.has_stayed(log, place[1], then)
-        return await self._is_as_then(log, place, moment_of(then.ino))
+    async def _sets_only_attributes(self, step: Step) -> bool:
+        return (
+            step.then is not None and step.now is not None and await self._same_contents(step.then, step.now)
+        )
 
-    async def _log_fits(self, step: Step, place: Place) -> bool:
-        database = await self._named(*database_of(place))
-        if database is None or not may_be_database(database):
-            return True
-        if step.then is None:
-            return database.ino not in self._theirs
-        if moment_of(step.then.ino) == DELETED:
-            return await self._logs.has_stayed(step.then, place[1], database)
-        return await self._is_as_then(database, database_of(place), moment_of(step.then.ino))
+    def _span_after(self, step: Step) -> Span:
+        """When the name last had the state that this step gives it."""
+        _, name_end = self._names.get(places_of(step, self._old_places)[1], (0, math.inf))
+        row = step.then or step.now
+        if row is None or step.kind == "remove":
+            return 0, name_end
+        start, end = self._spans.get(present(row.ino), (0, math.inf))
+        return start, min(end, name_end) if start < name_end else end
 
-    async def _is_as_then(self, now: Inode | None, place: Place, moment: int) -> bool:
-        """An empty log is like none."""
-        then = await self._named(at_moment(place[0], moment), place[1])
-        files = [row for row in (then, now) if row is not None and row.is_file and row.size]
-        return not files or (len(files) == 2 and await self._same_contents(*files))
+    async def _since(self, place: Place) -> float:
+        """Since when a name without a step has had its present state. An empty log is like none."""
+        now, (old, name_end) = await self._named(*place), self._names.get(place, (0, 0))
+        if now is None or not now.is_file or not now.size:
+            then = await self._earlier(old) if old else None
+            return name_end if then is not None and then.size else 0
+        then = await self._earlier(old or now.ino)
+        if then is not None and await self._same_contents(then, now):
+            return self._spans.get(present(then.ino), (0, 0))[0]
+        committed = await self._loader.look((now.ino,), ())  # a mount's own changes leave no seq in its rows
+        return max((row.version for row in committed.inodes), default=math.inf)

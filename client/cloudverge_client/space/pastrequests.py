@@ -413,6 +413,7 @@ class PastRequests:
             self._vfs.view,
             self._vfs.guard,
             self._vfs.content,
+            self._vfs.loader,
             self._vfs.names,
             restoring,
             self._is_below(root),

@@ -184,7 +184,7 @@ class Leasing:
             reply = leases.news_for(message, waited_s, names_others=not identity.is_confined)
             if reply is not None or waited_s >= message.wait_s:
                 return reply or EventsReply(leases.term, leases.seq, (), leases.others(message.session))
-            if leases.news_seq > message.seq or member.must_report:
+            if leases.news_seq > message.seq:
                 await leases.news(QUIET_S - waited_s)
             else:
                 await leases.news_of_others(message.wait_s - waited_s)

@@ -277,7 +277,7 @@ class SpaceLeases:
         )
         others = self.others(me) if names_others else ()
         changes = self.changes_after(message.seq) if names_others else ()
-        is_due = waited_s >= QUIET_S and (self.news_seq > message.seq or self.members[me].must_report)
+        is_due = self.members[me].must_report or (waited_s >= QUIET_S and self.news_seq > message.seq)
         if recalls or is_due or len(others) != message.others:
             return EventsReply(self.term, self.seq, recalls, others, changes)
         return None

@@ -112,6 +112,8 @@ def _exact(reply: ChangedByReply, log: UndoLog, moments: Sequence[asyncpg.Record
         reply,
         before=tuple((*name, ino) for name, ino in log.before.items()),
         states=tuple((ino, number, log.is_edited(ino)) for ino, number in _numbers(log, moments).items()),
+        name_seqs=tuple(log.first[name] for name in log.before),
+        spans=tuple((low, high if log.is_edited(ino) else 0) for ino, (low, high) in log.spans.items()),
         created=tuple(log.created),
         moved=tuple(log.moved),
         mtimes=tuple(each for each in log.mtimes.items() if each[0] not in log.created),

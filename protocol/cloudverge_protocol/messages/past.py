@@ -131,6 +131,9 @@ class ChangedByReply(Message, frozen=True):
     ``before``: the changed names, with the inode that each had (0: none). ``states``: an inode, the moment with its
     earlier state (0: none), and whether it was edited. Others have changed the names of ``moved`` later. ``mtimes``: of
     folders; None: as in ``states``. ``caller``: the name of the device that asks.
+
+    ``name_seqs``: for each of ``before``, the seq that changed it. ``spans``: for each of ``states``, the seqs that
+    began and ended the earlier state (0: it has not ended).
     """
 
     moment: int
@@ -146,6 +149,8 @@ class ChangedByReply(Message, frozen=True):
     mtimes: tuple[tuple[InodeId, int | None], ...] = ()
     now_s: float = 0.0
     caller: str = ""
+    name_seqs: tuple[int, ...] = ()
+    spans: tuple[tuple[int, int], ...] = ()
 
 
 class Snapshot(Message, frozen=True):

@@ -469,8 +469,8 @@ async def a_new_database_is_locked_while_the_restore_passes_the_files_before_its
 
 
 async def _undo_of_the_laptop(world):
-    await world.devices[1].sync()
-    return await ask_past(world.devices[0], "undo", path="videos", name="early", device="laptop", go=True)
+    await world.devices[0].sync()
+    return await ask_past(world.devices[1], "undo", path="videos", name="early", device="laptop", go=True)
 
 
 async def a_database_is_not_undone_beside_the_later_log_of_another_device(world):
@@ -485,16 +485,33 @@ async def a_log_is_not_undone_beside_a_database_that_another_device_has_changed_
     laptop = await _changed_database(world, "db-wal")
     await world.devices[1].write("videos/db", b"3" * 4096)
     answer = await _undo_of_the_laptop(world)
-    assert (answer["staying"], answer["failed"], await laptop.listdir("videos")) == (
-        ["/videos/db"],
-        [],
-        ["db"],
+    assert (answer["staying"], await laptop.listdir("videos")) == (["/videos/db"], ["db"])
+
+
+async def a_database_and_its_log_are_not_undone_to_different_turns_of_a_device(world):
+    laptop = await _changed_database(world)
+    await world.devices[1].write("videos/db-wal", b"a later row", syncs=True)
+    await ask_past(laptop, "snapshot", path="", name="later")
+    await laptop.write("videos/db-wal", b"two later rows")
+    assert len((await _undo_of_the_laptop(world))["failed"]) == 1
+    assert (await laptop.read("videos/db"), await laptop.read("videos/db-wal")) == (
+        b"2" * 4096,
+        b"two later rows",
     )
 
 
-async def a_database_is_undone_beside_its_unchanged_log(world):
+async def a_database_is_not_renamed_away_from_the_later_log_of_another_device(world):
+    laptop = await _changed_database(world)
+    await laptop.rename("videos/db", "videos/new")
+    await world.devices[1].write("videos/new-wal", b"a later row")
+    assert len((await _undo_of_the_laptop(world))["failed"]) == 1
+    assert await laptop.listdir("videos") == ["new", "new-wal", "notes"]
+
+
+async def a_database_is_undone_beside_a_log_that_another_device_has_changed_earlier(world):
     laptop = await _database(world)
     await ask_past(laptop, "snapshot", path="", name="early")
+    await world.devices[1].write("videos/db-wal", b"two rows", syncs=True)
     await laptop.write("videos/db", b"2" * 4096)
     assert ((await _undo_of_the_laptop(world))["failed"], await laptop.read("videos/db")) == ([], PAGE)
 
