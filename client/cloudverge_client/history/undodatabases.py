@@ -54,6 +54,9 @@ class Mismatches:
             (parent, name): (ino, seq)
             for (parent, name, ino), seq in zip(changed.before, changed.name_seqs, strict=False)
         }
+        self._ended_logs: dict[Place, tuple[int, int]] = {
+            (parent, name): (ino, seq) for parent, name, ino, seq in changed.ended_logs
+        }
 
     async def find(self, steps: Sequence[Step]) -> dict[Place, list[Step]]:
         """The databases that must stay as they are, with the steps for them and their logs."""
@@ -82,7 +85,9 @@ class Mismatches:
             return True
         databases = {database_of(place) for step in steps for place in places_of(step, self._old_places)}
         others = {place for database in databases for place in (database, *logs_of(database))} - planned
-        spans = [self._span_after(step) for step in steps]
+        filled = {places_of(step, self._old_places)[1] for step in steps if step.kind != "remove"}
+        last = [step for step in steps if step.kind != "remove" or (step.parent, step.name) not in filled]
+        spans = [await self._span_after(step) for step in last]
         spans += [(await self._since(place), math.inf) for place in others if not place[1].endswith(INDEX)]
         return max(start for start, _ in spans) < min(end for _, end in spans)
 
@@ -91,23 +96,31 @@ class Mismatches:
             step.then is not None and step.now is not None and await self._same_contents(step.then, step.now)
         )
 
-    def _span_after(self, step: Step) -> Span:
+    async def _span_after(self, step: Step) -> Span:
         """When the name last had the state that this step gives it."""
         _, name_end = self._names.get(places_of(step, self._old_places)[1], (0, math.inf))
         row = step.then or step.now
         if row is None or step.kind == "remove":
-            return 0, name_end
+            start = await self._absent_since((step.parent, step.name))
+            return start, name_end if start < name_end else math.inf
         start, end = self._spans.get(present(row.ino), (0, math.inf))
         return start, min(end, name_end) if start < name_end else end
 
     async def _since(self, place: Place) -> float:
         """Since when a name without a step has had its present state. An empty log is like none."""
-        now, (old, name_end) = await self._named(*place), self._names.get(place, (0, 0))
-        if now is None or not now.is_file or not now.size:
-            then = await self._earlier(old) if old else None
-            return name_end if then is not None and then.size else 0
+        now, (old, _) = await self._named(*place), self._names.get(place, (0, 0))
+        if now is None or not now.is_file:
+            return await self._absent_since(place)
         then = await self._earlier(old or now.ino)
         if then is not None and await self._same_contents(then, now):
             return self._spans.get(present(then.ino), (0, 0))[0]
+        if not now.size and (then is None or not then.size):
+            return await self._absent_since(place)
         committed = await self._loader.look((now.ino,), ())  # a mount's own changes leave no seq in its rows
         return max((row.version for row in committed.inodes), default=math.inf)
+
+    async def _absent_since(self, place: Place) -> float:
+        """When the device removed the last log with contents from this name; 0: never."""
+        ino, seq = self._ended_logs.get(place, (0, 0))
+        then = await self._earlier(ino) if ino else None
+        return 0 if then is not None and not then.size else seq

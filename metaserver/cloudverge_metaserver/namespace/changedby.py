@@ -95,7 +95,7 @@ async def _read(
         last = rows[-1]["seq"]
         if last > after + OPERATIONS_MAX or max(len(log.before), len(log.spans), len(log.created)) > KEYS_MAX:
             raise too_many()
-    if sum(len(name) for _, name in log.before) > NAMES_BYTES_MAX:
+    if sum(len(name) for _, name in (*log.before, *log.ended_logs)) > NAMES_BYTES_MAX:
         raise too_many()
     return log
 
@@ -114,6 +114,7 @@ def _exact(reply: ChangedByReply, log: UndoLog, moments: Sequence[asyncpg.Record
         states=tuple((ino, number, log.is_edited(ino)) for ino, number in _numbers(log, moments).items()),
         name_seqs=tuple(log.first[name] for name in log.before),
         spans=tuple((low, high if log.is_edited(ino) else 0) for ino, (low, high) in log.spans.items()),
+        ended_logs=tuple((*name, *end) for name, end in log.ended_logs.items()),
         created=tuple(log.created),
         moved=tuple(log.moved),
         mtimes=tuple(each for each in log.mtimes.items() if each[0] not in log.created),

@@ -29,6 +29,7 @@ from cloudverge_protocol.operations import (
 
 Name = tuple[InodeId, bytes]
 NONE: Final = InodeId(0)
+LOG_ENDINGS: Final = (b"-wal", b".wal", b"-journal")  # of databases
 
 
 class UndoLog:
@@ -42,6 +43,7 @@ class UndoLog:
         self.mtimes: dict[InodeId, int | None] = {}  # of folders; None: older than the operations
         self.theirs: set[InodeId] = set()  # others have edited them later
         self.moved: set[InodeId] = set()  # others have changed their names later
+        self.ended_logs: dict[Name, tuple[InodeId, int]] = {}  # also if others have used the name since
         self._edited: dict[InodeId, int] = {}
         self._mtimes: dict[InodeId, int] = {}
         self._turns: dict[InodeId, bool] = {}  # of folders: whether the last change of a name is undone
@@ -74,6 +76,8 @@ class UndoLog:
         for name, (old, new) in names.items():
             self.before.setdefault(name, old)
             self.first.setdefault(name, seq)
+            if old and old not in self.created and name[1].endswith(LOG_ENDINGS):
+                self.ended_logs[name] = old, seq
             self.mtimes.setdefault(name[0], self._mtimes.get(name[0]))
             self.moved -= {old, new}
             for ino in (name[0], old, new):

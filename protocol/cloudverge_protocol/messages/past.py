@@ -133,7 +133,8 @@ class ChangedByReply(Message, frozen=True):
     folders; None: as in ``states``. ``caller``: the name of the device that asks.
 
     ``name_seqs``: for each of ``before``, the seq that changed it. ``spans``: for each of ``states``, the seqs that
-    began and ended the earlier state (0: it has not ended).
+    began and ended the earlier state (0: it has not ended). ``ended_logs``: the names of logs of databases that the
+    device has removed, with inode and seq, unless it alone had written them.
     """
 
     moment: int
@@ -151,6 +152,7 @@ class ChangedByReply(Message, frozen=True):
     caller: str = ""
     name_seqs: tuple[int, ...] = ()
     spans: tuple[tuple[int, int], ...] = ()
+    ended_logs: tuple[tuple[InodeId, bytes, InodeId, int], ...] = ()
 
 
 class Snapshot(Message, frozen=True):

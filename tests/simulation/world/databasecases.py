@@ -500,6 +500,14 @@ async def a_database_and_its_log_are_not_undone_to_different_turns_of_a_device(w
     )
 
 
+async def a_database_is_not_undone_without_its_log_after_another_device_has_used_that_name(world):
+    laptop, desktop = await _changed_database(world, "db-wal"), world.devices[1]
+    await desktop.write("videos/db-wal", b"")
+    await _delete(desktop, "db-wal")
+    assert len((await _undo_of_the_laptop(world))["failed"]) == 1
+    assert await laptop.read("videos/db") == b"2" * 4096
+
+
 async def a_database_is_not_renamed_away_from_the_later_log_of_another_device(world):
     laptop = await _changed_database(world)
     await laptop.rename("videos/db", "videos/new")
