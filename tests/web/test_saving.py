@@ -98,6 +98,8 @@ def test_a_download_ends_with_an_error_if_its_file_changes(ann, app, address):
         pieces = answer.iter_bytes()
         received = [next(pieces)]
         assert app.put("/big", content=b"B" * size, headers=same_time).status_code == 204
+        # Until the browser's session knows of the change, the download can go on with the old version to its end.
+        assert ann.get(f"/raw/{ann.space}/big", headers={"range": "bytes=0-0"}).content == b"B"
         with pytest.raises(httpx.RemoteProtocolError):
             received.extend(pieces)
     assert b"B" * 10 not in b"".join(received)
