@@ -24,7 +24,9 @@ T = TypeVar("T")
 
 LEASE_WITHIN_S: Final = 25.0
 ROUNDS_MAX: Final = 20
-SYNC_GRACE_S: Final = 1.5  # the servers may be returning, because a user connects the network and then syncs
+# A user connects the network and syncs at once. The pauses of the link and the session can delay the next connection
+# by three seconds, and its first answer takes time, too.
+SYNC_GRACE_S: Final = 4.5
 
 
 class Barriers:

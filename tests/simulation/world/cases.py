@@ -780,3 +780,16 @@ async def a_file_that_is_replaced_while_a_guest_reports_it_as_open_is_opened_by_
         await replace(b"third")
         assert await guest.read(THESIS) == b"third"
         assert await file.read() == b"second"
+
+
+@case
+async def a_sync_succeeds_right_after_the_metaserver_has_returned(world):
+    laptop, _, _ = await world.start()
+    await laptop.write("note", b"before", syncs=True)
+    for tenths in (*range(45, 80, 4), *range(200, 230, 4)):  # each phase of the pauses between connections
+        world.cluster.restart("metaserver-1", tenths / 10)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(laptop.write, "note", b"%d" % tenths)
+            await trio.sleep(tenths / 10 + 0.1)
+        await laptop.sync()
+        await trio.sleep(20)
