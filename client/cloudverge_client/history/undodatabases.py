@@ -57,6 +57,7 @@ class Mismatches:
         self._ended_logs: dict[Place, tuple[int, int]] = {
             (parent, name): (ino, seq) for parent, name, ino, seq in changed.ended_logs
         }
+        self._blank_logs = set(changed.blank_logs)
 
     async def find(self, steps: Sequence[Step]) -> dict[Place, list[Step]]:
         """The databases that must stay as they are, with the steps for them and their logs."""
@@ -114,13 +115,13 @@ class Mismatches:
         then = await self._earlier(old or now.ino)
         if then is not None and await self._same_contents(then, now):
             return self._spans.get(present(then.ino), (0, 0))[0]
-        if not now.size and (then is None or not then.size):
+        if not now.size and now.ino in self._blank_logs:
             return await self._absent_since(place)
         committed = await self._loader.look((now.ino,), ())  # a mount's own changes leave no seq in its rows
         return max((row.version for row in committed.inodes), default=math.inf)
 
     async def _absent_since(self, place: Place) -> float:
-        """When the device removed the last log with contents from this name; 0: never."""
+        """Since when this name has had no log with contents that must stay; 0: always."""
         ino, seq = self._ended_logs.get(place, (0, 0))
         then = await self._earlier(ino) if ino else None
-        return 0 if then is not None and not then.size else seq
+        return self._spans[ino][0] if then is not None and not then.size else seq

@@ -93,7 +93,8 @@ async def _read(
             is_undone = is_later and (wanted is None or Author(*author) in wanted)
             log.add(unpack_operation(op), seq, is_undone=is_undone)
         last = rows[-1]["seq"]
-        if last > after + OPERATIONS_MAX or max(len(log.before), len(log.spans), len(log.created)) > KEYS_MAX:
+        keys = max(map(len, (log.before, log.spans, log.created, log.ended_logs, log.blank_logs)))
+        if last > after + OPERATIONS_MAX or keys > KEYS_MAX:
             raise too_many()
     if sum(len(name) for _, name in (*log.before, *log.ended_logs)) > NAMES_BYTES_MAX:
         raise too_many()
@@ -115,6 +116,7 @@ def _exact(reply: ChangedByReply, log: UndoLog, moments: Sequence[asyncpg.Record
         name_seqs=tuple(log.first[name] for name in log.before),
         spans=tuple((low, high if log.is_edited(ino) else 0) for ino, (low, high) in log.spans.items()),
         ended_logs=tuple((*name, *end) for name, end in log.ended_logs.items()),
+        blank_logs=tuple(log.blank_logs),
         created=tuple(log.created),
         moved=tuple(log.moved),
         mtimes=tuple(each for each in log.mtimes.items() if each[0] not in log.created),

@@ -43,7 +43,8 @@ class UndoLog:
         self.mtimes: dict[InodeId, int | None] = {}  # of folders; None: older than the operations
         self.theirs: set[InodeId] = set()  # others have edited them later
         self.moved: set[InodeId] = set()  # others have changed their names later
-        self.ended_logs: dict[Name, tuple[InodeId, int]] = {}  # also if others have used the name since
+        self.ended_logs: dict[Name, tuple[InodeId, int]] = {}  # the last removal of one that was not blank
+        self.blank_logs: set[InodeId] = set()  # created since, and written by no operation that stays
         self._edited: dict[InodeId, int] = {}
         self._mtimes: dict[InodeId, int] = {}
         self._turns: dict[InodeId, bool] = {}  # of folders: whether the last change of a name is undone
@@ -55,6 +56,7 @@ class UndoLog:
             edited = NONE  # it is a part of those changes
         self._turns.pop(edited, None)
         self._turns.update((folder, is_undone) for folder, _ in names)
+        self._follow_logs(op, seq, names, is_undone=is_undone)
         if is_undone:
             self._undone(op, seq, edited, names)
         else:
@@ -68,6 +70,21 @@ class UndoLog:
         elif isinstance(op, Setattr) and op.mtime_ns is not None:
             self._mtimes[op.ino] = op.mtime_ns
 
+    def _follow_logs(
+        self, op: Operation, seq: int, names: dict[Name, tuple[InodeId, InodeId]], *, is_undone: bool
+    ) -> None:
+        """Any device can remove a log after the undone one has moved its rows into the database."""
+        if isinstance(op, Create) and op.name.endswith(LOG_ENDINGS):
+            self.blank_logs.add(op.ino)
+        elif isinstance(op, Write | CloneRange) and not is_undone:
+            self.blank_logs.discard(edited_by(op))
+        for name, (old, _) in names.items():
+            if old in self.blank_logs:
+                self.blank_logs.remove(old)
+            elif old and old not in self.created and name[1].endswith(LOG_ENDINGS):
+                # The earlier state can show that a log was empty, unless others have written it since.
+                self.ended_logs[name] = NONE if old in self.theirs and not is_undone else old, seq
+
     def _undone(
         self, op: Operation, seq: int, edited: InodeId, names: dict[Name, tuple[InodeId, InodeId]]
     ) -> None:
@@ -76,8 +93,6 @@ class UndoLog:
         for name, (old, new) in names.items():
             self.before.setdefault(name, old)
             self.first.setdefault(name, seq)
-            if old and old not in self.created and name[1].endswith(LOG_ENDINGS):
-                self.ended_logs[name] = old, seq
             self.mtimes.setdefault(name[0], self._mtimes.get(name[0]))
             self.moved -= {old, new}
             for ino in (name[0], old, new):

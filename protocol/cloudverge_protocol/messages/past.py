@@ -133,8 +133,9 @@ class ChangedByReply(Message, frozen=True):
     folders; None: as in ``states``. ``caller``: the name of the device that asks.
 
     ``name_seqs``: for each of ``before``, the seq that changed it. ``spans``: for each of ``states``, the seqs that
-    began and ended the earlier state (0: it has not ended). ``ended_logs``: the names of logs of databases that the
-    device has removed, with inode and seq, unless it alone had written them.
+    began and ended the earlier state (0: it has not ended). ``blank_logs``: new logs of databases that only undone
+    operations have written, if any. ``ended_logs``: the names from which any device has removed another log, with its
+    inode (0: others have changed it) and the seq.
     """
 
     moment: int
@@ -153,6 +154,7 @@ class ChangedByReply(Message, frozen=True):
     name_seqs: tuple[int, ...] = ()
     spans: tuple[tuple[int, int], ...] = ()
     ended_logs: tuple[tuple[InodeId, bytes, InodeId, int], ...] = ()
+    blank_logs: tuple[InodeId, ...] = ()
 
 
 class Snapshot(Message, frozen=True):

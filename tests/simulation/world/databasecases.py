@@ -508,6 +508,51 @@ async def a_database_is_not_undone_without_its_log_after_another_device_has_used
     assert await laptop.read("videos/db") == b"2" * 4096
 
 
+async def _expect_refused_undo(world):
+    (failed,) = (await _undo_of_the_laptop(world))["failed"]
+    assert "would be of different times" in failed
+    assert await world.devices[0].read("videos/db") == b"2" * 4096
+
+
+async def _open_and_close(device):
+    """As a program that only reads the database."""
+    await device.write("videos/db-wal", b"")
+    await _delete(device, "db-wal")
+    await device.sync()
+
+
+async def a_database_is_not_undone_without_a_log_that_another_device_has_emptied_or_removed(world):
+    laptop, desktop = await _database(world), world.devices[1]
+    await ask_past(laptop, "snapshot", path="", name="early")
+    await laptop.write("videos/db", b"2" * 4096, syncs=True)
+    await desktop.write("videos/db-wal", b"", syncs=True)
+    await _expect_refused_undo(world)
+    await _delete(desktop, "db-wal")
+    await _expect_refused_undo(world)
+
+
+async def a_later_empty_log_does_not_hide_the_full_one_from_an_undo(world):
+    laptop, desktop = await _changed_database(world, "db-wal"), world.devices[1]
+    await desktop.write("videos/db-wal", b"", syncs=True)
+    await ask_past(laptop, "snapshot", path="", name="later")
+    await _delete(laptop, "db-wal")
+    await _open_and_close(desktop)
+    await _expect_refused_undo(world)
+
+
+async def a_database_is_undone_after_another_device_has_only_read_it(world):
+    laptop, desktop = await _database(world), world.devices[1]
+    await _delete(laptop, "db-wal")
+    await ask_past(laptop, "snapshot", path="", name="early")
+    await desktop.write("videos/db-wal", b"", syncs=True)
+    await laptop.write("videos/db-wal", b"a wrong row", syncs=True)
+    await laptop.write("videos/db", b"2" * 4096, syncs=True)
+    await _delete(desktop, "db-wal")
+    await _open_and_close(desktop)
+    await desktop.write("videos/db-wal", b"", syncs=True)
+    assert ((await _undo_of_the_laptop(world))["failed"], await laptop.read("videos/db")) == ([], PAGE)
+
+
 async def a_database_is_not_renamed_away_from_the_later_log_of_another_device(world):
     laptop = await _changed_database(world)
     await laptop.rename("videos/db", "videos/new")
