@@ -22,8 +22,8 @@ def at_once() -> Iterator[None]:
 
 
 def leave(cluster: Cluster, mounts: list[Mount]) -> None:
-    """The servers are gone, and the mounts have noticed."""
-    for name in ("metaserver-1", *cluster.chunkservers()):
+    """The servers are gone, and the mounts have noticed. Locks would wait while auth answers (I31)."""
+    for name in ("auth", "metaserver-1", *cluster.chunkservers()):
         cluster.kill(name)
     for mount in mounts:
         wait_until(
