@@ -148,6 +148,15 @@ async def test_the_token_is_renewed_before_a_request(frames, monkeypatch):
     assert seen == ["good 1", "good 2", "good 2"]
 
 
+async def test_a_token_that_has_expired_early_is_renewed_after_the_first_refusal(frames):
+    frames.lives_s = -1  # as after a leap of the date
+    client = await frames.client(await frames.serve(lambda *_: (Empty(), ())))
+    frames.lives_s = 60
+    with pytest.raises(Denied):
+        await client.call(FrameType.PING, Empty())
+    assert await client.call(FrameType.PING, Empty()) == (Empty(), b"")
+
+
 async def test_a_message_too_large_for_a_frame_is_refused_before_it_is_sent(frames):
     client = await frames.client(await frames.serve(lambda *_: (Empty(), ())))
     with pytest.raises(ProtocolFault):

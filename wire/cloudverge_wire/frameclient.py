@@ -222,6 +222,8 @@ class FrameClient(asyncio.BufferedProtocol):
             call.future.set_exception(fault)
             return
         if isinstance(reply, ErrorReply):
+            if reply.code == Code.UNAUTHORIZED:  # a leap of the date ends a token before its renewal is due
+                self._greeted_at = float("-inf")
             error = make_error(reply.code, reply.message)
             error.retry_after_s = reply.retry_after_s
             call.future.set_exception(error)
