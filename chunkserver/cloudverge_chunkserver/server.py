@@ -125,6 +125,7 @@ class Member(ABC):
             insecure=self._security.insecure,
             shares=Shares(caller_of, USER_BYTES),
             callers=Callers(caller_of),
+            clock=self.clock.now_s,
         )
 
     async def close(self) -> None:

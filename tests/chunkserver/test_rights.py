@@ -8,9 +8,10 @@ from cloudverge_auth.keys import SigningKey
 from cloudverge_auth.tokens import ChunkTicket, sign_chunk
 from cloudverge_chunkserver.rights import caller_of
 from cloudverge_protocol.checksum import piece_crcs
-from cloudverge_protocol.errors import CloudVergeError, Code
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied
 from cloudverge_protocol.ids import BLOCK_BYTES
 from cloudverge_protocol.messages import (
+    Empty,
     FrameType,
     Place,
     ReplicaClean,
@@ -281,3 +282,16 @@ async def test_connections_of_a_machine_token_do_not_count_for_its_creator():
     creator, machine = (caller_of(ChunkTicket("read", 7, user=1, grant=grant)) for grant in (0, 9))
     assert creator != machine
     assert caller_of(ChunkTicket("control", 7)) is None
+
+
+@pytest.mark.parametrize("ahead_s", [3600, -3600])
+async def test_a_connection_lasts_by_the_clock_of_the_metaserver(cluster, ahead_s):
+    server = await cluster.start(1)
+    server.clock.ahead_s = ahead_s
+    await cluster.client(1, cluster.entry(1, now_s=time.time() - ahead_s))
+    connection = cluster._clients[-1]
+    assert not any(peer.is_useless() for peer in server._frames.peers)
+    assert await connection.call(FrameType.PING, Empty()) == (Empty(), b"")
+    server.clock.ahead_s -= 70
+    with pytest.raises(Denied):
+        await connection.call(FrameType.PING, Empty())

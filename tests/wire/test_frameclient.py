@@ -148,13 +148,17 @@ async def test_the_token_is_renewed_before_a_request(frames, monkeypatch):
     assert seen == ["good 1", "good 2", "good 2"]
 
 
-async def test_a_token_that_has_expired_early_is_renewed_after_the_first_refusal(frames):
-    frames.lives_s = -1  # as after a leap of the date
-    client = await frames.client(await frames.serve(lambda *_: (Empty(), ())))
-    frames.lives_s = 60
-    with pytest.raises(Denied):
-        await client.call(FrameType.PING, Empty())
+async def test_a_token_that_has_expired_early_is_replaced_as_soon_as_there_is_another_one(frames):
+    token, frames.lives_s = "good 1", -1  # as after a leap of the date
+    server = await frames.serve(lambda *_: (Empty(), ()))
+    client = await FrameClient.connect("127.0.0.1", server.port, lambda: Hello(PROTOCOL_VERSION, token))
+    for _ in range(2):
+        with pytest.raises(Denied):
+            await client.call(FrameType.PING, Empty())
+    token, frames.lives_s = "good 2", 60
     assert await client.call(FrameType.PING, Empty()) == (Empty(), b"")
+    client.close()
+    assert [hello.token for hello in frames.hellos] == ["good 1", "good 2"]
 
 
 async def test_a_message_too_large_for_a_frame_is_refused_before_it_is_sent(frames):

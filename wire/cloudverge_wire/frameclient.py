@@ -53,6 +53,7 @@ class FrameClient(asyncio.BufferedProtocol):
         self._calls: dict[int, _Call] = {}
         self._last_id = 0
         self._greeted_at = 0.0
+        self._token, self._is_refused = "", False  # of the last HELLO
         self._timer: asyncio.TimerHandle | None = None
         self._lost: CloudVergeError | None = None
         self._resumed: asyncio.Future[None] | None = None  # while writing is paused
@@ -113,7 +114,9 @@ class FrameClient(asyncio.BufferedProtocol):
             future.set_exception(trouble)
             return future
         try:
-            if self._loop.time() > self._greeted_at + RENEW_S and kind is not FrameType.HELLO:
+            if isinstance(message, Hello):
+                self._token, self._is_refused = message.token, False
+            elif self._is_renewal_due():
                 self._renew()
             self._send(kind, message, body, future, timeout_s)
         except CloudVergeError as fault:  # too large for a frame, or there is no token
@@ -176,6 +179,12 @@ class FrameClient(asyncio.BufferedProtocol):
         self.server = reply
         self._greeted_at = self._loop.time()
 
+    def _is_renewal_due(self) -> bool:
+        """A leap of the date ends a token early. Sending that one again would only close the connection."""
+        if self._loop.time() > self._greeted_at + RENEW_S:
+            return True
+        return self._is_refused and self._hello().token != self._token
+
     def _renew(self) -> None:
         self._greeted_at = self._loop.time()
         future = self.begin(FrameType.HELLO, self._hello())
@@ -222,8 +231,7 @@ class FrameClient(asyncio.BufferedProtocol):
             call.future.set_exception(fault)
             return
         if isinstance(reply, ErrorReply):
-            if reply.code == Code.UNAUTHORIZED:  # a leap of the date ends a token before its renewal is due
-                self._greeted_at = float("-inf")
+            self._is_refused |= reply.code == Code.UNAUTHORIZED
             error = make_error(reply.code, reply.message)
             error.retry_after_s = reply.retry_after_s
             call.future.set_exception(error)

@@ -70,7 +70,7 @@ class _Accepted(Peer):
         if self._progress is not None and self._progress == before:
             return True
         ended_s = self._authority_ends_s
-        return ended_s is not None and time.time() > ended_s + AFTER_TOKEN_S and not self._tasks
+        return ended_s is not None and self._clock() > ended_s + AFTER_TOKEN_S and not self._tasks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         sock = transport.get_extra_info("socket")
@@ -104,11 +104,13 @@ async def serve_frames(
     callers: Callers | None = None,
     frame_bytes: int = MAX_FRAME_BYTES,
     join_token: str = "",
+    clock: Callable[[], float] = time.time,
 ) -> FrameServer:
     """Listen on ``host``:``port`` (0: any) and serve until ``close``.
 
     ``shares`` limits the unanswered requests of a caller, ``callers`` its connections. ``frame_bytes`` is the maximum
-    size of a request, header and body. With ``join_token``, the relay can name its clients.
+    size of a request, header and body. With ``join_token``, the relay can name its clients. Identities expire
+    by ``clock``, which must be the one that ``authenticate`` uses.
 
     ``authenticate`` returns the caller's identity or raises. If the identity has an attribute ``exp`` (Unix seconds),
     it is valid until then. ``handle(peer, kind, message, body)`` is a plain function, called in the order of arrival.
@@ -120,7 +122,7 @@ async def serve_frames(
     server = FrameServer(host, listener.getsockname()[1])
 
     def make(leave: Leave) -> _Accepted:
-        peer = _Accepted(authenticate, hello_reply, handle, server.peers, shares, callers, frame_bytes)
+        peer = _Accepted(authenticate, hello_reply, handle, server.peers, shares, callers, frame_bytes, clock)
         peer.leave = leave
         return peer
 

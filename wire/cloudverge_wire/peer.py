@@ -64,7 +64,9 @@ class Peer(asyncio.BufferedProtocol):
         shares: Shares | None = None,
         callers: Callers | None = None,
         frame_bytes: int = MAX_FRAME_BYTES,
+        clock: Callable[[], float] = time.time,
     ) -> None:
+        self._clock = clock
         self.address = "?"
         self._transport: asyncio.Transport | None = None
         self._reading = True
@@ -188,7 +190,7 @@ class Peer(asyncio.BufferedProtocol):
             self._serve(frame)
 
     def _authority_has_ended(self) -> bool:
-        return self._authority_ends_s is not None and time.time() >= self._authority_ends_s
+        return self._authority_ends_s is not None and self._clock() >= self._authority_ends_s
 
     def _serve(self, frame: Frame) -> None:
         try:

@@ -93,7 +93,7 @@ async def _read(
             is_undone = is_later and (wanted is None or Author(*author) in wanted)
             log.add(unpack_operation(op), seq, is_undone=is_undone)
         last = rows[-1]["seq"]
-        keys = max(map(len, (log.before, log.spans, log.created, log.ended_logs, log.blank_logs)))
+        keys = max(len(each) for each in (log.before, log.spans, log.created, log.ended_logs, log.blank_logs))
         if last > after + OPERATIONS_MAX or keys > KEYS_MAX:
             raise too_many()
     if sum(len(name) for _, name in (*log.before, *log.ended_logs)) > NAMES_BYTES_MAX:
