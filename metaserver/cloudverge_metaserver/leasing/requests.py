@@ -41,7 +41,7 @@ from cloudverge_protocol.messages import (
     Locks,
     Release,
 )
-from cloudverge_protocol.messages.leases import NAME_UNITS
+from cloudverge_protocol.messages.leases import NAME_UNITS, NO_VERSION
 from cloudverge_protocol.operations import Create, Rename, Rmdir, Unlink
 from cloudverge_wire.limits import Turns
 
@@ -280,6 +280,8 @@ class Leasing:
         await self._settle(identity.space, leases)
         rules, outward = leases.rules, Scope(identity.root).outward
         version, taken = rules.version, tuple(rules.taken(message.session, message.version).items())
+        if once and (message.session not in rules.readers or leases.undeclared - {message.session}):
+            version, taken = NO_VERSION, ()  # the mount would get no recalls, or not all leases are known
         return AcquireReply(
             leases.term,
             leases.seq,

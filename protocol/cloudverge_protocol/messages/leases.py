@@ -21,6 +21,7 @@ from cloudverge_protocol.messages.base import Message
 
 WHOLE_SPACE: Final = InodeId(0)
 NAME_UNITS: Final = 1 << 62  # from here on, a unit is the hash of one name in one folder
+NO_VERSION: Final = -1  # older than all that a mount knows, so released mounts ignore it, too
 UNITS_MAX: Final = 10_000
 LEASE_WAIT_S: Final = 20.0  # the longest time until a request is answered
 
@@ -112,8 +113,8 @@ class AcquireReply(Message, frozen=True):
     The mount may use them after it has applied all changes up to ``seq``. Units in ``once`` may be read as they are
     committed, for a moment: their holder is still storing changes. ``waits_for`` names the devices that have not
     answered. ``taken``: the leases of other mounts after the version of the request, up to ``version``. The mount may
-    read everything else. ``changes``: as in EVENTS. ``kept``: the names among the request's ``parts`` that another
-    mount has refused to release.
+    read everything else, unless that is ``NO_VERSION``. ``changes``: as in EVENTS. ``kept``: the names among the
+    request's ``parts`` that another mount has refused to release.
     """
 
     term: int

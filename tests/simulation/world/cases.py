@@ -793,3 +793,19 @@ async def a_sync_succeeds_right_after_the_metaserver_has_returned(world):
             await trio.sleep(tenths / 10 + 0.1)
         await laptop.sync()
         await trio.sleep(20)
+
+
+@case
+async def a_mount_that_starts_while_a_new_term_waits_for_a_dead_device_sees_later_saves(world):
+    laptop, desktop, dead = await world.start()
+    await desktop.write("videos/note", b"first", syncs=True)
+    assert await dead.read("videos/note") == b"first"
+    await laptop.kill()
+    await dead.kill()
+    world.cluster.restart("metaserver-1", 0.5)
+    await trio.sleep(2)
+    await world.mount(laptop)
+    assert await laptop.read("videos/note") == b"first"
+    await trio.sleep(20)
+    await desktop.write("videos/note", b"second")
+    assert await laptop.read("videos/note") == b"second"
