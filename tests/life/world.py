@@ -251,7 +251,7 @@ class World:
         self._cable.is_plugged = True
 
     def logs(self):
-        names = "auth", "metaserver-1", "gateway-1", "postgres", "offsite"
+        names = "supervisor", "auth", "metaserver-1", "chunkserver-1", "gateway-1", "postgres", "offsite"
         paths = filter(os.path.exists, (self.cluster.home / "logs" / f"{name}.log" for name in names))
         servers = [f"{path.name}:\n{path.read_text(errors='replace')[-3000:]}" for path in paths]
         found = (path for device in self.devices for path in device.home.glob("*e/cloudverge/*/mount.log"))

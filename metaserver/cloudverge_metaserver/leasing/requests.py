@@ -281,7 +281,7 @@ class Leasing:
         rules, outward = leases.rules, Scope(identity.root).outward
         version, taken = rules.version, tuple(rules.taken(message.session, message.version).items())
         if once and (message.session not in rules.readers or leases.undeclared - {message.session}):
-            version, taken = NO_VERSION, ()  # the mount would get no recalls, or not all leases are known
+            version = NO_VERSION  # the mount would get no recalls, or not all leases are known
         return AcquireReply(
             leases.term,
             leases.seq,

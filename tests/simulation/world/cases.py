@@ -809,3 +809,19 @@ async def a_mount_that_starts_while_a_new_term_waits_for_a_dead_device_sees_late
     await trio.sleep(20)
     await desktop.write("videos/note", b"second")
     assert await laptop.read("videos/note") == b"second"
+
+
+@case
+async def a_mount_that_starts_while_a_new_term_waits_knows_the_names_of_pending_renames(world):
+    laptop, desktop = await _uploading(world)
+    dead = world.devices[2]
+    await desktop.kill()
+    await laptop.rename("videos/video", "videos/new")
+    await dead.write("videos/other", b"x", syncs=True)
+    await laptop.listdir("videos")
+    await dead.kill()
+    world.cluster.restart("metaserver-1", 0.5)
+    await trio.sleep(3)
+    await world.mount(desktop)
+    with pytest.raises(OSError, match="still uploading"):
+        await desktop.stat("videos/new")
