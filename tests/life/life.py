@@ -20,7 +20,7 @@ from tests.life.world import SETTLED_WITHIN_S, ZONES
 
 THINNING_S = 660
 SHORT_GAPS_S = (130, THINNING_S, 3 * 3600, 20 * 3600)
-LONG_GAPS_S = (3 * DAY_S, 9 * DAY_S, 40 * DAY_S, 120 * DAY_S)
+LONG_GAPS_S = (3 * DAY_S, 9 * DAY_S, 51 * DAY_S, 120 * DAY_S)  # see ``Clock.advance``
 SNAPSHOTS_MAX = 2
 APP_KNOWS_WITHIN_S = 30
 MOMENTS_CACHED_S = 2.5  # a mount lists .snapshots anew after two seconds
