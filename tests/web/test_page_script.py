@@ -160,6 +160,21 @@ def test_a_late_refresh_does_not_replace_the_page_that_the_user_has_opened_meanw
     page.close()
 
 
+def test_no_refresh_runs_beside_a_request_of_the_user(browser):
+    page, _ = held_refresh(browser)
+    actions, requests = [], []
+    page.route("**/other", lambda route: actions.append(route))
+    with page.expect_event("requestfailed", lambda request: request.url == ADDRESS):
+        page.get_by_text("open").click()
+    page.on("request", lambda request: requests.append(request.url))
+    for _ in range(2):
+        page.wait_for_event("response", lambda response: response.url.endswith("/watch"))
+    assert ADDRESS not in requests
+    with page.expect_request(ADDRESS):
+        actions[0].abort()
+    page.close()
+
+
 def test_a_late_refresh_does_not_close_the_menu_that_the_user_has_opened_meanwhile(browser):
     page, refresh = held_refresh(browser)
     page.get_by_text("menu").click()

@@ -98,6 +98,19 @@
     if (event.detail.ctx.isOutdated?.()) event.preventDefault();
   });
 
+  // The user's request may delete or move what the page shows. A refresh beside it would then say "not found".
+  const actions = new Set();
+  let refresh = null;
+  document.addEventListener("htmx:before:request", (event) => {
+    const {ctx} = event.detail;
+    if (!ctx.isOutdated) {
+      actions.add(ctx);
+      refresh?.request.abort();
+    } else if (actions.size || ctx.isOutdated()) event.preventDefault();
+    else refresh = ctx;
+  });
+  document.addEventListener("htmx:finally:request", (event) => actions.delete(event.detail.ctx));
+
   function show(disturbs = () => false) {
     const before = swaps, isOutdated = () => swaps !== before || disturbs();
     htmx.ajax("GET", location.href, {target: "#page", select: "#page", swap: "outerMorph", isOutdated});
