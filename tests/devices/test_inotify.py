@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -227,3 +228,41 @@ def test_a_restore_tells_the_programs_on_its_own_device(cluster, watch):
         "deleted": "first",
         "changed": "first",
     }
+
+
+@contextlib.contextmanager
+def late_events(mountpoint: Path) -> Iterator[None]:
+    """Programs see the changes of this block before their events, as on a busy machine."""
+    (caller,) = map(int, callers_in(mountpoint))
+    os.kill(caller, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(caller, signal.SIGCONT)
+
+
+@pytest.mark.parametrize("kind", ["MOVED_FROM", "DELETE"])
+def test_an_event_arrives_although_a_program_has_seen_its_change_already(folders, watch, kind):
+    there, here = folders
+    watcher = watch(here)
+    skip_earlier_changes(watcher, there)
+    with late_events(here.parent):
+        (there / "file").unlink() if kind == "DELETE" else (there / "file").rename(there / "moved")
+        os.listdir(here)
+        assert not (here / "file").exists()
+        assert (here / "moved").exists() == (kind != "DELETE")
+    watcher.wait_for(kind, "file", 60)
+    assert not (here / "file").exists()
+
+
+def test_the_event_of_a_rotated_log_leaves_each_name_with_its_own_file(folders, watch):
+    there, here = folders
+    watcher = watch(here)
+    skip_earlier_changes(watcher, there)
+    with late_events(here.parent):
+        (there / "file").rename(there / "file.1")
+        (there / "file").write_text("second")
+        os.listdir(here)
+        assert (here / "file").read_text() == "second"
+    watcher.wait_for("CREATE", "file", 60)
+    assert [(here / name).read_text() for name in ("file.1", "file")] == ["first", "second"]

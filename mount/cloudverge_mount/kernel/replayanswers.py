@@ -48,6 +48,7 @@ class ReplayAnswers:
         self._pid = 0
         self._names: Names = {}
         self._then: Names = {}
+        self._may_be_cached = False
         self._current: Callable[[Inode], Inode | None] = lambda inode: inode
 
     def begin(self, pid: int, current: Callable[[Inode], Inode | None]) -> None:
@@ -82,6 +83,7 @@ class ReplayAnswers:
     def show(self, names: Names, then: Names) -> None:
         """The names that the process finds until it has made its change, and those after that."""
         self._names, self._then = names, then
+        self._may_be_cached = True
 
     # --- handlers ----------------------------------------------------------------------------------------
 
@@ -111,6 +113,13 @@ class ReplayAnswers:
         return await self._lookup(request, body)
 
     async def _change(self, request: Request, body: Any) -> bytes:  # noqa: ANN401
+        """The kernel may have taken a newer file of this name from its cache, and would move or remove that one.
+
+        After ESTALE, it repeats the call and looks up each name.
+        """
+        if self._may_be_cached:
+            self._may_be_cached = False
+            return replies.error(request.unique, errno.ESTALE)
         self._names = self._then
         return replies.ok(request.unique)
 

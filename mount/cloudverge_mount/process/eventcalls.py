@@ -13,7 +13,7 @@ import os
 import stat
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -70,13 +70,15 @@ def make(call: dict[str, Any], mountpoint: str, device: int) -> None:
         match call["kind"]:
             case "moved":
                 target, new_name = _folder(stack, root, device, call["to"])
+                _look_up_again(folder, name)
+                _look_up_again(target, new_name)
                 os.rename(name, new_name, src_dir_fd=folder, dst_dir_fd=target)
-                os.stat(
-                    new_name, dir_fd=target, follow_symlinks=False
-                )  # the kernel finds a moved folder again
+                with suppress(OSError):  # the kernel finds a moved folder again
+                    os.stat(new_name, dir_fd=target, follow_symlinks=False)
             case "created":
                 _create(folder, name, call["mode"], call["rdev"])
             case "removed":
+                _look_up_again(folder, name)
                 (os.rmdir if stat.S_ISDIR(call["mode"]) else os.unlink)(name, dir_fd=folder)
             case "written":
                 _write(folder, name)
@@ -97,6 +99,15 @@ def _folder(stack: ExitStack, root: int, device: int, path: list[str]) -> tuple[
     if os.fstat(folder).st_dev != device:
         raise NotADirectoryError
     return folder, name
+
+
+def _look_up_again(folder: int, name: str) -> None:
+    """Replace what the kernel has cached of a name. A program may have seen already that it is gone.
+
+    The kernel always looks up the new name of a hard link, and then refuses to link a folder.
+    """
+    with suppress(OSError):
+        os.link(".", name, src_dir_fd=folder, dst_dir_fd=folder)
 
 
 def _create(folder: int, name: str, mode: int, rdev: int) -> None:

@@ -10,6 +10,7 @@ At most ``PER_SECOND_MAX`` calls a second are repeated, and changes that come me
 ever waits for this module.
 """
 
+import errno
 import itertools
 import json
 import math
@@ -39,6 +40,8 @@ VALID_S: Final = 10.0  # how long a folder counts as watched without another loo
 PAUSE_S: Final = 0.05
 IDLE_S: Final = 60.0
 RETRY_S: Final = 1.0
+ATTEMPTS: Final = 10  # of one call
+_RACES: Final = (errno.EAGAIN, errno.ENOENT)  # with a newer change, or with the lookup of a program
 _log = structlog.get_logger()
 
 
@@ -128,20 +131,27 @@ class InotifyReplay:
                 await trio.sleep(1 / PER_SECOND_MAX)
 
     async def _repeat(self, event: Event, caller: "Caller") -> None:
+        for _ in range(ATTEMPTS):
+            if (failed := await self._attempt(event, caller)) not in _RACES:
+                break
+        if failed:
+            _log.debug("an event was not repeated", kind=event.kind, reason=os.strerror(failed))
+
+    async def _attempt(self, event: Event, caller: "Caller") -> int:
+        """Returns an errno, or 0 if the event is repeated or outdated."""
         changes = self._changes
         way = await changes.way_to(event.place.folder)
         way_to = [] if event.to is None else await changes.way_to(event.to.folder)
         is_alive = await changes.inode(event.inode.ino) is not None
         shown = {inode.ino for _, inode in (*(way or ()), *(way_to or ()))}
         if not await changes.are_settled(shown | {event.inode.ino} if is_alive else shown):
-            return
+            return errno.ETIMEDOUT
         planned = scene(event, way, way_to, self._numbers, is_alive=is_alive)
-        if planned is not None and changes.is_current(event):
-            failed = await caller.play(
-                Scene(planned.call, self._in_kernel(planned.names), self._in_kernel(planned.then))
-            )
-            if failed:
-                _log.debug("an event was not repeated", kind=event.kind, reason=os.strerror(failed))
+        if planned is None or not changes.is_current(event):
+            return 0
+        return await caller.play(
+            Scene(planned.call, self._in_kernel(planned.names), self._in_kernel(planned.then))
+        )
 
 
 class Caller:

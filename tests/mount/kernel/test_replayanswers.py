@@ -48,7 +48,9 @@ def node_of(reply):
 async def test_only_the_process_sees_a_removed_name_until_it_removes_it(table, answers):
     assert node_of(await ask(table, Opcode.LOOKUP, Lookup(b"file"))) == FILE.ino
     assert await ask(table, Opcode.LOOKUP, Lookup(b"file"), PROGRAM) == ORDINARY
-    assert await ask(table, Opcode.UNLINK, Unlink(b"file")) != ORDINARY
+    for error in (errno.ESTALE, 0):  # the kernel repeats the call without its cache
+        assert node_of(await ask(table, Opcode.LOOKUP, Lookup(b"file"))) == FILE.ino
+        assert struct.unpack_from("<i", await ask(table, Opcode.UNLINK, Unlink(b"file")), 4) == (-error,)
     assert node_of(await ask(table, Opcode.LOOKUP, Lookup(b"file"))) == 0
     assert await ask(table, Opcode.UNLINK, Unlink(b"file"), PROGRAM) == ORDINARY
 
