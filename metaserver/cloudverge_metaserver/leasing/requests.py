@@ -176,7 +176,7 @@ class Leasing:
             return EventsReply(leases.term)
         leases.declare(message)
         member = leases.members[message.session]
-        member.names_parts = message.names_parts
+        member.names_parts, member.received = message.names_parts, message.version
         leases.heard_opened(member, _opened(identity, message))
         began_s = time.monotonic()
         while True:
@@ -222,7 +222,8 @@ class Leasing:
                 grant = leases.try_parts(me, request, parts, folders)
             elif not (once or must_rest):
                 grant = leases.try_acquire(me, request, wanted)
-            once |= not wanted.change and bool(overdue)
+            if overdue and not wanted.change:
+                once |= waited_s >= message.wait_s or not leases.has_responsive_holder(wanted.read, me)
             if grant is None and (once or waited_s >= message.wait_s):
                 leases.leave(me, request, is_done=once)
                 names = () if identity.is_confined else leases.names_of(overdue)

@@ -24,6 +24,8 @@ from cloudverge_protocol.touched import inodes_met, names_met
 
 ABANDONED_S: Final = 3.0  # a mount repeats an unanswered request earlier than this
 OVERDUE_S: Final = 1.0  # other mounts do not wait longer for an answer if they need not
+RECEIPT_S: Final = 2.0  # readers wait this time for a holder to show that it has received a recall,
+ANSWER_S: Final = 5.0  # and this time for the answer of one that has
 SILENT_S: Final = 30.0  # a mount asks for news more often than this
 QUIET_S: Final = 0.2  # between two replies that tell only changes
 REPORT_S: Final = 2.0  # for a mount to say that it has closed a file
@@ -47,6 +49,7 @@ class Member:
     # From EVENTS, which can be older than a RELEASE that it follows. So no deletion may depend on it.
     last_opened: frozenset[InodeId] = frozenset()
     must_report: bool = False  # its EVENTS is answered at once, because the next one has its open files
+    received: int = 0  # the newest recall that has reached the mount
     names_parts: bool = False  # a guest that knows ``Acquire.parts``
 
 
@@ -258,6 +261,17 @@ class SpaceLeases:
         latest_s = time.monotonic() - OVERDUE_S
         late = {session for number, session in self.rules.recalls if self._asked_s[number] <= latest_s}
         return late | self.undeclared if self._began_s <= latest_s else late
+
+    def has_responsive_holder(self, units: Collection[InodeId], me: SessionId) -> bool:
+        """Whether another mount holds one of these units, and can be expected to commit its changes there soon."""
+        if self.undeclared - {me}:
+            return False  # no recall is sent yet
+        holders, now_s = self.rules.holders(units, me), time.monotonic()
+        for number, session in self.rules.recalls:
+            is_received = session in self.members and number <= self.members[session].received
+            if now_s >= self._asked_s[number] + (ANSWER_S if is_received else RECEIPT_S):
+                holders.discard(session)
+        return bool(holders)
 
     def _note_recalls(self) -> None:
         known, now_s = self._asked_s, time.monotonic()

@@ -825,3 +825,28 @@ async def a_mount_that_starts_while_a_new_term_waits_knows_the_names_of_pending_
     await world.mount(desktop)
     with pytest.raises(OSError, match="still uploading"):
         await desktop.stat("videos/new")
+
+
+@case
+async def a_reader_waits_for_the_last_save_of_a_distant_device(world):
+    laptop, desktop, _ = await world.start()
+    await desktop.listdir("documents")
+    await laptop.write("documents/first", b"first", syncs=True)
+    laptop.link.delay_s = 0.5
+    await laptop.write("documents/second", b"second")
+    assert await desktop.read("documents/second") == b"second"
+
+
+@case
+async def a_dead_device_hides_no_save_of_another_device(world):
+    laptop, desktop, dead = await world.start()
+    await desktop.listdir("documents")
+    for _ in range(4):  # a device keeps the lease of a folder only if it comes back to it
+        await laptop.write("documents/first", b"first", syncs=True)
+        await dead.write("videos/note", b"note", syncs=True)
+    await dead.kill()
+    with _takes(1, 3):
+        assert await desktop.read("videos/note") == b"note"
+    with _takes(0, 1):
+        await laptop.write("documents/second", b"second")
+        assert await desktop.read("documents/second") == b"second"
