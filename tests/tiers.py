@@ -36,6 +36,7 @@ SLOW = (
 NOT_SLOW = ("devices/test_openfiles", "history/test_together", "history/test_undo")
 # They take minutes, and must not begin last.
 LONGEST = (
+    "simulation/test_world",
     "releases/test_released_versions",
     "posix/test_oldkernel",
     "faults/test_laptop_life",
