@@ -266,3 +266,17 @@ def test_the_event_of_a_rotated_log_leaves_each_name_with_its_own_file(folders, 
         assert (here / "file").read_text() == "second"
     watcher.wait_for("CREATE", "file", 60)
     assert [(here / name).read_text() for name in ("file.1", "file")] == ["first", "second"]
+
+
+@pytest.mark.parametrize("make", [Path.mkdir, Path.touch])
+def test_a_watched_folder_hears_of_its_deletion_although_its_name_is_used_again(folders, watch, make):
+    there, here = folders
+    (there / "build").mkdir()
+    watcher = watch(here, here / "build")
+    skip_earlier_changes(watcher, there)
+    watcher.forget()
+    (there / "build").rmdir()
+    make(there / "build")
+    watcher.wait_for("CREATE", "build", 60)
+    assert {("DELETE", "build"), ("DELETE_SELF", "")} <= {*watcher.said()}
+    assert (here / "build").stat().st_ino == (there / "build").stat().st_ino

@@ -215,7 +215,7 @@ class ForeignChanges(Subscriber):
         entry = self._ledger.rows.name(*place)
         if entry is UNKNOWN or place.name == _ITSELF:
             return True
-        expected = 0 if event.kind == Kind.REMOVED else event.inode.ino
+        expected = event.successor if event.kind == Kind.REMOVED else event.inode.ino
         return (entry.ino if type(entry) is Dentry else 0) == expected
 
     async def are_settled(self, inos: Iterable[int]) -> bool:

@@ -37,6 +37,7 @@ class Event(NamedTuple):
     inode: Inode
     to: Place | None = None
     target: Inode | None = None
+    successor: int = 0  # the inode that has a removed name now
 
 
 State = Mapping[Place, Inode | None]  # None: no such name
@@ -60,6 +61,10 @@ def events_between(before: State, now: State) -> list[Event]:
         was = there.get(place)
         if _number(was) != _number(inode):
             events += _changed_name(place, was, inode)
+    for move in moves:
+        was = before[move.place]  # it has no times if its attributes were not known
+        if move.to and was and was.ctime_ns and difference(was, move.inode) == Kind.WRITTEN:
+            events.append(Event(Kind.WRITTEN, move.to, move.inode))
     return events
 
 
@@ -82,7 +87,7 @@ def _changed_name(place: Place, was: Inode | None, inode: Inode | None) -> Itera
         yield Event(Kind.REPLACED, place, inode, target=was)
         return
     if was is not None:
-        yield Event(Kind.REMOVED, place, was)
+        yield Event(Kind.REMOVED, place, was, successor=_number(inode))
     if inode is not None:
         yield Event(Kind.CREATED, place, inode)
         if inode.is_file and inode.size:  # an empty file is probably about to be written

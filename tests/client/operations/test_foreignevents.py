@@ -41,6 +41,12 @@ def test_a_moved_file_is_not_told_as_removed_and_created():
     assert events_between({A: FILE, B: None}, {A: None, B: FILE}) == [Event(Kind.MOVED, A, FILE, B)]
 
 
+def test_a_file_that_is_moved_and_written_is_told_as_both():
+    was, now = replace(FILE, ctime_ns=1), replace(FILE, ctime_ns=2, size=6)
+    events = events_between({A: was, B: None}, {A: None, B: now})
+    assert events == [Event(Kind.MOVED, A, now, B), Event(Kind.WRITTEN, B, now)]
+
+
 def test_a_move_names_the_file_that_it_replaced():
     assert events_between({A: FILE, B: OTHER}, {A: None, B: FILE}) == [Event(Kind.MOVED, A, FILE, B, OTHER)]
 
