@@ -190,6 +190,15 @@ def test_a_refresh_shows_the_changes_of_other_devices(browser):
     page.close()
 
 
+def test_a_checkbox_that_has_only_the_focus_stops_no_refresh(browser):
+    page, refresh = held_refresh(browser)
+    page.locator("#page").evaluate("page => page.innerHTML += '<input type=checkbox name=item>'")
+    page.get_by_role("checkbox").last.focus()
+    answer_late(page, refresh)
+    assert page.get_by_role("link").all_inner_texts() == ["open", "late"]
+    page.close()
+
+
 def test_an_upload_that_ends_during_a_refresh_is_shown(browser):
     page, refresh = held_refresh(browser)
     page.route(ADDRESS, lambda route: route.fulfill(body=folder_page("uploaded"), content_type="text/html"))

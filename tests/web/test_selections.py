@@ -107,6 +107,11 @@ def test_selected_files_are_deleted_although_another_browser_has_deleted_one_of_
     assert ann.listed() == ["kept"]
 
 
+@pytest.mark.parametrize("action", ["delete-selected", "choose-selected"])
+def test_the_page_says_so_if_all_selected_files_are_gone(ann, action):
+    assert "Nothing was done" in ann.do(action, item=["renamed-meanwhile"]).text
+
+
 def test_the_trash_deletes_a_selection_or_everything_for_good(ann):
     for name in "abc":
         ann.upload(name, b"x")

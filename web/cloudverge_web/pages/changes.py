@@ -77,6 +77,8 @@ async def _selected(asked: Asked) -> Selection:
 
 async def _delete(asked: Asked) -> str:
     files, selection = asked.files, await _selected(asked)
+    if not selection.items:
+        return asked.url(selection.folder, "already-gone")
     async for name in paced(selection.items):
         await asked.visit.check_unlocked(files, (*selection.folder, name))
     selection = await before_deleting(asked.visit, files, selection)
@@ -101,6 +103,8 @@ async def _undo(asked: Asked) -> str:
 
 async def _choose(asked: Asked) -> str:
     selection = await _selected(asked)
+    if not selection.items:
+        return asked.url(selection.folder, "already-gone")
     return f"{url_of('choose', *selection[:2])}?what={asked.selections.add(asked.visit.who.key, selection)}"
 
 

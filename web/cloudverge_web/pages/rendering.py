@@ -37,6 +37,7 @@ NOTES: Final = {
     "factor-added": "Added. Your recovery codes stay the same.",
     "others": "Your other devices and apps are signed out.",
     "deleted": "Moved to the trash.",
+    "already-gone": "Nothing was done: the selected items were moved or deleted in the meantime.",
     "restored": "Restored.",
     "unshared": "Restored, but some shares, links or machine tokens have ended. Those who made them can share again.",
     "moved": "Moved.",
