@@ -280,3 +280,20 @@ def test_a_watched_folder_hears_of_its_deletion_although_its_name_is_used_again(
     watcher.wait_for("CREATE", "build", 60)
     assert {("DELETE", "build"), ("DELETE_SELF", "")} <= {*watcher.said()}
     assert (here / "build").stat().st_ino == (there / "build").stat().st_ino
+
+
+def test_a_folder_in_use_keeps_its_files_when_it_is_archived_and_another_takes_its_name(folders, watch):
+    there, here = folders
+    for name in ("current", "next"):
+        (there / name).mkdir()
+        (there / name / "file").write_text(name)
+        assert os.listdir(here / name) == ["file"]
+    watcher = watch(here)
+    skip_earlier_changes(watcher, there)
+    with (here / "current" / "file").open():
+        (there / "archive").mkdir()
+        (there / "current").rename(there / "archive" / "old")
+        (there / "next").rename(there / "current")
+        watcher.wait_for("MOVED_TO", "current", 60)
+        assert os.listdir(here / "archive" / "old") == ["file"]
+        assert (here / "current" / "file").read_text() == "next"

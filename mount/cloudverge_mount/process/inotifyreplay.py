@@ -143,6 +143,9 @@ class InotifyReplay:
         way = await changes.way_to(event.place.folder)
         way_to = [] if event.to is None else await changes.way_to(event.to.folder)
         is_alive = await changes.inode(event.inode.ino) is not None
+        target = event.target
+        if target is not None and target.is_dir and await changes.inode(target.ino) is not None:
+            event = event._replace(target=None)  # it was moved away, but the kernel would mark it as deleted
         shown = {inode.ino for _, inode in (*(way or ()), *(way_to or ()))}
         if not await changes.are_settled(shown | {event.inode.ino} if is_alive else shown):
             return errno.ETIMEDOUT
