@@ -239,10 +239,10 @@ class FolderLeases:
         """The lease that covers a unit."""
         return self.leases.get(unit) or self.leases.get(WHOLE_SPACE)
 
-    def holders(self, units: Iterable[InodeId], me: SessionId) -> set[SessionId]:
-        """The other mounts that may have uncommitted changes in these units."""
-        leases = (lease for unit in units for _, lease in self._others_in(unit, me))
-        return {lease.session for lease in leases if not lease.pending}
+    def holders(self, units: Iterable[InodeId], me: SessionId) -> dict[InodeId, SessionId]:
+        """The parts of these units in which another mount may have uncommitted changes, each with that mount."""
+        parts = (each for unit in units for each in self._others_in(unit, me))
+        return {part: lease.session for part, lease in parts if not lease.pending}
 
     def taken(self, me: SessionId, since: int) -> dict[InodeId, int]:
         """The units that other mounts hold or claim, if that began after version ``since``."""

@@ -262,11 +262,15 @@ class SpaceLeases:
         late = {session for number, session in self.rules.recalls if self._asked_s[number] <= latest_s}
         return late | self.undeclared if self._began_s <= latest_s else late
 
-    def has_responsive_holder(self, units: Collection[InodeId], me: SessionId) -> bool:
-        """Whether another mount holds one of these units, and can be expected to commit its changes there soon."""
+    def has_responsive_holder(self, units: Collection[InodeId], me: SessionId, since: int) -> bool:
+        """Whether another mount holds one of these units, and can be expected to commit its changes there soon.
+
+        A unit that it has kept in its answer to a recall after ``since`` does not count.
+        """
         if self.undeclared - {me}:
             return False  # no recall is sent yet
-        holders, now_s = self.rules.holders(units, me), time.monotonic()
+        held, now_s = self.rules.holders(units, me), time.monotonic()
+        holders = {session for unit, session in held.items() if self._kept.get(unit, 0) <= since}
         for number, session in self.rules.recalls:
             is_received = session in self.members and number <= self.members[session].received
             if now_s >= self._asked_s[number] + (ANSWER_S if is_received else RECEIPT_S):

@@ -850,3 +850,18 @@ async def a_dead_device_hides_no_save_of_another_device(world):
     with _takes(0, 1):
         await laptop.write("documents/second", b"second")
         assert await desktop.read("documents/second") == b"second"
+
+
+@case
+async def a_guest_waits_only_once_beside_a_dead_device_and_a_file_that_is_being_written(world):
+    laptop, guest, dead = await world.start(guests=("desktop",))
+    laptop.link.delay_s = 0.02
+    for _ in range(4):
+        await laptop.write("documents/first", b"first", syncs=True)
+        await dead.write("videos/note", b"note", syncs=True)
+    async with laptop.open("documents/log", os.O_WRONLY | os.O_CREAT) as log:
+        await log.write(b"line")
+        await laptop.write("documents/second", b"second")
+        await dead.kill()
+        with _takes(1, 4):
+            assert await guest.read("documents/second") == b"second"
