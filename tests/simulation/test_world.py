@@ -26,8 +26,8 @@ def output_of_cases():
 @pytest.mark.timeout(30 * len(CASES))  # the first test runs all cases, and each has a limit of its own
 @pytest.mark.parametrize("name", CASES)
 def test_case(name, output_of_cases):
-    (line,) = [line for line in output_of_cases.splitlines() if line.startswith(f"{name} ")]
-    assert " passed " in line, output_of_cases
+    lines = [line for line in output_of_cases.splitlines() if line.startswith(f"{name} ")]
+    assert [" passed " in line for line in lines] == [True], output_of_cases
 
 
 def test_a_minute_of_seeds_passes_and_a_seed_gives_the_same_trace_again():

@@ -26,7 +26,8 @@ from tests.simulation.world.world import World
 
 CASES = cases.CASES | databasecases.CASES
 STUCK_AFTER_S = 900
-HUNG_AFTER_S = 240  # of real time
+HUNG_AFTER_S = 240  # of real time, in which the virtual time must advance by PROGRESS_S
+PROGRESS_S = 10
 
 
 class Trace(logging.Handler):
@@ -35,8 +36,12 @@ class Trace(logging.Handler):
     def __init__(self, is_printed):
         super().__init__(logging.ERROR)
         self._is_printed, self.digest, self.crashes = is_printed, hashlib.sha256(), []
+        self._progress_at = 0.0
 
     def record(self, *facts):
+        if clock.now() >= self._progress_at + PROGRESS_S:
+            self._progress_at = clock.now()
+            faulthandler.dump_traceback_later(HUNG_AFTER_S, exit=True)
         self.digest.update(repr((clock.now(), facts)).encode())
 
     def note(self, *facts):
