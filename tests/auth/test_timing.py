@@ -1,15 +1,18 @@
 """The duration of a refused sign-in does not tell whether the account exists.
 
-The test alternates between both kinds of sign-ins, so that other load on the machine affects both. It compares the
-difference between their medians with the differences between random halves of one kind, which are only noise. Another
-test adds a shortcut for absent accounts and checks that the measurement detects it.
+The usual tests compare the work of both kinds of sign-ins, because times depend on the load of the machine. The soak
+tests need a quiet machine. They alternate between both kinds, and compare the difference between their medians with the
+differences between random halves of one kind, which are only noise.
 """
 
+import functools
 import random
 import statistics
 import time
+from contextvars import ContextVar, copy_context
 
 import argon2
+import asyncpg
 import pytest
 
 from cloudverge_auth import loginrate
@@ -48,8 +51,7 @@ def test_the_measurement_detects_a_small_difference_but_ignores_noise():
 
 
 @pytest.fixture
-async def timed(auth, monkeypatch):
-    """Measures refused sign-ins of two names alternately. Returns the times by name."""
+async def accounts(auth, monkeypatch):
     passwords = auth.services.accounts._passwords
     monkeypatch.setattr(passwords, "_hasher", SOME_MILLISECONDS)
     await passwords.prepare()
@@ -59,12 +61,20 @@ async def timed(auth, monkeypatch):
     await auth.sign_up("disabled")
     await auth.sql("update users set disabled_at = now() where name = 'disabled'")
 
+
+async def refused(auth, name):
+    answer = await auth.post("/v1/login", user=name, password=WRONG, device="x")
+    assert answer.status_code == 401
+
+
+@pytest.fixture
+def timed(auth, accounts):
+    """Measures refused sign-ins of two names alternately. Returns the times by name."""
+
     async def attempt(name):
         start = time.perf_counter()
-        answer = await auth.post("/v1/login", user=name, password=WRONG, device="x")
-        taken_s = time.perf_counter() - start
-        assert answer.status_code == 401
-        return taken_s
+        await refused(auth, name)
+        return time.perf_counter() - start
 
     async def measure(names, pairs):
         for name in names * 20:
@@ -78,20 +88,66 @@ async def timed(auth, monkeypatch):
     return measure
 
 
-@pytest.mark.parametrize("kind", ["absentee", "disabled"])
-@pytest.mark.parametrize(
-    "pairs", [100, pytest.param(1000, marks=[pytest.mark.soak, pytest.mark.timeout(600)])]
-)
-async def test_the_time_of_a_refused_sign_in_does_not_reveal_whether_the_account_exists(timed, kind, pairs):
-    assert not tells_apart(*await timed(("existing", kind), pairs))
+@pytest.fixture
+def work_of(auth, accounts, monkeypatch):
+    """Returns the SQL statements of a refused sign-in, and the parameters of its password hashes, in their order."""
+    steps = ContextVar("steps")  # so that the statements of background jobs do not count
+
+    def record(owner, method, describe):
+        real = getattr(owner, method)
+
+        def recording(self, first, *others, **options):
+            steps.get([]).append(describe(first))
+            return real(self, first, *others, **options)
+
+        monkeypatch.setattr(owner, method, recording)
+
+    passwords = auth.services.accounts._passwords
+    run = passwords._run
+    monkeypatch.setattr(passwords, "_run", lambda work: run(functools.partial(copy_context().run, work)))
+    record(argon2.PasswordHasher, "verify", argon2.extract_parameters)
+    for method in ("execute", "executemany", "fetch", "fetchrow", "fetchval"):
+        record(asyncpg.Connection, method, str)
+
+    async def measure(name):
+        steps.set([])
+        await refused(auth, name)
+        return [*steps.get()]
+
+    return measure
 
 
-async def test_the_measurement_detects_a_shortcut_for_absent_accounts(auth, timed, monkeypatch):
+@pytest.fixture
+def shortcut(auth, monkeypatch):
+    """The fault that these tests must find: an absent account costs no hash."""
     passwords = auth.services.accounts._passwords
     check = passwords.check
 
-    async def shortcut(known, password):
+    async def check_only_known(known, password):
         return known is not None and await check(known, password)
 
-    monkeypatch.setattr(passwords, "check", shortcut)
-    assert tells_apart(*await timed(("existing", "absentee"), 100))
+    monkeypatch.setattr(passwords, "check", check_only_known)
+
+
+@pytest.mark.parametrize("kind", ["absentee", "disabled"])
+async def test_a_refused_sign_in_does_the_same_work_whether_or_not_the_account_exists(work_of, kind):
+    expected = await work_of("existing")
+    assert {type(step) for step in expected} == {str, argon2.Parameters}
+    assert await work_of(kind) == expected
+
+
+async def test_the_comparison_of_work_detects_a_shortcut_for_absent_accounts(work_of, shortcut):
+    assert len(await work_of("absentee")) == len(await work_of("existing")) - 1
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("kind", ["absentee", "disabled"])
+async def test_the_time_of_a_refused_sign_in_does_not_reveal_whether_the_account_exists(timed, kind):
+    assert not tells_apart(*await timed(("existing", kind), 1000))
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(600)
+async def test_the_measurement_detects_a_shortcut_for_absent_accounts(timed, shortcut):
+    assert tells_apart(*await timed(("existing", "absentee"), 1000))
