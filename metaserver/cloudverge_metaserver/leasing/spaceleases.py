@@ -267,15 +267,27 @@ class SpaceLeases:
 
         A unit that it has kept in its answer to a recall after ``since`` does not count.
         """
-        if self.undeclared - {me}:
-            return False  # no recall is sent yet
-        held, now_s = self.rules.holders(units, me), time.monotonic()
-        holders = {session for unit, session in held.items() if self._kept.get(unit, 0) <= since}
+        holders, now_s = set(self._awaited(units, me, since).values()), time.monotonic()
+        if self.undeclared - {me} and now_s < self._began_s + RECEIPT_S:
+            return True
         for number, session in self.rules.recalls:
             is_received = session in self.members and number <= self.members[session].received
             if now_s >= self._asked_s[number] + (ANSWER_S if is_received else RECEIPT_S):
                 holders.discard(session)
         return bool(holders)
+
+    def recall_declared(self, units: Collection[InodeId], me: SessionId, since: int) -> None:
+        """While this term grants nothing, let the known holders of these units commit their changes for a reader."""
+        if self.undeclared - {me}:
+            before = self.rules.version
+            self.rules.let_read(self._awaited(units, me, since))
+            if self.rules.version != before:
+                self._note_recalls()
+                self.tell()
+
+    def _awaited(self, units: Collection[InodeId], me: SessionId, since: int) -> dict[InodeId, SessionId]:
+        held = self.rules.holders(units, me)
+        return {unit: session for unit, session in held.items() if self._kept.get(unit, 0) <= since}
 
     def _note_recalls(self) -> None:
         known, now_s = self._asked_s, time.monotonic()

@@ -865,3 +865,29 @@ async def a_guest_waits_only_once_beside_a_dead_device_and_a_file_that_is_being_
         await dead.kill()
         with _takes(1, 4):
             assert await guest.read("documents/second") == b"second"
+
+
+async def _reads_a_save_in_a_term_that_waits(world, guests):
+    laptop, reader, dead = await world.start(guests=guests)
+    await reader.listdir("documents")
+    for _ in range(4):
+        await laptop.write("documents/first", b"first", syncs=True)
+        await dead.write("videos/note", b"note", syncs=True)
+    await dead.kill()
+    await world.restart_metaserver()
+    await trio.sleep(4)
+    with _takes(0, 2):
+        await laptop.write("documents/second", b"second")
+        assert await reader.read("documents/second") == b"second"
+    await laptop.write("documents/second", b"later")
+    assert await reader.read("documents/second") == b"later"
+
+
+@case
+async def a_save_is_visible_while_a_restarted_metaserver_waits_for_a_dead_device(world):
+    await _reads_a_save_in_a_term_that_waits(world, ())
+
+
+@case
+async def a_guest_sees_a_save_while_a_restarted_metaserver_waits_for_a_dead_device(world):
+    await _reads_a_save_in_a_term_that_waits(world, ("desktop",))
