@@ -1,5 +1,10 @@
 """The process cloudverge-auth."""
 
+from cloudverge_protocol.loading import load_server
+
+if __name__ == "__main__":
+    load_server("cloudverge_auth.__main__")  # it does the imports below
+
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -5,6 +5,11 @@ contains their numbers. Then the server registers. It is ready when it has keys.
 the metaserver does not answer within ``PATIENCE_S``, it uses these.
 """
 
+from cloudverge_protocol.loading import load_server
+
+if __name__ == "__main__":
+    load_server("cloudverge_chunkserver.__main__")  # it does the imports below
+
 import asyncio
 import os
 import signal

@@ -18,6 +18,8 @@ from typing import Any
 
 import typer
 
+from cloudverge_protocol.loading import load
+
 GROUP = "cloudverge.verbs"
 
 
@@ -36,7 +38,7 @@ class Verb:
 
     def load(self) -> Callable[..., Any] | typer.Typer:
         """Import the function or group; raises ModuleNotFoundError if a library it needs is missing."""
-        found = getattr(importlib.import_module(self.module), self.function)
+        found = getattr(load(self.module), self.function)
         if not callable(found):
             raise TypeError(f"{self.module}:{self.function} is not a function")
         return found  # type: ignore[no-any-return]

@@ -4,7 +4,6 @@ Every program is installed with any extra, but runs only with its own. Without i
 the necessary ``pip install`` instead of a traceback.
 """
 
-import importlib
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,13 +13,14 @@ import typer
 
 from cloudverge_cli.exits import is_foreign, missing_extra
 from cloudverge_cli.running import new_app, run_app
+from cloudverge_protocol.loading import load
 
 COMMAND_LINES: Final = "cloudverge_cli.commands.commandline"
 
 
 def _run(program: str, module: str) -> None:
     with _needing_libraries(program, module):
-        main = importlib.import_module(module).main
+        main = load(module).main
     main()
 
 
@@ -32,7 +32,7 @@ def _run_command(program: str) -> None:
 def command_app(program: str) -> typer.Typer:
     """``cvmount`` or ``cvumount``, whose command line is a function like those of ``cv``."""
     app = new_app()
-    app.command()(getattr(importlib.import_module(COMMAND_LINES), program))
+    app.command()(getattr(load(COMMAND_LINES), program))
     return app
 
 

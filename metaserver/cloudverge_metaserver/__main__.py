@@ -1,5 +1,10 @@
 """Entry point of cloudverge-metaserver: read the settings, serve until stopped."""
 
+from cloudverge_protocol.loading import load_server
+
+if __name__ == "__main__":
+    load_server("cloudverge_metaserver.__main__")  # it does the imports below
+
 import sys
 
 from cloudverge_metaserver.app import started

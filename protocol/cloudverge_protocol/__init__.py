@@ -10,5 +10,5 @@ Reading order: ``ids``, ``errors``; ``inodes``, ``moments``, ``operations``; ``w
 ``jsontext``, ``clocks``, ``typed``, ``retention``, ``attributelimit``, ``fulldisk``, ``bucketfile``,
 ``metaservercode``, ``servertokens``, ``s3answers``, ``terminaltext``.
 
-``moved`` keeps the released names of modules that have moved.
+``moved`` keeps the released names of modules that have moved. ``loading`` imports the code of a program.
 """

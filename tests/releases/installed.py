@@ -29,6 +29,8 @@ LATEST = WITH_HISTORY[-1]
 BEFORE_OFFSITE = ("0ffb782", "b9b78ce")  # they also have no buckets, pins, second factors or Python API
 WITH_OFFSITE = [release for release in RELEASES if release not in BEFORE_OFFSITE]
 PASSWORD = "a password for the tests"
+# It saves a third of each start.
+RARE_COLLECTIONS = "import atexit, gc; gc.set_threshold(50_000); atexit.register(gc.freeze)"
 OWN_STATUS = """
 import importlib, sys
 from cloudverge_cli.main import installed_verbs, run
@@ -51,7 +53,7 @@ def install(release, folder):
     settings = tomllib.loads((folder / "pyproject.toml").read_text())
     rooms = [str(folder / room) for room in settings["tool"]["hatch"]["build"]["dev-mode-dirs"]]
     # Python does not read the .pth files of a folder that is named here, so this tree cannot be imported.
-    (site / "release.pth").write_text("\n".join([*rooms, sysconfig.get_path("purelib")]))
+    (site / "release.pth").write_text("\n".join([*rooms, sysconfig.get_path("purelib"), RARE_COLLECTIONS]))
     project = settings["project"]
     metadata = site / f"cloudverge-{project.get('version', 0)}.dist-info"
     metadata.mkdir()

@@ -1,5 +1,10 @@
 """The process cloudverge-web."""
 
+from cloudverge_protocol.loading import load
+
+if __name__ == "__main__":
+    load("cloudverge_web.__main__")  # it does the imports below
+
 import signal
 import sys
 from collections.abc import AsyncIterator, Callable

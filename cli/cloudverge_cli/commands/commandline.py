@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.loading import load
 from cloudverge_protocol.terminaltext import clean_lines
 
 
@@ -122,6 +123,7 @@ def cvmount(
     Your team spaces and the folders that others share with you appear in DIR/Shared, unless you choose one space or a
     cache folder.
     """
+    load("cloudverge_cli.commands.cvmount")
     from cloudverge_cli.commands.cvmount import run, summary
 
     config = run(
@@ -148,6 +150,7 @@ def cvumount(
     ] = False,
 ) -> None:  # fmt: skip
     """Wait until everything is uploaded, then unmount."""
+    load("cloudverge_cli.commands.cvumount")
     from cloudverge_cli.commands.cvumount import unmount_and_wait
     from cloudverge_mount.kernel.mounttable import resolve
 
