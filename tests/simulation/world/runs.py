@@ -2,7 +2,9 @@
 
 import asyncio
 import faulthandler
+import gc
 import hashlib
+import importlib
 import logging
 import os
 import sys
@@ -17,6 +19,7 @@ from cloudverge_client.filedata.download.replicas import _Attempt
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
 from cloudverge_client.journal.order import Held
 from cloudverge_client.servers.connection import Connection
+from cloudverge_client.space.memory import YOUNG_OBJECTS
 from cloudverge_wire.peer import Peer
 from tests.fixtures.postgres import PostgresServer, find_binaries
 from tests.simulation.world import cases, clock, database, databasecases, device
@@ -28,6 +31,7 @@ CASES = cases.CASES | databasecases.CASES
 STUCK_AFTER_S = 900
 HUNG_AFTER_S = 240  # of real time, in which the virtual time must advance by PROGRESS_S
 PROGRESS_S = 10
+LOADED_LATE = ("anyio._backends._asyncio", "pydantic.v1")  # or each fork would import them
 
 
 class Trace(logging.Handler):
@@ -74,6 +78,10 @@ def run_all(runs, *, is_traced, goes_on):
     try:
         postgres.start()
         postgres.template("simulation", database.prepare)
+        for module in LOADED_LATE:
+            importlib.import_module(module)
+        gc.freeze()  # or each fork would examine and copy all modules
+        gc.set_threshold(YOUNG_OBJECTS)
         for scenario, seed in runs:
             with (
                 postgres.database("simulation") as dsn,
