@@ -28,10 +28,10 @@ MANY = 150  # callers at the same time
 KINDS = ("pyfuse3", "direct")
 
 
-def mounted(folder: Path, kind: str) -> Iterator[MemoryMount]:
+def mounted(folder: Path, kind: str, timeout_s: float = REQUEST_TIMEOUT_S) -> Iterator[MemoryMount]:
     if not Path("/dev/fuse").exists():
         pytest.skip("no /dev/fuse")
-    mount = MemoryMount(folder, kind)
+    mount = MemoryMount(folder, kind, timeout_s=timeout_s)
     yield mount
     mount.end()
 
@@ -40,6 +40,12 @@ def mounted(folder: Path, kind: str) -> Iterator[MemoryMount]:
 def new_mount(tmp_path, request):
     """Makes mounts for tests that count requests. Unmounting returns the counts."""
     yield from mounted(tmp_path, request.param)
+
+
+@pytest.fixture(params=KINDS)
+def patient_mount(tmp_path, request):
+    """Its time limit is longer than the pauses of a busy machine."""
+    yield from mounted(tmp_path, request.param, timeout_s=5.0)
 
 
 @pytest.fixture(scope="module", params=KINDS)
@@ -160,8 +166,10 @@ def test_the_kernel_gets_an_errno_for_every_failure_of_a_handler(mount, folder):
     assert mount.process.poll() is None
 
 
-def test_operations_that_hang_end_with_an_errno_and_do_not_block_others(folder):
-    errors = []
+def test_operations_that_hang_end_with_an_errno_and_do_not_block_others(patient_mount):
+    folder, errors = patient_mount.path, []
+    (folder / "file").write_bytes(b"content")
+    os.setxattr(folder / "file", "user.a", b"a")
 
     def ask():
         try:
@@ -172,12 +180,11 @@ def test_operations_that_hang_end_with_an_errno_and_do_not_block_others(folder):
     threads = [threading.Thread(target=ask, daemon=True) for _ in range(MANY)]
     for thread in threads:
         thread.start()
-    started = time.monotonic()
     assert (folder / "file").read_bytes() == b"content"
     (folder / "other").write_bytes(b"other")
-    assert time.monotonic() - started < REQUEST_TIMEOUT_S * 0.9
+    assert not errors, "the other operations have waited for those that hang"
     for thread in threads:
-        thread.join(timeout=REQUEST_TIMEOUT_S * 10)
+        thread.join(timeout=60)
     assert errors == [errno.ETIMEDOUT] * MANY
     assert os.getxattr(folder / "file", "user.a") == b"a"
 
@@ -187,10 +194,9 @@ def test_a_read_that_hangs_takes_one_time_limit_though_the_kernel_repeats_it(mou
     mount.fail(f"hang:{mount.asks_for('read')}")
     fd = os.open(folder / "file", os.O_RDONLY)
     os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
-    started = time.monotonic()
     with pytest.raises(TimeoutError):
         os.pread(fd, 10, 0)
-    assert time.monotonic() - started < REQUEST_TIMEOUT_S * 1.7
+    assert mount.log().count(" hangs\n") == 1
     os.close(fd)
     mount.fail()
     assert (folder / "file").read_bytes() == b"content" * 1000

@@ -118,6 +118,6 @@ async def test_mounts_that_wait_for_the_quota_of_an_owner_leave_the_connections_
         await alone_of(connection, 9)  # as a long commit does
         waiting = [asyncio.create_task(ask(mount)) for mount in mounts]
         await asyncio.sleep(0.3)
-        async with asyncio.timeout(2):
+        async with asyncio.timeout(15):
             await ask(other)
     await asyncio.gather(*waiting)

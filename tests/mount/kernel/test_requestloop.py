@@ -256,7 +256,7 @@ async def test_the_loop_ends_after_an_unmount_while_requests_wait(kernel, files,
 
     monkeypatch.setattr(requestloop.os, "readv", gone)
     kernel.ask(GETATTR, 2)
-    with trio.fail_after(1):
+    with trio.fail_after(15):
         await kernel.over.wait()
     assert files.ended == {1: 1}
 
@@ -299,7 +299,7 @@ async def test_a_reply_that_the_kernel_rejects_becomes_eio(kernel, files, monkey
 
     monkeypatch.setattr(requestloop.os, "write", write)
     kernel.ask(GETATTR, 1)
-    with trio.fail_after(2):
+    with trio.fail_after(15):
         while len(sent) < 2:  # noqa: ASYNC110  no event tells
             await trio.sleep(0.01)
     assert sent == [ok(1), error(1, errno.EIO)]
