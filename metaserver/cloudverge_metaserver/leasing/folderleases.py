@@ -157,12 +157,6 @@ class FolderLeases:
                 waits |= mine is not None and bool(mine.pending)
         return Plan(recalls, claims, waits)
 
-    def let_read(self, holders: Mapping[InodeId, SessionId]) -> None:
-        """Recall these units for a reader, without a request that could be granted."""
-        for session in sorted(set(holders.values())):
-            units = frozenset(unit for unit, holder in holders.items() if holder == session)
-            self._recall(session, Kind.LET_READ, units)
-
     def release(
         self,
         me: SessionId,

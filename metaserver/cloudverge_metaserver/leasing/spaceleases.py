@@ -26,6 +26,7 @@ ABANDONED_S: Final = 3.0  # a mount repeats an unanswered request earlier than t
 OVERDUE_S: Final = 1.0  # other mounts do not wait longer for an answer if they need not
 RECEIPT_S: Final = 2.0  # readers wait this time for a holder to show that it has received a recall,
 ANSWER_S: Final = 5.0  # and this time for the answer of one that has
+DECLARATIONS_S: Final = 15.0  # longer than a default session, shorter than the patience of a mount
 SILENT_S: Final = 30.0  # a mount asks for news more often than this
 QUIET_S: Final = 0.2  # between two replies that tell only changes
 REPORT_S: Final = 2.0  # for a mount to say that it has closed a file
@@ -262,32 +263,30 @@ class SpaceLeases:
         late = {session for number, session in self.rules.recalls if self._asked_s[number] <= latest_s}
         return late | self.undeclared if self._began_s <= latest_s else late
 
+    def delays_readers(self, units: Collection[InodeId], me: SessionId) -> bool:
+        """Whether these units may have uncommitted changes that can be recalled only after all declarations.
+
+        An earlier recall would not help: the holder could get no lease, neither to commit nor to go on working.
+        """
+        if not self.undeclared - {me}:
+            return False
+        limit_s = DECLARATIONS_S if self.rules.holders(units, me) else RECEIPT_S
+        return time.monotonic() < self._began_s + limit_s
+
     def has_responsive_holder(self, units: Collection[InodeId], me: SessionId, since: int) -> bool:
         """Whether another mount holds one of these units, and can be expected to commit its changes there soon.
 
         A unit that it has kept in its answer to a recall after ``since`` does not count.
         """
-        holders, now_s = set(self._awaited(units, me, since).values()), time.monotonic()
-        if self.undeclared - {me} and now_s < self._began_s + RECEIPT_S:
-            return True
+        if self.undeclared - {me}:
+            return False  # no recall is sent yet
+        held, now_s = self.rules.holders(units, me), time.monotonic()
+        holders = {session for unit, session in held.items() if self._kept.get(unit, 0) <= since}
         for number, session in self.rules.recalls:
             is_received = session in self.members and number <= self.members[session].received
             if now_s >= self._asked_s[number] + (ANSWER_S if is_received else RECEIPT_S):
                 holders.discard(session)
         return bool(holders)
-
-    def recall_declared(self, units: Collection[InodeId], me: SessionId, since: int) -> None:
-        """While this term grants nothing, let the known holders of these units commit their changes for a reader."""
-        if self.undeclared - {me}:
-            before = self.rules.version
-            self.rules.let_read(self._awaited(units, me, since))
-            if self.rules.version != before:
-                self._note_recalls()
-                self.tell()
-
-    def _awaited(self, units: Collection[InodeId], me: SessionId, since: int) -> dict[InodeId, SessionId]:
-        held = self.rules.holders(units, me)
-        return {unit: session for unit, session in held.items() if self._kept.get(unit, 0) <= since}
 
     def _note_recalls(self) -> None:
         known, now_s = self._asked_s, time.monotonic()

@@ -876,11 +876,13 @@ async def _reads_a_save_in_a_term_that_waits(world, guests):
     await dead.kill()
     await world.restart_metaserver()
     await trio.sleep(4)
-    with _takes(0, 2):
+    with _takes(0, 1):
         await laptop.write("documents/second", b"second")
+    with _takes(0, 10):
         assert await reader.read("documents/second") == b"second"
-    await laptop.write("documents/second", b"later")
-    assert await reader.read("documents/second") == b"later"
+    with _takes(0, 1):
+        await laptop.write("documents/second", b"later")
+        assert await reader.read("documents/second") == b"later"
 
 
 @case
@@ -891,3 +893,28 @@ async def a_save_is_visible_while_a_restarted_metaserver_waits_for_a_dead_device
 @case
 async def a_guest_sees_a_save_while_a_restarted_metaserver_waits_for_a_dead_device(world):
     await _reads_a_save_in_a_term_that_waits(world, ("desktop",))
+
+
+@case
+async def a_reader_in_a_term_that_waits_sees_the_save_of_a_device_that_was_offline_and_delays_none(world):
+    laptop, reader, dead = await world.start()
+    await reader.write("counters/a", b"a", syncs=True)
+    await laptop.listdir("counters")
+    await reader.listdir("documents")
+    for _ in range(4):
+        await laptop.write("documents/first", b"first", syncs=True)
+    await dead.kill()
+    world.cluster.restart("metaserver-1", 15)
+    await trio.sleep(8)
+    await laptop.write("counters/new", b"without a lease")
+    await trio.sleep(10)
+    await laptop.write("documents/first", b"second")
+
+    async def save_meanwhile():
+        await trio.sleep(3)
+        with _takes(0, 1):
+            await laptop.write("documents/other", b"other")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(save_meanwhile)
+        assert await reader.read("documents/first") == b"second"
