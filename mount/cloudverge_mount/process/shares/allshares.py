@@ -86,7 +86,7 @@ class AllShares:
         self._waiting: dict[
             Place, tuple[float, str]
         ] = {}  # when to mount it again, and why it is not mounted
-        self._note = ""  # why shares are not shown
+        self._folder_note = self._limit_note = ""  # why shares are not shown
         self._household: Household | None = None
         self._numbers = itertools.count()
         self._is_due, self._wants_list, self._was_listed = trio.Event(), trio.Event(), trio.Event()
@@ -168,8 +168,9 @@ class AllShares:
             await trio.to_thread.run_sync(sharelist.store, self._own.space.folder.path, names)
         self._folders = await trio.to_thread.run_sync(folders_of, home)
         self._names = names
+        self._limit_note = ""
         if (left_out := len(proposed) - len(self._live())) > 0:
-            self._note = f"{left_out} more are not shown: mount them with --space or --grant"
+            self._limit_note = f"{left_out} more are not shown: mount them with --space or --grant"
         for share in evicted:  # if the right is back, it begins anew
             share.end()
         self._is_due.set()
@@ -234,7 +235,7 @@ class AllShares:
         try:
             siblingfolder.make(self._sibling)
         except CloudVergeError as error:
-            self._note = f"not shown: {error.message}"
+            self._folder_note = f"not shown: {error.message}"
             self._waiting[place] = (trio.current_time() + REMOUNT_S, "")
             return
         config = place.config(self._config, self._sibling / named.name)
@@ -246,7 +247,7 @@ class AllShares:
             why = f"{named.name} is shared with you, but is not mounted: {sole_error(error)}"
             self._waiting[place] = (trio.current_time() + REMOUNT_S, why)
         else:
-            self._note = "" if self._note.startswith("not shown") else self._note
+            self._folder_note = ""
             self._waiting.pop(place, None)
 
     async def _run_share(
@@ -338,6 +339,6 @@ class AllShares:
                 {"name": name, "mountpoint": path, "state": states.get(name, "elsewhere")}
                 for name, path in self._targets().items()
             ],
-            "shares_note": self._note,
+            "shares_note": self._folder_note or self._limit_note,
             "share_statuses": [found[share] for share in shares if share in found],
         }
