@@ -49,6 +49,7 @@ class PinStatus(TypedDict):
     """``is_downloaded``: as of the last look at the pins, which a busy mount repeats all the time."""
 
     pins: int
+    deleted: int  # those among them whose path does not exist
     bytes: int
     files_to_fetch: int
     bytes_to_fetch: int

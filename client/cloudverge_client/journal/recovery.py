@@ -28,10 +28,11 @@ from cloudverge_client.metadata.database import FORMAT, Replica
 from cloudverge_client.metadata.manyrows import load_all
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.codec import encode
-from cloudverge_protocol.errors import CloudVergeError, Code
+from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import RESTORE_JUMP, InodeId, Seq
 from cloudverge_protocol.messages import Feed, FeedReply, Load, LoadReply
 from cloudverge_protocol.moments import PURGED
+from cloudverge_protocol.operations import Rename
 from cloudverge_protocol.touched import inodes_met
 
 FOREIGN_MAX: Final = 20_000  # operations of others; for more, a new database is cheaper
@@ -117,6 +118,7 @@ class CatchUp:
         self._source = source
         self._resumed: tuple[dict[int, int], int] | None = None
         self._has_lost_entries = False
+        self.first_seq: int | None = None  # from which this process has read the oplog
 
     def resume(self, known: dict[int, int]) -> None:
         """The mount has started without the servers, and knows these entries of its earlier incarnations.
@@ -148,6 +150,8 @@ class CatchUp:
         running mount, which knows all its entries. ``seen``: changes by others up to this seq are left out.
         """
         others, count = Others(since), 0
+        if self.first_seq is None:
+            self.first_seq = since
         if self._resumed is not None:
             self.note_committed(others)
             if any(self._is_lost(*each) for each in self._rights.high_water.items()):
@@ -176,6 +180,23 @@ class CatchUp:
                 return others
             if count > FOREIGN_MAX:
                 return None
+
+    async def renames(self, since: int) -> list[Rename]:
+        """The renames of other devices after this seq, as far as the oplog tells them. Raises Unavailable."""
+        found: list[Rename] = []
+        last = since + FOREIGN_MAX
+        while since < last:
+            try:
+                reply = await self._source.feed(Feed(self._rights.space, Seq(since)))
+            except CloudVergeError as error:
+                if isinstance(error, Unavailable) and error.code != Code.RESYNC:
+                    raise
+                break
+            theirs = (entry.op for entry in reply.entries if entry.session != self._rights.session)
+            found += (op for op in theirs if isinstance(op, Rename))
+            last = min(last, reply.seq)
+            since = reply.entries[-1].seq if reply.entries else last
+        return found
 
     async def compare(self, others: Others, ledger: Ledger, since: int) -> None:
         """Find what others may have changed since ``seq``, without the oplog: files of this mount with newer rows.

@@ -9,6 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cloudverge_client.pins.pinlist import Pin
+from cloudverge_client.pins.renames import Place, RecentRenames
 from cloudverge_client.pins.walking import DEPTH_MAX, Walker
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
@@ -25,8 +26,8 @@ def is_backup(path: str, moved_to: str) -> bool:
 class Following:
     """For one look at all pins, at the time ``now_s``. The methods raise as those of ``Walker`` do."""
 
-    def __init__(self, walker: Walker, now_s: float) -> None:
-        self._walker, self._now_s = walker, now_s
+    def __init__(self, walker: Walker, renames: RecentRenames, now_s: float) -> None:
+        self._walker, self._renames, self._now_s = walker, renames, now_s
         self._steps: dict[tuple[int, str], Inode | None] = {}
 
     async def follow(self, pins: Iterable[Pin]) -> tuple[Pin, ...]:
@@ -48,6 +49,8 @@ class Following:
                 here = await self._moved(pin, moved_to)
             elif not exists and pin.former and is_backup(pin.former, pin.path):
                 here, _ = await self._at(pin.former, replace(pin, former=""))
+            elif not exists and (moved_to := await self._path_of_successor(pin)) not in ("", pin.path):
+                here = await self._moved(pin, moved_to)
         if here.former:
             again, exists = await self._at(here.former, replace(here, former="", former_until=None))
             if exists:
@@ -58,6 +61,17 @@ class Following:
     async def _new_path(self, pin: Pin) -> str:
         row = await self._walker.row_of(pin.ino)
         return "" if row is None or row.nlink < pin.links else await self._path_of(pin.ino, pin.folder)
+
+    async def _path_of_successor(self, pin: Pin) -> str:
+        """Where a file is that was both renamed and replaced by a save. Empty if it was deleted."""
+        place: Place | None = pin.place if pin.name == PurePosixPath(pin.path).name else None
+        seen = set[Place]()
+        while place is not None and place not in seen:
+            seen.add(place)
+            if await self._walker.at(*place) and (above := await self._path_of(place[0], place[0])):
+                return str(PurePosixPath(above, os.fsdecode(place[1])))
+            place = await self._renames.target_of(place, pin.ino)
+        return ""
 
     async def _moved(self, pin: Pin, path: str) -> Pin:
         former = pin.former if pin.former and is_backup(pin.former, pin.path) else pin.path

@@ -18,6 +18,7 @@ from cloudverge_client.operations.runner import Runner
 from cloudverge_client.pins import walking
 from cloudverge_client.pins.following import Following
 from cloudverge_client.pins.pinlist import Pin, PinList
+from cloudverge_client.pins.renames import RecentRenames
 from cloudverge_client.pins.store import KeptStore
 from cloudverge_client.pins.tables import Tables, Version
 from cloudverge_client.pins.walking import Walker
@@ -39,10 +40,16 @@ class Keeper(Subscriber):
     """``wanted`` is set whenever the store may want more bytes."""
 
     def __init__(
-        self, ledger: Ledger, runner: Runner, walker: Walker, store: KeptStore, pins: PinList
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        walker: Walker,
+        store: KeptStore,
+        pins: PinList,
+        renames: RecentRenames,
     ) -> None:
         self._ledger, self._runner, self._walker = ledger, runner, walker
-        self._store, self.pins = store, pins
+        self._store, self.pins, self._renames = store, pins, renames
         self._below: dict[int, set[int]] = {}  # each pinned folder that was looked at, with its folders
         self._above: dict[
             int, set[bytes]
@@ -110,6 +117,7 @@ class Keeper(Subscriber):
     def accepted(self, op: Operation) -> None:
         """See ``Subscriber``."""
         if self.pins.pins:
+            self._renames.accepted(op)
             self.forgetting(inodes_met(op))
 
     def written(self, ino: int) -> None:
@@ -229,7 +237,8 @@ class Keeper(Subscriber):
 
     async def _follow_pins(self) -> None:
         """Find each pin again after renames and saves, and the folders above it."""
-        pins = await Following(self._walker, time.time()).follow(self.pins.pins)
+        self._renames.begin(self._ledger.seq)
+        pins = await Following(self._walker, self._renames, time.time()).follow(self.pins.pins)
         above: dict[int, set[bytes]] = {}
         for pin in pins:
             for folder in await self._walker.folders_above(pin.folder):
@@ -238,6 +247,7 @@ class Keeper(Subscriber):
                 above[pin.folder].add(pin.place[1])
         if pins != self.pins.pins:
             self.pins.store(pins)
+        self._renames.end()
         self._todo.update(folder for folder, names in above.items() if self._above.get(folder) != names)
         self._above = above
         self._add(pin.ino for pin in pins if pin.is_dir)

@@ -26,6 +26,7 @@ from cloudverge_client.pins.fetching import PART_BYTES, Fetcher
 from cloudverge_client.pins.filestates import STATE, FileStates
 from cloudverge_client.pins.keeper import Keeper
 from cloudverge_client.pins.pinlist import Pin, PinList
+from cloudverge_client.pins.renames import RecentRenames
 from cloudverge_client.pins.store import KeptStore
 from cloudverge_client.pins.tables import Tables, Version
 from cloudverge_client.space.requests import (
@@ -75,7 +76,8 @@ class OnDevice:
         self, vfs: Vfs, content: Content, store: KeptStore, folder: Path, limits: Mapping[str, int]
     ) -> None:
         self._vfs, self._content, self._store, self._folder = vfs, content, store, folder
-        self._keeper = Keeper(vfs.ledger, vfs.runner, vfs.walker, store, PinList(folder))
+        renames = RecentRenames(vfs.catch_up, vfs.ledger.seq)
+        self._keeper = Keeper(vfs.ledger, vfs.runner, vfs.walker, store, PinList(folder), renames)
         self._fetcher = Fetcher(vfs.ledger, vfs.runner, vfs.writer, vfs.walker, content, store, self._keeper)
         self._states = FileStates(
             vfs.ledger, vfs.content, vfs.gate, vfs.walker, content, store, self._keeper, self._fetcher
@@ -126,6 +128,7 @@ class OnDevice:
         left = self._fetcher.left.values()
         pinned: PinStatus = {
             "pins": len(self._keeper.pins.pins),
+            "deleted": sum(map(self._is_deleted, self._keeper.pins.pins)),
             "bytes": self._store.size_bytes,
             "files_to_fetch": sum(files for files, _ in left),
             "bytes_to_fetch": sum(size for _, size in left),
@@ -271,9 +274,11 @@ class OnDevice:
         }
 
     async def _state_of(self, pin: Pin) -> str:
+        return "deleted" if self._is_deleted(pin) else await self._states.of(pin.ino)
+
+    def _is_deleted(self, pin: Pin) -> bool:
         node = self._vfs.ledger.rows.node(pin.ino)
-        is_deleted = node is not None and (node.row is None or node.row.nlink < pin.links)
-        return "deleted" if is_deleted else await self._states.of(pin.ino)
+        return node is not None and (node.row is None or node.row.nlink < pin.links)
 
     async def _previous(self, request: PreviousRequest) -> Answer:
         """Copy the last whole version of a pinned file to the absolute path ``to``, which must not exist."""

@@ -123,6 +123,7 @@ class Vfs:
         self._build_names()
         self._build_files(setup)
         self._build_sharing(setup, catch_up)
+        self.catch_up = catch_up
         self._build_observers()
         trash = self._trash_folder(setup.meta) if self.behaviour.shows_past else None
         self._offer_names(self.names, self.attributes, self.listing, trash)
@@ -490,7 +491,7 @@ class Vfs:
         if call in LOADING_CALLS:
             return self.loader.replies
         if call == "read":
-            return self.content.received_bytes
+            return self.content.received_bytes + self.incomplete.progress
         return self.content.progress + self.ledger.outbox.settled + self.incomplete.progress
 
     def reopened(self) -> None:

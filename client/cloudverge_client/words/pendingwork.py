@@ -51,4 +51,6 @@ def pinned_in_words(status: Mapping[str, Any]) -> str:
         return ""
     left = fetching_in_words(status)
     state = f"still to download: {left}" if left else "all files are on this device"
+    if deleted := pinned.get("deleted"):
+        state += f"; {count_in_words(deleted, 'path')} deleted: see cv pin"
     return f"{count_in_words(pinned['pins'], 'path')}, {size_in_words(pinned['bytes'])}; {state}"

@@ -12,6 +12,7 @@ from cloudverge_client.journal import sender
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_client.space.abandonment import watching_caller
 from cloudverge_client.space.pastrequests import PastRequests
+from cloudverge_client.words.pendingwork import pinned_in_words
 from cloudverge_protocol.errors import CloudVergeError
 from tests.fixtures.waiting import until
 from tests.simulation.world.clock import now
@@ -918,3 +919,51 @@ async def a_reader_in_a_term_that_waits_sees_the_save_of_a_device_that_was_offli
     async with trio.open_nursery() as nursery:
         nursery.start_soon(save_meanwhile)
         assert await reader.read("documents/first") == b"second"
+
+
+@case
+async def a_program_that_had_a_file_open_before_its_close_reads_all_of_it_or_fails(world):
+    laptop, desktop, _ = await world.start()
+    await laptop.write("videos/video", b"old", syncs=True)
+    laptop.link.bytes_per_s = 100e3
+    async with desktop.open("videos/video") as file:
+        await laptop.write("videos/video", VIDEO)
+        await trio.sleep(8)
+        assert (await desktop.stat("videos/video")).size == len(VIDEO)
+        laptop.link.is_cut = True
+        with _takes(20, 28), pytest.raises(OSError, match="the device laptop"):
+            await file.read()
+        laptop.link.is_cut = False
+        await trio.sleep(15)
+        assert await file.read() == VIDEO
+
+
+@case
+async def a_pin_follows_a_save_and_a_rename_that_come_together(world):
+    async def save(device, path):
+        await device.write(f"{path}-new", b"saved")
+        await device.rename(f"{path}-new", path)
+
+    laptop, desktop, _ = await world.start()
+    await laptop.pin(path := THESIS)
+    for number, device in enumerate((laptop, desktop, desktop)):
+        await laptop.sync()
+        if is_off := number == 2:
+            await laptop.kill()
+        await save(device, path)
+        await device.rename(path, path := f"pinned/draft{number}")
+        await save(device, path)
+        await device.sync()
+        if is_off:
+            await world.mount(laptop)
+        assert await _pins(laptop) == {f"/{path}": "pinned"}
+    await laptop.kill()
+    await save(desktop, path)
+    await desktop.rename("pinned", "final")
+    await desktop.sync()
+    await world.mount(laptop)
+    assert await _pins(laptop) == {"/final/draft2": "pinned"}
+    await desktop.unlink("final/draft2")
+    await desktop.sync()
+    assert await _pins(laptop) == {"/final/draft2": "deleted"}
+    assert "1 path deleted" in pinned_in_words(laptop.space.on_device.status())
