@@ -116,7 +116,7 @@ class Content:
     def _make_reader(self, meta: MetaClient, sink: Sink) -> None:
         rights, limit_bytes = self._rights, self._budgets.cache_bytes
         locations = Locations(meta, rights, self._uploader.places_of)
-        sources = self._sources = Sources(
+        sources = Sources(
             locations,
             self._clients,
             self._tickets,
@@ -206,7 +206,7 @@ class Content:
     @property
     def received_bytes(self) -> int:
         """See ``FileData``."""
-        return self._sources.received_bytes
+        return self._clients.congestion.received_bytes
 
     @property
     def unreadable(self) -> dict[InodeId, str]:

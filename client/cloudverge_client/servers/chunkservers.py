@@ -11,6 +11,7 @@ from functools import partial
 
 import trio
 
+from cloudverge_client.servers.congestion import Congestion
 from cloudverge_client.servers.connection import Connection
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.servers.reconnect import Link
@@ -66,13 +67,14 @@ class ChunkClients:
     def __init__(self, hello: HelloTo, *, tls: ssl.SSLContext | None = None) -> None:
         self._hello = hello
         self._tls = tls
+        self.congestion = Congestion()
         self._links: dict[tuple[ServerId, str], Link] = {}
         self._addresses: dict[ServerId, tuple[str, int]] = {}
         self._standings: dict[ServerId, Standing] = {}
 
-    async def connection(self, place: Place, purpose: str) -> Connection:
+    async def connection(self, place: Place, purpose: str, *, reads: bool = False) -> Connection:
         """A standing connection to the server at ``place``; raises Unavailable or what HELLO was answered."""
-        return await self._link(place, purpose).connection()
+        return await self._link(place, purpose, reads).connection()
 
     def is_connected(self, place: Place, purpose: str) -> bool:
         """Whether a connection for this purpose stands already."""
@@ -96,7 +98,7 @@ class ChunkClients:
             known = self._standings[server] = Standing()
         return known
 
-    def _link(self, place: Place, purpose: str) -> Link:
+    def _link(self, place: Place, purpose: str, reads: bool) -> Link:
         server = place.server
         self._addresses[server] = (place.host, place.port)
         link = self._links.get((server, purpose))
@@ -108,6 +110,7 @@ class ChunkClients:
                 tls=self._tls,
                 connect_timeout_s=CONNECT_TIMEOUT_S,
                 greet_every_s=GREET_EVERY_S,
+                congestion=self.congestion if reads else None,
             )
         return link
 

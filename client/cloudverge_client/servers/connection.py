@@ -7,14 +7,17 @@ Timeouts count time without progress. While bytes arrive or leave on the connect
 times its timeout, so that a large body on a slow line does not fail. While replies arrive in their order, only the
 queue before it delays a call, and that time does not count. One watchdog per connection checks all timeouts, because
 two cancel scopes per call would double its cost. The watchdog sleeps while no call is in progress.
+A ``Congestion`` can extend the timeouts.
 """
 
 import itertools
+import math
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
+from cloudverge_client.servers.congestion import Congestion
 from cloudverge_client.servers.dialing import dial
 from cloudverge_client.servers.tlserrors import tls_expected
 from cloudverge_client.servers.transport import Transport, speaks_tls
@@ -48,7 +51,10 @@ class _Waiter:
 class Connection:
     """Made by ``Connection.open``; ``call`` is safe from many tasks."""
 
-    def __init__(self, transport: Transport, peer: str, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, transport: Transport, peer: str, nursery: trio.Nursery, congestion: Congestion | None = None
+    ) -> None:
+        self._congestion = congestion
         self._transport = transport
         self._peer = peer
         self._nursery = nursery
@@ -72,12 +78,17 @@ class Connection:
         *,
         tls: ssl.SSLContext | None = None,
         timeout_s: float = 5.0,
+        congestion: Congestion | None = None,
     ) -> "Connection":
         """Connect and send HELLO. Raises Unavailable, or the error that the server answers.
 
         Raises Untrusted if the server cannot prove its identity, or if only one side uses TLS.
         """
-        connection = cls(await dial(host, port, tls=tls, timeout_s=timeout_s), f"{host}:{port}", nursery)
+        now = trio.current_time()
+        dial_s = timeout_s * (STRETCH if congestion is not None and now < congestion.until else 1)
+        connection = cls(
+            await dial(host, port, tls=tls, timeout_s=dial_s), f"{host}:{port}", nursery, congestion
+        )
         nursery.start_soon(connection._receive_frames)
         try:
             await connection.greet(hello, timeout_s=timeout_s)
@@ -170,7 +181,10 @@ class Connection:
         quiet_until = max(waiter.started, progress_at) + waiter.timeout_s
         if waiter.started >= self._answered_start:
             waiter.queued_until = max(waiter.started, self._received_at)
-        return min(quiet_until, waiter.queued_until + waiter.timeout_s * STRETCH) - now
+        deadline = min(quiet_until, waiter.queued_until + waiter.timeout_s * STRETCH)
+        if self._congestion is not None:
+            deadline = self._congestion.deadline(deadline, max(waiter.started, self._received_at))
+        return deadline - now
 
     def _give_up(self, request_id: int, waiter: _Waiter) -> None:
         if not waiter.is_sent:
@@ -192,13 +206,17 @@ class Connection:
         return reply, waiter.frame.body
 
     async def _receive_frames(self) -> None:
-        reader = FrameReader()
+        reader, frame_began = FrameReader(), math.inf
         reason: CloudVergeError = Unavailable(Code.UNREACHABLE, f"{self._peer} closed the connection")
         try:
             while received := await self._transport.receive_into(reader.get_buffer()):
-                self._last_progress = self._received_at = trio.current_time()
+                self._last_progress = self._received_at = now = trio.current_time()
+                if self._congestion is not None:
+                    self._congestion.received(received, frame_began, now)
+                    frame_began = min(frame_began, now)
                 reader.buffer_updated(received)
                 while (frame := reader.next_frame()) is not None:
+                    frame_began = math.inf
                     self._deliver(frame)
         except OSError as error:
             reason = Unavailable(Code.UNREACHABLE, f"{self._peer}: {error}")

@@ -13,6 +13,7 @@ from functools import partial
 
 import trio
 
+from cloudverge_client.servers.congestion import Congestion
 from cloudverge_client.servers.connection import Connection, HelloSource
 from cloudverge_client.servers.contact import Contact
 from cloudverge_client.waiting import RetryPolicy
@@ -39,7 +40,9 @@ class Link:
         greet_every_s: float = GREET_EVERY_S,
         distrusted: Callable[[], None] | None = None,
         contact: Contact | None = None,
+        congestion: Congestion | None = None,
     ) -> None:
+        self._congestion = congestion
         self._address = address
         self._hello = hello
         self._nursery = nursery
@@ -186,7 +189,14 @@ class Link:
         return connection
 
     async def _connect(self, address: tuple[str, int], timeout_s: float) -> Connection:
-        return await Connection.open(*address, self._hello, self._nursery, tls=self._tls, timeout_s=timeout_s)
+        return await Connection.open(
+            *address,
+            self._hello,
+            self._nursery,
+            tls=self._tls,
+            timeout_s=timeout_s,
+            congestion=self._congestion,
+        )
 
     def close(self) -> None:
         """Close the connection. The next call opens a new one."""

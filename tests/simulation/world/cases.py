@@ -967,3 +967,19 @@ async def a_pin_follows_a_save_and_a_rename_that_come_together(world):
     await desktop.sync()
     assert await _pins(laptop) == {"/final/draft2": "deleted"}
     assert "1 path deleted" in pinned_in_words(laptop.space.on_device.status())
+
+
+@case
+async def reads_go_on_although_a_congested_network_stalls_each_connection_for_seconds(world):
+    laptop, desktop, _ = await world.start()
+    files = {f"videos/{number}": VIDEO[number:70_000] for number in range(6)}
+    for path, data in files.items():
+        await desktop.write(path, data, syncs=True)
+    laptop.link.bytes_per_s, laptop.link.stall_s = 32e3, 9
+
+    async def read(path):
+        assert await laptop.read(path) == files[path]
+
+    async with trio.open_nursery() as nursery:
+        for path in files:
+            nursery.start_soon(read, path)

@@ -13,6 +13,7 @@ SEND_BUFFER_BYTES = 256 * 1024
 SEGMENT_S = 0.05  # connections take turns on a link
 UNACKNOWLEDGED_S = 4.0  # the clients' TCP_USER_TIMEOUT
 RETRANSMIT_S = 0.2
+STALL_EVERY = 25
 
 
 class Link:
@@ -21,6 +22,7 @@ class Link:
     def __init__(self, name, bytes_per_s=1e9, delay_s=0.0003):
         self.name, self.bytes_per_s, self.delay_s = name, bytes_per_s, delay_s
         self.is_cut = False
+        self.stall_s = 0.0  # of a connection after each STALL_EVERY segments in a row, as after lost packets
         self.free_at = {"up": 0.0, "down": 0.0}
         self.sockets = {}
 
@@ -50,7 +52,7 @@ class Pipe:
 
     def _start(self):
         if not self._is_busy:
-            self._is_busy = True
+            self._is_busy, self._in_a_row = True, 0
             self._after(0, self._transmit)
 
     def _transmit(self, stalled_s=0.0):
@@ -69,7 +71,8 @@ class Pipe:
         self._flying.append(segment)
         self._after(takes_s + link.delay_s * random.uniform(1, 2), self._arrive)
         if segment:
-            self._after(takes_s, self._transmit)
+            self._in_a_row += 1
+            self._after(takes_s + (0 if self._in_a_row % STALL_EVERY else link.stall_s), self._transmit)
         return self._sender.wake()
 
     def _arrive(self):

@@ -31,6 +31,7 @@ log = structlog.get_logger(__name__)
 
 READ_TIMEOUT_S = 4.0  # without progress, of one replica
 PATIENCE_S = 10.0  # a read may have waited for a fetch ahead of need before
+CONGESTED_TRIES = 3  # however long they take
 RETRY = RetryPolicy(0.1, 1.0)
 LOCATING = RETRY.within(PATIENCE_S)
 HEDGE_AT_LEAST_S = 0.04
@@ -86,7 +87,6 @@ class Sources:
         pace: Pace,
     ) -> None:
         self.speed = LineSpeed(pace)
-        self.received_bytes = 0
         self._pace = pace
         self._contact = contact
         self._locations = locations
@@ -119,7 +119,9 @@ class Sources:
             if moved := [error for error in errors if error.code == Code.MOVED]:
                 raise moved[0]  # the file has probably changed, so the caller looks at it again first
             failures += 1
-            if trio.current_time() + RETRY.pause_s(failures) > deadline or purpose == AHEAD:
+            now = trio.current_time()
+            is_excused = failures < CONGESTED_TRIES and now < self._clients.congestion.until
+            if (now + RETRY.pause_s(failures) > deadline and not is_excused) or purpose == AHEAD:
                 raise _worst(errors)
             bad = all(error.code in OF_THE_REPLICA for error in errors)
             if bad and failures > 1:
@@ -276,7 +278,7 @@ class Sources:
         return await self._ask_once(attempt, place)
 
     async def _ask_once(self, attempt: _Attempt, place: Place) -> Run:
-        connection = await self._clients.connection(place, attempt.purpose)
+        connection = await self._clients.connection(place, attempt.purpose, reads=True)
         ticket = attempt.ticket or await self._tickets.read(place.server)
         request = Read(ticket, attempt.chunk, attempt.start, attempt.end - attempt.start)
         body = memoryview(b"")
@@ -285,7 +287,6 @@ class Sources:
             reply, body = await connection.call(FrameType.READ, request, timeout_s=READ_TIMEOUT_S)
         finally:
             self.speed.ended(len(body), trio.current_time())
-        self.received_bytes += len(body)
         assert isinstance(reply, ReadReply)
         if attempt.ticket:
             return exact(attempt.chunk, attempt.start, attempt.end, reply, body)

@@ -1,0 +1,30 @@
+"""Tells a congested network from a silent server (invariant I30). Pure: times are passed in.
+
+While a slow network is full, TCP can give one connection nothing for many seconds. A request that timed out would
+be repeated, although its first reply still comes, and that would fill the network even more.
+"""
+
+import math
+from typing import Final
+
+SLOW_FRAME_S: Final = 1.0  # a server sends a frame at once, so only the network makes it take this long
+LASTS_S: Final = 25.0
+SILENCE_S: Final = 40.0  # of one connection, while others make progress
+
+
+class Congestion:
+    """Shared by all connections that read chunks. ``received_bytes`` includes parts of frames."""
+
+    def __init__(self) -> None:
+        self.received_bytes = 0
+        self.until = -math.inf
+
+    def received(self, length: int, frame_began: float, now: float) -> None:
+        """These bytes belong to a frame whose first ones arrived at ``frame_began``."""
+        self.received_bytes += length
+        if now >= frame_began + SLOW_FRAME_S:
+            self.until = now + LASTS_S
+
+    def deadline(self, usual: float, progress_at: float) -> float:
+        """When a call times out that has made no progress since ``progress_at``."""
+        return max(usual, min(self.until, progress_at + SILENCE_S))
