@@ -132,27 +132,3 @@ def test_cvumount_refuses_while_a_container_has_a_file_open(cluster):
         container.stdout.readline()
         assert "is in use" in try_program("cvumount", mount.path).stderr
     assert (mount / "log").read_text() == "two\n"
-
-
-@pytest.mark.parametrize("target", ["outside", "inside"])
-def test_a_descriptor_from_before_the_close_never_gives_a_part_as_the_whole(devices, tmp_path, target):
-    slow, other = devices
-    (slow / "video").write_bytes(b"old")
-    slow.sync()
-    copy = (tmp_path if target == "outside" else other.path) / "copy"
-    with open(other / "video", "rb", buffering=0) as early, open(copy, "wb") as out:
-        (slow / "video").write_bytes(VIDEO)
-        wait_until(lambda: (other / "video").stat().st_size == len(VIDEO), 30, "the close is known")
-        assert early.seek(0, os.SEEK_HOLE) == len(VIDEO)
-        early.seek(0)
-        with subprocess.Popen(["cat"], stdin=early, stdout=out) as copying:
-            try:
-                wait_until(lambda: is_waited_for(other, "video"), 30, "the status names the device")
-                (slow / "small").write_text("goes on")
-                assert (other / "small").read_text() == "goes on"
-            finally:
-                finish_upload(slow.path)
-        if copying.returncode:  # a read may fail, and then a later one gets the rest
-            assert (other / "video").read_bytes() == VIDEO
-            subprocess.run(["cat"], stdin=early, stdout=out, check=True)
-    assert copy.read_bytes() == VIDEO

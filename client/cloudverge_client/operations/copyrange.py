@@ -69,10 +69,6 @@ class Copying:
     def _copy(self, source: FileHandle, at: int, target: FileHandle, to: int, length: int) -> int:
         target.check_unfenced()
         from_past = source.ino >= PRESENT_END
-        if self._view.missing_end(self._view.row(source.ino)):
-            raise Refused(
-                Code.NOT_SUPPORTED, "another device is still uploading the file: read its bytes instead"
-            )
         self._guard.check_writable(*(() if from_past else (source.ino,)), target.ino)
         row, into = self._view.shown(self._view.row(source.ino)), self._view.shown(self._view.row(target.ino))
         if target.failure is not None or to > into.size:

@@ -239,13 +239,12 @@ class Files:
             node = self._ledger.rows.node(ino)
             row = None if node is None else node.row
             try:
-                row = await self._runner.retry(self._view.row, ino) if row is None else row
+                end = (await self._runner.retry(self._view.row, ino) if row is None else row).size
             except Refused:
                 handle = self._handles.file(fh)
                 if not (handle.is_fenced and handle.is_wal_index):
                     raise
                 return (bytes(size),)  # an error in a memory map would kill the program; its next lock fails
-            end = (await self._incomplete.wait_for_bytes(row, offset + size) if row.upload else row).size
         length = min(size, end - offset)
         if length <= 0:
             return ()

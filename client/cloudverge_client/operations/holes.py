@@ -88,8 +88,7 @@ class Holes:
     def _seek(self, ino: int, offset: int, whence: int, is_whole: bool) -> int:
         if whence not in (os.SEEK_DATA, os.SEEK_HOLE):
             raise Refused(Code.INVALID, f"lseek does not support whence {whence}")
-        size = self._view.shown(row := self._view.row(ino)).size
-        is_whole = is_whole or self._view.missing_end(row) is not None
+        size = self._view.shown(self._view.row(ino)).size
         if not 0 <= offset < size:
             raise Refused(Code.BEYOND_END, f"{offset} is not within the {size} bytes of the file")
         dirty = self._content.dirty_ranges(InodeId(ino), offset, size)

@@ -1,8 +1,7 @@
 """Closed files that the servers have only in part (invariant I28). ``journal/uploadmarks`` tells the servers of them.
 
 A program waits for such a file when it opens it. The kernel holds no lock then, whereas a waiting read would hold pages
-that the mount must drop with each part that arrives. So the read of a program that had the file open before waits only
-while it delays no such drop.
+that the mount must drop with each part that arrives.
 """
 
 from collections.abc import Callable
@@ -30,7 +29,6 @@ from cloudverge_protocol.moments import moment_of
 PATIENCE_S: Final = 20.0  # without new bytes
 ASK_EVERY_S: Final = 4.0  # the other device then sends this file first
 STALLED_FOR_S: Final = 30.0  # further files of such a device fail at once
-HOLD_PAGES_S: Final = 0.25
 REPORTED_MAX: Final = 64
 NAME_WITHIN_S: Final = 5.0  # the kernel locks the folder against changes during a lookup
 NAME_REPORTED_S: Final = 60.0
@@ -70,7 +68,14 @@ class IncompleteFiles(Subscriber):
         while first is not None and (upload := self._view.upload_of(row)) is not None:
             if first.size <= row.size < upload.size and row.size > first_size:
                 break  # programs keep appending and closing, and all that this one could expect is there
-            self._check_wait(row, upload, deadline)
+            if not row.nlink:
+                raise Refused(Code.NOT_FOUND, "the file was deleted before it was complete")
+            self._wanted[row.ino] = None
+            if trio.current_time() >= deadline:
+                self._stalled[upload.session] = deadline + STALLED_FOR_S, self._ledger.seq
+            stalled_until, seq = self._stalled.get(upload.session, (0.0, 0))
+            if contact.is_away or (trio.current_time() < stalled_until and seq == self._ledger.seq):
+                raise Unavailable(Code.UNAVAILABLE, lack_in_words(row, upload))
             with contact.limited(0), trio.move_on_at(deadline):
                 await self._changed.until(partial(self._has_ended, row.ino), ASK_EVERY_S)
             before, row = row, await self._runner.retry(self._latest, row.ino)
@@ -78,38 +83,6 @@ class IncompleteFiles(Subscriber):
                 deadline = trio.current_time() + PATIENCE_S
                 self.progress += 1
         return row
-
-    async def wait_for_bytes(self, row: Inode, end: int) -> Inode:
-        """The row of an open file once it has its bytes before ``end``. Raises as ``wait`` does."""
-        deadline, blocks_kernel = trio.current_time() + PATIENCE_S, False
-        while row.size < end and (upload := self._view.missing_end(row)) is not None:
-            self._check_wait(row, upload, deadline)
-            if blocks_kernel:  # it repeats a read ahead of need that has failed
-                raise Unavailable(Code.UNAVAILABLE, lack_in_words(row, upload))
-            await self._changed.until(partial(self._has_changed, row), HOLD_PAGES_S)
-            with trio.move_on_after(0 if self._has_changed(row) else HOLD_PAGES_S) as dropping:
-                await self._view.settled(row.ino)
-            before, row = row, await self._runner.retry(self._view.row, row.ino)
-            blocks_kernel = dropping.cancelled_caught
-            if row.version != before.version:
-                deadline = trio.current_time() + PATIENCE_S
-                self.progress += 1
-        return row
-
-    def _has_changed(self, row: Inode) -> bool:
-        return self._ledger.entries.row(row.ino) != row
-
-    def _check_wait(self, row: Inode, upload: Upload, deadline: float) -> None:
-        """Note that a program wants this file, and raise if it would wait in vain."""
-        contact = self._ledger.rights.contact
-        if not row.nlink:
-            raise Refused(Code.NOT_FOUND, "the file was deleted before it was complete")
-        self._wanted[row.ino] = None
-        if trio.current_time() >= deadline:
-            self._stalled[upload.session] = deadline + STALLED_FOR_S, self._ledger.seq
-        stalled_until, seq = self._stalled.get(upload.session, (0.0, 0))
-        if contact.is_away or (trio.current_time() < stalled_until and seq == self._ledger.seq):
-            raise Unavailable(Code.UNAVAILABLE, lack_in_words(row, upload))
 
     async def wait_for_name(self, lookup: Callable[[int, bytes], Inode], folder: int, name: bytes) -> Inode:
         """Repeat an attempt that has raised NameComing. Raises Refused(BUSY) if the name does not come soon."""

@@ -15,7 +15,7 @@ from cloudverge_client.operations.openfiles import Handles
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.extents import bytes_within
 from cloudverge_protocol.ids import region_of
-from cloudverge_protocol.inodes import Inode, Upload, is_cut_short
+from cloudverge_protocol.inodes import Inode, Upload
 from cloudverge_protocol.moments import DELETED, VIRTUAL_START, moment_of
 
 PIECES_COMPARED: Final = 50  # dirty pieces of a file that are compared with its stored bytes
@@ -61,21 +61,13 @@ class InodeView:
         upload = Upload.unpack(row.upload) if row.upload and row.ino not in self._ledger.pendings else None
         return None if upload is None or upload.session == self._ledger.rights.session else upload
 
-    def missing_end(self, row: Inode) -> Upload | None:
-        """``upload_of``, if the stored part of this present file is neither a whole earlier version nor a log."""
-        return self.upload_of(row) if is_cut_short(row.upload, row.size) and not moment_of(row.ino) else None
-
-    def _announced(self, row: Inode) -> Upload | None:
-        """A program that has a log open sees it grow."""
-        return self.missing_end(row) if self._handles.keeps(row.ino) else self.upload_of(row)
-
     def shown(self, row: Inode) -> Inode:
         """The inode as programs see it: with its future attributes, and the owner by the ``OwnerPolicy``."""
         pending = self._ledger.pendings.get(row.ino)
         if pending is not None:
             row = pending.over(row, self._hole_bytes(row, pending.size))
-        elif row.upload and (upload := self._announced(row)):
-            # tar does not open a file that looks empty, and the kernel reads nothing beyond the size.
+        elif row.upload and (upload := self.upload_of(row)) and not self._handles.keeps(row.ino):
+            # tar does not open a file that looks empty. Those who have it open already see it grow.
             row = replace(row, size=upload.size, hole_bytes=0)
         owners = self.owners
         if owners.preserve or (row.uid == owners.uid and row.gid == owners.gid):

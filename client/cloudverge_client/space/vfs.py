@@ -491,7 +491,7 @@ class Vfs:
         if call in LOADING_CALLS:
             return self.loader.replies
         if call == "read":
-            return self.content.received_bytes + self.incomplete.progress
+            return self.content.received_bytes
         return self.content.progress + self.ledger.outbox.settled + self.incomplete.progress
 
     def reopened(self) -> None:

@@ -922,23 +922,6 @@ async def a_reader_in_a_term_that_waits_sees_the_save_of_a_device_that_was_offli
 
 
 @case
-async def a_program_that_had_a_file_open_before_its_close_reads_all_of_it_or_fails(world):
-    laptop, desktop, _ = await world.start()
-    await laptop.write("videos/video", b"old", syncs=True)
-    laptop.link.bytes_per_s = 100e3
-    async with desktop.open("videos/video") as file:
-        await laptop.write("videos/video", VIDEO)
-        await trio.sleep(8)
-        assert (await desktop.stat("videos/video")).size == len(VIDEO)
-        laptop.link.is_cut = True
-        with _takes(20, 28), pytest.raises(OSError, match="the device laptop"):
-            await file.read()
-        laptop.link.is_cut = False
-        await trio.sleep(15)
-        assert await file.read() == VIDEO
-
-
-@case
 async def a_pin_follows_a_save_and_a_rename_that_come_together(world):
     async def save(device, path):
         await device.write(f"{path}-new", b"saved")
