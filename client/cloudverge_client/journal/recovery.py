@@ -32,10 +32,12 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import RESTORE_JUMP, InodeId, Seq
 from cloudverge_protocol.messages import Feed, FeedReply, Load, LoadReply
 from cloudverge_protocol.moments import PURGED
-from cloudverge_protocol.operations import Rename
+from cloudverge_protocol.operations import Rename, Rmdir, Unlink
 from cloudverge_protocol.touched import inodes_met
 
 FOREIGN_MAX: Final = 20_000  # operations of others; for more, a new database is cheaper
+
+Departure = Rename | Unlink | Rmdir  # takes a name away
 
 _log = structlog.get_logger()
 
@@ -181,9 +183,9 @@ class CatchUp:
             if count > FOREIGN_MAX:
                 return None
 
-    async def renames(self, since: int) -> list[Rename]:
-        """The renames of other devices after this seq, as far as the oplog tells them. Raises Unavailable."""
-        found: list[Rename] = []
+    async def departures(self, since: int) -> list[Departure]:
+        """Those of other devices after this seq, as far as the oplog tells them. Raises Unavailable."""
+        found: list[Departure] = []
         last = since + FOREIGN_MAX
         while since < last:
             try:
@@ -193,7 +195,7 @@ class CatchUp:
                     raise
                 break
             theirs = (entry.op for entry in reply.entries if entry.session != self._rights.session)
-            found += (op for op in theirs if isinstance(op, Rename))
+            found += (op for op in theirs if isinstance(op, Departure))
             last = min(last, reply.seq)
             since = reply.entries[-1].seq if reply.entries else last
         return found

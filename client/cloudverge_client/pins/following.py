@@ -6,13 +6,16 @@ from collections.abc import Iterable
 from pathlib import PurePosixPath
 from typing import Final
 
+import trio
 from msgspec.structs import replace
 
+from cloudverge_client.journal.recovery import Departure
 from cloudverge_client.pins.pinlist import Pin
-from cloudverge_client.pins.renames import Place, RecentRenames
+from cloudverge_client.pins.renames import RecentRenames
 from cloudverge_client.pins.walking import DEPTH_MAX, Walker
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.operations import Rename
 
 SAVE_WITHIN_S: Final = 60.0
 _BACKUP: Final = re.compile(r"^[~#]|(~|___|\.(bak|backup|old|orig|tmp|sw.|\d{1,2}))$", re.IGNORECASE)
@@ -21,6 +24,19 @@ _BACKUP: Final = re.compile(r"^[~#]|(~|___|\.(bak|backup|old|orig|tmp|sw.|\d{1,2
 def is_backup(path: str, moved_to: str) -> bool:
     """Whether a rename looks like the first step of a save, such as that of ``thesis`` to ``thesis~``. Pure."""
     return any(map(_BACKUP.search, set(moved_to.split("/")) - set(path.split("/"))))
+
+
+def place_after(first: tuple[int, bytes], ops: Iterable[Departure]) -> tuple[int, bytes]:
+    """The folder and name to which these renames lead. A deletion leads back to the first ones. Pure."""
+    place = first
+    for op in ops:
+        if op.name != place[1] or op.parent != place[0]:
+            continue
+        if not isinstance(op, Rename):
+            place = first
+        elif not is_backup(os.fsdecode(op.name), os.fsdecode(op.new_name)):
+            place = op.new_parent, op.new_name
+    return place
 
 
 class Following:
@@ -49,7 +65,7 @@ class Following:
                 here = await self._moved(pin, moved_to)
             elif not exists and pin.former and is_backup(pin.former, pin.path):
                 here, _ = await self._at(pin.former, replace(pin, former=""))
-            elif not exists and (moved_to := await self._path_of_successor(pin)) not in ("", pin.path):
+            elif (moved_to := await self._path_of_successor(pin)) not in ("", pin.path):
                 here = await self._moved(pin, moved_to)
         if here.former:
             again, exists = await self._at(here.former, replace(here, former="", former_until=None))
@@ -64,14 +80,13 @@ class Following:
 
     async def _path_of_successor(self, pin: Pin) -> str:
         """Where a file is that was both renamed and replaced by a save. Empty if it was deleted."""
-        place: Place | None = pin.place if pin.name == PurePosixPath(pin.path).name else None
-        seen = set[Place]()
-        while place is not None and place not in seen:
-            seen.add(place)
-            if await self._walker.at(*place) and (above := await self._path_of(place[0], place[0])):
-                return str(PurePosixPath(above, os.fsdecode(place[1])))
-            place = await self._renames.target_of(place, pin.ino)
-        return ""
+        if pin.name != PurePosixPath(pin.path).name:
+            return ""  # a folder above it was missing already
+        await trio.lowlevel.checkpoint()  # thousands of pins can each go through thousands of changes
+        folder, name = place_after(pin.place, await self._renames.since_loss_of(pin.ino))
+        row = await self._walker.at(folder, name)
+        above = await self._path_of(folder, folder) if row is not None and row.is_dir == pin.is_dir else ""
+        return above and str(PurePosixPath(above, os.fsdecode(name)))
 
     async def _moved(self, pin: Pin, path: str) -> Pin:
         former = pin.former if pin.former and is_backup(pin.former, pin.path) else pin.path

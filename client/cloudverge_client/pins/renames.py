@@ -1,37 +1,32 @@
 """The renames since the last look at the pins. A pin needs them if a save has replaced its inode in the same time."""
 
+from collections import deque
 from typing import Final
 
-from cachetools import LRUCache
-
-from cloudverge_client.journal.recovery import CatchUp
+from cloudverge_client.journal.recovery import CatchUp, Departure
 from cloudverge_protocol.errors import Unavailable
-from cloudverge_protocol.operations import Operation, Rename
+from cloudverge_protocol.operations import Operation
 
-RENAMES_MAX: Final = 20_000
-
-Place = tuple[int, bytes]
+OWN_MAX: Final = 20_000
 
 
 class RecentRenames:
-    """Hears of the renames of this device. Those of others are read from the oplog when a pin has lost its file."""
+    """Hears of the changes of this device. Those of others are read from the oplog when a pin has lost its inode."""
 
     def __init__(self, catch_up: CatchUp, seq: int) -> None:
         self._catch_up = catch_up
         self._since = self._next_since = seq if catch_up.first_seq is None else catch_up.first_seq
-        self._own: LRUCache[Place, tuple[int, Place]] = LRUCache(RENAMES_MAX)  # with the look before it
-        self._theirs: dict[Place, Place] | None = None
+        self._own = deque[tuple[int, Departure]](maxlen=OWN_MAX)  # each with the look before it
+        self._theirs: list[Departure] | None = None
         self._looks = 0
-        self._asked_before: set[int] = (
-            set()
-        )  # inodes of deleted pins, which must not cost a request each time
         self._asked: set[int] = set()
+        self._asked_before: set[int] = set()  # a deleted pin must not cost a request in each look
         self._has_failed = False
 
     def accepted(self, op: Operation) -> None:
         """This device has made a change."""
-        if type(op) is Rename:
-            self._own[op.parent, op.name] = self._looks, (op.new_parent, op.new_name)
+        if isinstance(op, Departure):
+            self._own.append((self._looks, op))
 
     def begin(self, seq: int) -> None:
         """A look begins, and the rows are at ``seq``."""
@@ -40,21 +35,19 @@ class RecentRenames:
 
     def end(self) -> None:
         """The pins have followed all that happened before this look."""
-        for place in [place for place, (look, _) in self._own.items() if look < self._looks]:
-            del self._own[place]
+        while self._own and self._own[0][0] < self._looks:
+            self._own.popleft()
         if not self._has_failed:
             self._since, self._asked_before = self._next_since, self._asked
 
-    async def target_of(self, place: Place, ino: int) -> Place | None:
-        """Where the last rename of this name has led. ``ino`` is the lost inode of the pin."""
-        if place in self._own:
-            return self._own[place][1]
+    async def since_loss_of(self, ino: int) -> list[Departure]:
+        """The recent renames and deletions in their order; none if an earlier look has asked about this inode."""
         self._asked.add(ino)
-        if self._theirs is None and ino not in self._asked_before and not self._has_failed:
+        if ino in self._asked_before:
+            return []
+        if self._theirs is None:
             try:
-                renames = await self._catch_up.renames(self._since)
+                self._theirs = await self._catch_up.departures(self._since)
             except Unavailable:
-                self._has_failed = True
-            else:
-                self._theirs = {(op.parent, op.name): (op.new_parent, op.new_name) for op in renames}
-        return (self._theirs or {}).get(place)
+                self._theirs, self._has_failed = [], True
+        return [*self._theirs, *(op for _, op in self._own)]

@@ -9,6 +9,7 @@ from typing import Final
 
 SLOW_FRAME_S: Final = 1.0  # a server sends a frame at once, so only the network makes it take this long
 LASTS_S: Final = 25.0
+IDLE_S: Final = 4.0
 SILENCE_S: Final = 40.0  # of one connection, while others make progress
 
 
@@ -17,14 +18,19 @@ class Congestion:
 
     def __init__(self) -> None:
         self.received_bytes = 0
-        self.until = -math.inf
+        self.until = self._received_at = -math.inf
 
     def received(self, length: int, frame_began: float, now: float) -> None:
         """These bytes belong to a frame whose first ones arrived at ``frame_began``."""
         self.received_bytes += length
+        self._received_at = now
         if now >= frame_began + SLOW_FRAME_S:
             self.until = now + LASTS_S
 
-    def deadline(self, usual: float, progress_at: float) -> float:
-        """When a call times out that has made no progress since ``progress_at``."""
-        return max(usual, min(self.until, progress_at + SILENCE_S))
+    def deadline(self, usual: float, progress_at: float, *, is_within_frame: bool) -> float:
+        """When a call times out that has made no progress since ``progress_at``.
+
+        A server that has begun no reply may hang, so only the traffic of other connections excuses it.
+        """
+        excused_until = self.until if is_within_frame else min(self.until, self._received_at + IDLE_S)
+        return max(usual, min(excused_until, progress_at + SILENCE_S))

@@ -64,6 +64,7 @@ class Connection:
         self._sending = trio.Lock()
         self._last_progress = trio.current_time()
         self._received_at = 0.0
+        self._frame_began = math.inf  # when the first bytes of an incomplete frame arrived
         self._answered_start = 0.0  # of the newest call that has its reply
         self.closed = False
         self.server: HelloReply | None = None
@@ -84,10 +85,8 @@ class Connection:
 
         Raises Untrusted if the server cannot prove its identity, or if only one side uses TLS.
         """
-        now = trio.current_time()
-        dial_s = timeout_s * (STRETCH if congestion is not None and now < congestion.until else 1)
         connection = cls(
-            await dial(host, port, tls=tls, timeout_s=dial_s), f"{host}:{port}", nursery, congestion
+            await dial(host, port, tls=tls, timeout_s=timeout_s), f"{host}:{port}", nursery, congestion
         )
         nursery.start_soon(connection._receive_frames)
         try:
@@ -183,7 +182,9 @@ class Connection:
             waiter.queued_until = max(waiter.started, self._received_at)
         deadline = min(quiet_until, waiter.queued_until + waiter.timeout_s * STRETCH)
         if self._congestion is not None:
-            deadline = self._congestion.deadline(deadline, max(waiter.started, self._received_at))
+            deadline = self._congestion.deadline(
+                deadline, max(waiter.started, self._received_at), is_within_frame=self._frame_began <= now
+            )
         return deadline - now
 
     def _give_up(self, request_id: int, waiter: _Waiter) -> None:
@@ -206,17 +207,17 @@ class Connection:
         return reply, waiter.frame.body
 
     async def _receive_frames(self) -> None:
-        reader, frame_began = FrameReader(), math.inf
+        reader = FrameReader()
         reason: CloudVergeError = Unavailable(Code.UNREACHABLE, f"{self._peer} closed the connection")
         try:
             while received := await self._transport.receive_into(reader.get_buffer()):
                 self._last_progress = self._received_at = now = trio.current_time()
                 if self._congestion is not None:
-                    self._congestion.received(received, frame_began, now)
-                    frame_began = min(frame_began, now)
+                    self._congestion.received(received, self._frame_began, now)
+                    self._frame_began = min(self._frame_began, now)
                 reader.buffer_updated(received)
                 while (frame := reader.next_frame()) is not None:
-                    frame_began = math.inf
+                    self._frame_began = math.inf
                     self._deliver(frame)
         except OSError as error:
             reason = Unavailable(Code.UNREACHABLE, f"{self._peer}: {error}")

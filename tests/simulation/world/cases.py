@@ -966,3 +966,34 @@ async def reads_go_on_although_a_congested_network_stalls_each_connection_for_se
     async with trio.open_nursery() as nursery:
         for path in files:
             nursery.start_soon(read, path)
+
+
+@case
+async def a_pin_does_not_move_to_a_file_that_has_used_its_temporary_name_later(world):
+    laptop, desktop, _ = await world.start()
+    for name in "abcde":
+        await laptop.write(f"pinned/{name}", b"first", syncs=True)
+    for name in "abc":
+        await laptop.pin(f"pinned/{name}")
+    await laptop.kill()
+    for step in ("a x", "x", "d x", "new b", "b work", "work B", "e work", "work E", "new c", "c C", "new c"):
+        await desktop.write("pinned/new", b"saved", syncs=True)
+        paths = [f"pinned/{name}" for name in step.split()]
+        await (desktop.rename if len(paths) == 2 else desktop.unlink)(*paths)
+    await desktop.sync()
+    await world.mount(laptop)
+    assert await _pins(laptop) == {"/pinned/a": "deleted"} | {f"/pinned/{name}": "pinned" for name in "BCc"}
+
+
+@case
+async def a_frozen_chunkserver_is_not_taken_for_congestion_on_a_slow_network(world):
+    laptop, desktop, _ = await world.start()
+    files = {f"videos/{number}": VIDEO[number:300_000] for number in range(12)}
+    for path, data in files.items():
+        await desktop.write(path, data, syncs=True)
+    laptop.link.bytes_per_s = 125e3
+    for number, (path, data) in enumerate(files.items()):
+        if number == 2:
+            world.cluster.processes["chunkserver-1"].freeze()
+        with _takes(0, 12):
+            assert await laptop.read(path) == data
