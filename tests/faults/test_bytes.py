@@ -266,8 +266,8 @@ def proxied(monkeypatch):
     proxies = Proxies()
     link = chunkclient.ChunkClients._link
 
-    def through_proxy(self, place, purpose):
-        return link(self, proxies.before(place), purpose)
+    def through_proxy(self, place, purpose, reads):
+        return link(self, proxies.before(place), purpose, reads)
 
     monkeypatch.setattr(chunkclient.ChunkClients, "_link", through_proxy)
     yield proxies
