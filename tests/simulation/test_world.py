@@ -8,7 +8,7 @@ import pytest
 
 from tests.simulation.world.runs import CASES
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]  # CI runs this file with a low priority
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
 def simulate(*arguments):
@@ -23,7 +23,7 @@ def output_of_cases():
     return simulate("--keep-going", "--scenario", *CASES)[1]
 
 
-@pytest.mark.timeout(60 * len(CASES))  # the first test runs all cases, and each has a limit of its own
+@pytest.mark.timeout(30 * len(CASES))  # the first test runs all cases, and each has a limit of its own
 @pytest.mark.parametrize("name", CASES)
 def test_case(name, output_of_cases):
     lines = [line for line in output_of_cases.splitlines() if line.startswith(f"{name} ")]

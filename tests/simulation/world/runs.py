@@ -29,7 +29,7 @@ from tests.simulation.world.world import World
 
 CASES = cases.CASES | databasecases.CASES
 STUCK_AFTER_S = 900
-HUNG_AFTER_S = 900  # of real time, in which the virtual time must advance by PROGRESS_S
+HUNG_AFTER_S = 240  # of real time, in which the virtual time must advance by PROGRESS_S
 PROGRESS_S = 10
 LOADED_LATE = ("anyio._backends._asyncio", "pydantic.v1")  # or each fork would import them
 
