@@ -137,7 +137,7 @@ def then_all(ops: Iterable[Operation], found: Mapping[Name, Dentry]) -> Keys:
     another one needs the chain above the place it goes to.
     """
     keys = Keys()
-    ops = [op for op in ops if type(op) in (Create, Unlink, Rmdir, Rename)]
+    ops = [op for op in ops if type(op) in (Create, Link, Unlink, Rmdir, Rename)]
     if all(type(op) is Create for op in ops):
         return keys
     kinds = {dentry.ino: dentry.kind for dentry in found.values()}
@@ -148,6 +148,8 @@ def then_all(ops: Iterable[Operation], found: Mapping[Name, Dentry]) -> Keys:
             made.setdefault(op.ino, op.parent)
             if kinds.setdefault(op.ino, op.mode & KIND) != op.mode & KIND:
                 unclear.add(op.ino)  # only a client with a fault uses a number twice
+    # A link can name an inode that ``found`` lacks. A refused Create with its number says nothing about its kind.
+    unclear |= {op.ino for op in possible if isinstance(op, Link) and kinds.get(op.ino, _FILE) != _FILE}
     for ino in unclear:
         del kinds[ino]
     for op in possible:

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cloudverge_protocol import operations as ops
-from cloudverge_protocol.errors import CloudVergeError, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import REGION_MAX, ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Dentry, Extent, Extents, Inode
 from cloudverge_protocol.keys import Keys, named, named_all, then, then_all
@@ -161,6 +161,14 @@ def test_the_keys_suffice_if_a_number_is_used_for_a_folder_and_then_for_a_file()
     ]
     strict = StrictSet(ws, announced(batch, ws))
     assert [outcome(op, strict) for op in batch] == [None] * 5
+
+
+def test_the_keys_suffice_if_a_refused_folder_has_the_number_of_a_linked_file() -> None:
+    ws = MemorySet.with_root(1)
+    apply(ops.Create(1, b"", 2001, 0, stat.S_IFREG | 0o644, 0, 0, 6), ws)
+    batch = [folder(2001, 1, b"a"), ops.Link(2001, 1, b"b", 2002, 6), ops.Unlink(1, b"b", 2001, False, 6)]
+    strict = StrictSet(ws, announced(batch, ws))
+    assert [outcome(op, strict) for op in batch] == [Code.INVALID, None, None]
 
 
 def test_the_keys_name_the_ancestors_of_a_folder_made_in_the_same_batch() -> None:
