@@ -264,11 +264,15 @@ def test_a_metaserver_that_the_others_cannot_reach_gets_no_work(three, tmp_path)
             wait_until(
                 lambda: "gets no work" in cluster.log(ranked(cluster)[0]), 60, "the leader has tried it"
             )
-            assert "hidden gets no work" in program("cv", "metaservers", "--dir", cluster.home)
+            wait_until(
+                lambda: "hidden gets no work" in program("cv", "metaservers", "--dir", cluster.home),
+                60,
+                "the command names it",
+            )
             assert "hidden" not in ranked(cluster)
         finally:
             hidden.terminate()
-    assert "hidden" not in listed(cluster)
+    wait_until(lambda: "hidden" not in listed(cluster), 60, "the others have noticed its end")
 
 
 def test_a_metaserver_whose_cluster_has_moved_to_another_database_does_not_start(three, tmp_path):
