@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 from urllib.parse import urlsplit
 
 from cloudverge_cli.commands.verdict import problems_of
@@ -25,6 +25,7 @@ from cloudverge_client.account.clusteraddress import (
     load_cluster,
     supervisor_runs,
 )
+from cloudverge_client.status import MountStatus
 from cloudverge_client.words.pendingwork import count_in_words
 from cloudverge_client.words.protection import DAY_S, TOO_OLD_S
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
@@ -91,7 +92,7 @@ def _health(folder: Path, endpoints: Endpoints) -> Iterator[str]:
         yield f"the metaserver cannot tell its state ({error}): see its log in {folder / 'logs'}"
         return
     unknown = "" if told.get("is_known", True) else "not all storage servers have reported yet"
-    yield from problems_of(told | {"degraded": [], "unknown": unknown})
+    yield from problems_of(cast("MountStatus", told) | {"degraded": [], "unknown": unknown})
 
 
 def _get(endpoints: Endpoints, url: str, path: str, token: str = "") -> dict[str, Any]:

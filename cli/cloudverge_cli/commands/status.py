@@ -6,7 +6,7 @@ import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, cast
 
 import typer
 
@@ -17,6 +17,7 @@ from cloudverge_cli.commands.terminal import clean
 from cloudverge_cli.commands.verdict import name_of, problems_of, verdict
 from cloudverge_cli.exits import PROBLEM_FOUND
 from cloudverge_client.account.clusteraddress import REPORT, default_cluster_folder, supervisor_runs
+from cloudverge_client.status import MountStatus
 from cloudverge_client.words.pendingwork import pending_in_words, pinned_in_words, size_in_words
 from cloudverge_client.words.protection import backup_state, disk_warning
 from cloudverge_mount.process.controlclient import ask
@@ -28,7 +29,6 @@ WATCH_EVERY_S: Final = 1.0
 CLEAR_SCREEN: Final = "\033[2J\033[H"
 STATUS_TIMEOUT_S: Final = 5.0
 CONFLICTS_MAX: Final = 10  # shown; ``cv conflicts`` lists all
-OF_CLUSTER: Final = ("backup", "is_on_one_disk", "problems")  # keys of a status
 
 
 def status(
@@ -97,10 +97,10 @@ def _reasons_for_root(folders: list[Path]) -> list[str]:
     return list(dict.fromkeys(reasons))
 
 
-def status_of(record: MountRecord) -> dict[str, Any]:
+def status_of(record: MountRecord) -> MountStatus:
     """The status that a mount reports, or one that says that it does not answer."""
     try:
-        return next(ask(Path(record.socket), "status", STATUS_TIMEOUT_S))
+        return cast("MountStatus", next(ask(Path(record.socket), "status", STATUS_TIMEOUT_S)))
     except CloudVergeError as error:
         return {
             "mountpoint": record.mountpoint,
@@ -117,23 +117,24 @@ def status_of(record: MountRecord) -> dict[str, Any]:
         }
 
 
-def _with_its_shares(mount: dict[str, Any]) -> list[dict[str, Any]]:
+def _with_its_shares(mount: MountStatus) -> list[MountStatus]:
     """The status of a mount, and those of its open shares. What they say about the cluster is told only once."""
-    own = {key: value for key, value in mount.items() if key != "share_statuses"}
-    shares: Iterator[dict[str, Any]] = (
-        {key: value for key, value in share.items() if key not in OF_CLUSTER}
-        | {"servers": [], "share_of": mount["mountpoint"]}
-        for share in mount.get("share_statuses", [])
-    )
+    own = mount.copy()
+    shares = [share.copy() for share in own.pop("share_statuses", [])]
+    for share in shares:
+        share.pop("backup", None)
+        share.pop("is_on_one_disk", None)
+        share.pop("problems", None)
+        share["servers"], share["share_of"] = [], mount["mountpoint"]
     return [own, *shares]
 
 
-def _is_worth_showing(mount: dict[str, Any]) -> bool:
+def _is_worth_showing(mount: MountStatus) -> bool:
     news = (pending_in_words(mount), pinned_in_words(mount), mount.get("conflicts"), mount.get("waits_for"))
     return "share_of" not in mount or any(news) or bool(problems_of(mount))
 
 
-def _shares(mount: dict[str, Any], verbose: bool) -> Iterator[str]:
+def _shares(mount: MountStatus, verbose: bool) -> Iterator[str]:
     shares = mount.get("shares", [])
     if shares:
         opened = sum(share["state"] != "idle" for share in shares)
@@ -144,7 +145,7 @@ def _shares(mount: dict[str, Any], verbose: bool) -> Iterator[str]:
         yield f"share      {share['mountpoint']}: {share['state']}"
 
 
-def _in_words(mount: dict[str, Any], verbose: bool) -> str:
+def _in_words(mount: MountStatus, verbose: bool) -> str:
     used, quota = mount.get("used_bytes"), mount.get("quota_bytes")
     room = "" if used is None else f", {size_in_words(used)} used"
     backup = backup_state(mount)
@@ -169,7 +170,7 @@ def _in_words(mount: dict[str, Any], verbose: bool) -> str:
     return "\n  ".join(map(clean, lines))
 
 
-def _details(mount: dict[str, Any]) -> Iterator[str]:
+def _details(mount: MountStatus) -> Iterator[str]:
     yield f"process    {mount['pid']}, lease {mount['lease']}"
     yield f"cache      {size_in_words(mount['cache_bytes'])}"
     for server in mount.get("servers", []):

@@ -7,6 +7,7 @@ finds. Whatever it calls a problem makes ``cv status --check`` fail.
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
+from cloudverge_client.status import MountStatus
 from cloudverge_client.words.pendingwork import fetching_in_words, pending_in_words, size_in_words
 from cloudverge_client.words.protection import backup_state
 
@@ -24,7 +25,7 @@ class Verdict(NamedTuple):
 
 
 def verdict(
-    mounts: Sequence[Status], unmounted: Sequence[str] = (), clusters: Sequence[Status] = ()
+    mounts: Sequence[MountStatus], unmounted: Sequence[str] = (), clusters: Sequence[Status] = ()
 ) -> Verdict:
     """The state of all mounts of a user, and of the clusters on this machine.
 
@@ -52,7 +53,7 @@ def _uploading(pending: list[str]) -> str:
     return f"uploading {', '.join(pending)}" if pending else "everything is uploaded"
 
 
-def problems_of(mount: Status) -> list[str]:
+def problems_of(mount: MountStatus) -> list[str]:
     """The problems of one mount, the most important first."""
     rules = () if mount.get("is_away") else _RULES  # the rules judge servers, whose state is unknown now
     found = [mount.get("right_ended", ""), *(rule(mount) for rule in rules), *mount["degraded"]]
@@ -69,7 +70,7 @@ def name_of(server: Status) -> str:
     return str(server.get("label") or server.get("name"))
 
 
-def _files_unreadable(mount: Status) -> str:
+def _files_unreadable(mount: MountStatus) -> str:
     if not mount.get("has_unreadable_files"):
         return ""
     if "mountpoint" not in mount:  # the answer to the operator is about all spaces
@@ -77,7 +78,7 @@ def _files_unreadable(mount: Status) -> str:
     return f"some files cannot be read: cv doctor {mount['mountpoint']} lists them"
 
 
-def _clocks_wrong(mount: Status) -> str:
+def _clocks_wrong(mount: MountStatus) -> str:
     return "; ".join(
         f"the clock of {name_of(server)} is {abs(off):.0f} s {'ahead' if off > 0 else 'behind'}: synchronize it"
         for server in mount.get("servers", [])
@@ -85,7 +86,7 @@ def _clocks_wrong(mount: Status) -> str:
     )
 
 
-def _servers_away(mount: Status) -> str:
+def _servers_away(mount: MountStatus) -> str:
     servers = mount.get("servers", [])
     silent = [name_of(server) for server in servers if server["state"] == "silent"]
     if not silent:
@@ -96,7 +97,7 @@ def _servers_away(mount: Status) -> str:
     )
 
 
-def _servers_full(mount: Status) -> str:
+def _servers_full(mount: MountStatus) -> str:
     states = {server["state"] for server in mount.get("servers", []) if not server.get("bucket")}
     return (
         "all storage servers are full: delete files, see what cv backups lists, or add a server (cv add-node)"
@@ -105,14 +106,14 @@ def _servers_full(mount: Status) -> str:
     )
 
 
-def _quota_used_up(mount: Status) -> str:
+def _quota_used_up(mount: MountStatus) -> str:
     used, quota = mount.get("used_bytes", 0), mount.get("quota_bytes", 0)
     if not quota or used < quota * ALMOST_FULL:
         return ""
     return f"{size_in_words(used)} of your {size_in_words(quota)} are used: delete files, or ask for a larger quota"
 
 
-_RULES: Final[tuple[Callable[[Status], str], ...]] = (
+_RULES: Final[tuple[Callable[[MountStatus], str], ...]] = (
     _servers_away,
     _files_unreadable,
     _servers_full,

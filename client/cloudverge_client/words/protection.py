@@ -4,6 +4,7 @@ It reads the keys ``backup`` and ``is_on_one_disk`` of the metaserver's answers.
 then there is nothing to say.
 """
 
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from cloudverge_client.words.pendingwork import count_in_words, size_in_words
@@ -12,7 +13,7 @@ DAY_S: Final = 86_400
 TOO_OLD_S: Final = 2 * DAY_S  # as in the alert CompleteBackupTooOld
 _LOOK: Final = "see cv offsite list on the server"
 
-Status = dict[str, Any]
+Status = Mapping[str, Any]
 
 
 class BackupState(NamedTuple):
