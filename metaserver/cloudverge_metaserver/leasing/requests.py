@@ -222,7 +222,7 @@ class Leasing:
                 grant = leases.try_parts(me, request, parts, folders)
             elif not (once or must_rest):
                 grant = leases.try_acquire(me, request, wanted)
-            if overdue and not wanted.change and not leases.delays_readers(wanted.read, me, self._lease_s):
+            if overdue and not wanted.change and not leases.delays_readers(wanted.read, me):
                 once |= waited_s >= message.wait_s or not leases.has_responsive_holder(wanted.read, me, since)
             if grant is None and (once or waited_s >= message.wait_s):
                 leases.leave(me, request, is_done=once)

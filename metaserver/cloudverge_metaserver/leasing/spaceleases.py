@@ -26,8 +26,7 @@ ABANDONED_S: Final = 3.0  # a mount repeats an unanswered request earlier than t
 OVERDUE_S: Final = 1.0  # other mounts do not wait longer for an answer if they need not
 RECEIPT_S: Final = 2.0  # readers wait this time for a holder to show that it has received a recall,
 ANSWER_S: Final = 5.0  # and this time for the answer of one that has
-DECLARATIONS_S: Final = 15.0  # readers wait for them at least this time,
-FENCING_S: Final = 5.0  # and until this time after the lease of a missing mount has expired
+DECLARATIONS_S: Final = 15.0  # longer than a default session, shorter than the patience of a mount
 SILENT_S: Final = 30.0  # a mount asks for news more often than this
 QUIET_S: Final = 0.2  # between two replies that tell only changes
 REPORT_S: Final = 2.0  # for a mount to say that it has closed a file
@@ -264,14 +263,14 @@ class SpaceLeases:
         late = {session for number, session in self.rules.recalls if self._asked_s[number] <= latest_s}
         return late | self.undeclared if self._began_s <= latest_s else late
 
-    def delays_readers(self, units: Collection[InodeId], me: SessionId, lease_s: float) -> bool:
+    def delays_readers(self, units: Collection[InodeId], me: SessionId) -> bool:
         """Whether these units may have uncommitted changes that can be recalled only after all declarations.
 
         An earlier recall would not help: the holder could get no lease, neither to commit nor to go on working.
         """
         if not self.undeclared - {me}:
             return False
-        limit_s = max(DECLARATIONS_S, lease_s + FENCING_S) if self.rules.holders(units, me) else RECEIPT_S
+        limit_s = DECLARATIONS_S if self.rules.holders(units, me) else RECEIPT_S
         return time.monotonic() < self._began_s + limit_s
 
     def has_responsive_holder(self, units: Collection[InodeId], me: SessionId, since: int) -> bool:

@@ -868,21 +868,18 @@ async def a_guest_waits_only_once_beside_a_dead_device_and_a_file_that_is_being_
             assert await guest.read("documents/second") == b"second"
 
 
-async def _reads_a_save_in_a_term_that_waits(world, guests, lease_s=10):
-    laptop, reader, dead = await world.start(guests=guests, lease_s=lease_s)
+async def _reads_a_save_in_a_term_that_waits(world, guests):
+    laptop, reader, dead = await world.start(guests=guests)
     await reader.listdir("documents")
     for _ in range(4):
         await laptop.write("documents/first", b"first", syncs=True)
         await dead.write("videos/note", b"note", syncs=True)
     await dead.kill()
     await world.restart_metaserver()
-    await trio.sleep(0.4 * lease_s)
+    await trio.sleep(4)
     with _takes(0, 1):
         await laptop.write("documents/second", b"second")
-    if lease_s > 30:
-        with _takes(15, 28), pytest.raises(OSError, match="Errno 16"):
-            await reader.read("documents/second")
-    with _takes(0, min(lease_s, 20)):
+    with _takes(0, 10):
         assert await reader.read("documents/second") == b"second"
     with _takes(0, 1):
         await laptop.write("documents/second", b"later")
@@ -897,11 +894,6 @@ async def a_save_is_visible_while_a_restarted_metaserver_waits_for_a_dead_device
 @case
 async def a_guest_sees_a_save_while_a_restarted_metaserver_waits_for_a_dead_device(world):
     await _reads_a_save_in_a_term_that_waits(world, ("desktop",))
-
-
-@case
-async def a_reader_is_refused_and_misses_no_save_while_a_term_waits_for_a_long_lease(world):
-    await _reads_a_save_in_a_term_that_waits(world, (), lease_s=50)
 
 
 @case

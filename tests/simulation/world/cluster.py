@@ -33,8 +33,7 @@ RESTART_S = 1.0  # as a supervisor does
 
 
 class Cluster:
-    def __init__(self, folder, network, database, metaservers, settings):
-        self._settings = settings
+    def __init__(self, folder, network, database, metaservers):
         self._folder, self._network, self._database = folder, network, database
         self._key = SigningKey.from_bytes(os.urandom(32))
         self._disks, self._apps, self._starts = defaultdict(MemDisk), {}, {}
@@ -58,7 +57,6 @@ class Cluster:
             dsn_file=self._folder / "dsn",
             auth_url=f"http://{HOST}:{AUTH_PORT}",
             **self._common(METASERVER_PORT + number),
-            **self._settings,
         )
         self._starts[name] = partial(metaserver.started, settings)
         return name

@@ -23,11 +23,11 @@ class World:
         self.chance, self.oracle, self.devices = random.Random(seed), Oracle(now), []
         self._network = Network(Scheduler(), trace.record)
 
-    async def start(self, metaservers=1, guests=(), **metaserver_settings):
+    async def start(self, metaservers=1, guests=()):
         """Returns the three devices. Those in ``guests`` have a grant for the root."""
         use_network(self._network)
         self._nursery.start_soon(self._network.scheduler.run)
-        self.cluster = Cluster(self._folder, self._network, self._database, metaservers, metaserver_settings)
+        self.cluster = Cluster(self._folder, self._network, self._database, metaservers)
         await self.cluster.up()
         first, *_ = devices = [await self.add_device(name, "/" * (name in guests)) for name in NAMES]
         for folder in FOLDERS:
