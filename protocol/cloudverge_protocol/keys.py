@@ -141,11 +141,11 @@ def then_all(ops: Iterable[Operation], found: Mapping[Name, Dentry]) -> Keys:
     if all(type(op) is Create for op in ops):
         return keys
     kinds = {dentry.ino: dentry.kind for dentry in found.values()}
-    made: dict[InodeId, InodeId] = {}  # folders that this batch makes, and where
+    made: dict[InodeId, list[InodeId]] = {}  # folders that this batch may make, and where
     possible, unclear = [op for op in ops if _is_possible(op)], set[InodeId]()
     for op in possible:
         if isinstance(op, Create):
-            made.setdefault(op.ino, op.parent)
+            made.setdefault(op.ino, []).append(op.parent)
             if kinds.setdefault(op.ino, op.mode & KIND) != op.mode & KIND:
                 unclear.add(op.ino)  # only a client with a fault uses a number twice
     # A link can name an inode that ``found`` lacks. A refused Create with its number says nothing about its kind.
@@ -157,9 +157,11 @@ def then_all(ops: Iterable[Operation], found: Mapping[Name, Dentry]) -> Keys:
             _victim(op.ino, kinds, keys)
         elif isinstance(op, Rename):
             _follow_rename(op, kinds, keys)
-    for place in tuple(keys.chains):
-        while (place := made.get(place, InodeId(0))) and place not in keys.chains:
-            keys.chains.add(place)
+    places = list(keys.chains)
+    while places:
+        above = made.pop(places.pop(), [])
+        keys.chains.update(above)
+        places += above
     return keys
 
 

@@ -187,6 +187,16 @@ def test_the_keys_name_the_ancestors_of_a_folder_made_in_the_same_batch() -> Non
     assert ws.dentry(ROOT_INODE, b"a"), "a folder was moved into itself"
 
 
+def test_the_keys_name_the_ancestors_of_a_folder_whose_number_a_refused_one_had() -> None:
+    ws = MemorySet.with_root(1)
+    for op in (folder(2001, 1, b"a"), folder(2002, 2001, b"b"), folder(2003, 1, b"c")):
+        apply(op, ws)
+    move = ops.Rename(1, b"c", 2004, b"c", 2003, 0, 0, False, 3000, 0, 6)
+    batch = [folder(2004, 1, b"c"), folder(2004, 2002, b"new"), move]
+    strict = StrictSet(ws, announced(batch, ws))
+    assert [outcome(op, strict) for op in batch] == [Code.EXISTS, None, None]
+
+
 def test_moving_a_file_needs_no_ancestors() -> None:
     op = ops.Rename(1, b"f", 2001, b"f", 2002, 0, 0, False, 3000, 0, 6)
     found = {(1, b"f"): Dentry(1, b"f", 2002, stat.S_IFREG, 2500)}
