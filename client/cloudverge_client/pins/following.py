@@ -39,6 +39,22 @@ def place_after(first: tuple[int, bytes], ops: Iterable[Departure]) -> tuple[int
     return place
 
 
+def last_place(first: tuple[int, bytes], ops: Iterable[Departure]) -> tuple[int, bytes]:
+    """The second choice after ``place_after``. It also follows renames to the names of backups. Pure.
+
+    A checkout deletes a name and creates it again. So a deleted name stays, unless another file is renamed to it.
+    """
+    place, is_deleted = first, False
+    for op in ops:
+        if (op.parent, op.name) == place:
+            is_deleted = not isinstance(op, Rename)
+            if isinstance(op, Rename):
+                place = op.new_parent, op.new_name
+        elif is_deleted and isinstance(op, Rename) and (op.new_parent, op.new_name) == place:
+            place, is_deleted = first, False
+    return place
+
+
 class Following:
     """For one look at all pins, at the time ``now_s``. The methods raise as those of ``Walker`` do."""
 
@@ -83,8 +99,11 @@ class Following:
         if pin.name != PurePosixPath(pin.path).name:
             return ""  # a folder above it was missing already
         await trio.lowlevel.checkpoint()  # thousands of pins can each go through thousands of changes
-        folder, name = place_after(pin.place, await self._renames.since_loss_of(pin.ino))
-        row = await self._walker.at(folder, name)
+        ops = await self._renames.since_loss_of(pin.ino)
+        for replay in (place_after, last_place):
+            folder, name = replay(pin.place, ops)
+            if (row := await self._walker.at(folder, name)) is not None:
+                break
         above = await self._path_of(folder, folder) if row is not None and row.is_dir == pin.is_dir else ""
         return above and str(PurePosixPath(above, os.fsdecode(name)))
 

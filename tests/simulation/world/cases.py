@@ -997,3 +997,20 @@ async def a_frozen_chunkserver_is_not_taken_for_congestion_on_a_slow_network(wor
             world.cluster.processes["chunkserver-1"].freeze()
         with _takes(0, 12):
             assert await laptop.read(path) == data
+
+
+@case
+async def a_pin_follows_renames_with_a_checkout_or_a_temporary_name_while_its_device_is_off(world):
+    laptop, desktop, _ = await world.start()
+    for name in "abc":
+        await laptop.write(f"pinned/{name}", b"first", syncs=True)
+        await laptop.pin(f"pinned/{name}")
+    await laptop.kill()
+    for step in ("a A", "new b", "b b-v1.2", "new c", "c c.tmp", "c.tmp C"):
+        await desktop.write("pinned/new", b"saved", syncs=True)
+        await desktop.rename(*(f"pinned/{name}" for name in step.split()))
+    await desktop.unlink("pinned/A")
+    await desktop.write("pinned/A", b"checked out")
+    await desktop.sync()
+    await world.mount(laptop)
+    assert await _pins(laptop) == {f"/pinned/{name}": "pinned" for name in ("A", "b-v1.2", "C")}
