@@ -32,10 +32,14 @@ def watch() -> Iterator[Callable[..., Watcher]]:
         watcher.close()
 
 
-def heard_of(watcher: Watcher, change: Callable[[], object]) -> list[tuple[str, str]]:
-    """The events of one change."""
+def heard_of(
+    watcher: Watcher, change: Callable[[], object], *awaited: tuple[str, str]
+) -> list[tuple[str, str]]:
+    """The events of one change. ``awaited`` ones may come long after the first."""
     watcher.forget()
     change()
+    for event in awaited:
+        watcher.wait_for(*event)
     watcher.listen(60.0, quiet_s=QUIET_S)
     return watcher.said()
 
@@ -73,7 +77,7 @@ def test_a_watched_folder_tells_once_what_another_device_does(folders, watch):
     skip_earlier_changes(watcher, there)
     new, moved = there / "new", there / "moved"
     assert heard_of(watcher, new.touch) == [("CREATE", "new")]
-    assert heard_of(watcher, lambda: overwrite(there / "file", "second")) == SAVED
+    assert heard_of(watcher, lambda: overwrite(there / "file", "second"), *SAVED) == SAVED
     assert heard_of(watcher, lambda: new.rename(moved)) == [("MOVED_FROM", "new"), ("MOVED_TO", "moved")]
     assert watcher.heard[0].cookie == watcher.heard[1].cookie != 0
     assert heard_of(watcher, moved.unlink) == [("DELETE", "moved")]
@@ -93,7 +97,7 @@ def test_a_file_that_another_device_saves_by_a_rename_is_told_as_such(folders, w
 
     watcher = watch(here)
     skip_earlier_changes(watcher, there)
-    said = heard_of(watcher, save)
+    said = heard_of(watcher, save, ("MOVED_TO", "file"))
     assert next(event for event in said if event[1] == "file") == ("MOVED_TO", "file")
     assert ("DELETE", "file") not in said
     assert (here / "file").read_text() == "second"
@@ -131,6 +135,7 @@ def test_a_move_to_a_folder_that_is_watched_only_since_then_is_told_as_a_move(fo
         (there / name).mkdir()
     assert os.listdir(here / "from") == ["moved"]
     source = watch(here / "from")
+    skip_earlier_changes(source, there / "from")
     assert heard_of(source, (there / "from" / "new").touch) == [("CREATE", "new")]
     target = watch(here / "to")
     moved = heard_of(source, lambda: (there / "from" / "moved").rename(there / "to" / "moved"))

@@ -1,9 +1,9 @@
 """File locks between two devices: only one program at a time has a lock, and it sees what the last one has written."""
 
+import fcntl
 import sqlite3
 import subprocess
 import sys
-import time
 from contextlib import closing
 from pathlib import Path
 
@@ -11,6 +11,7 @@ import pytest
 
 from tests.devices.test_programs import at_once
 from tests.fixtures.cluster import SHORT_LEASE
+from tests.posix.processes import wait_until_blocked
 
 ROUNDS = 25
 
@@ -38,6 +39,7 @@ for _ in range(rounds):
 HOLD = """
 import fcntl, sys, time
 file = open(sys.argv[1])
+print("asks", file=sys.stderr, flush=True)
 fcntl.flock(file, fcntl.LOCK_EX)
 print("has it", flush=True)
 time.sleep(300)
@@ -82,10 +84,13 @@ def test_a_program_that_is_killed_while_it_waits_does_not_get_the_lock(pair, sta
     holder = start(HOLD, pair.ann / "f")
     assert has_lock(holder)
     waiter = start(HOLD, pair.bob / "f")
-    time.sleep(0.5)
+    assert waiter.stderr.readline() == b"asks\n"
+    wait_until_blocked(waiter.pid)
+    with (pair.bob / "f").open() as file, pytest.raises(BlockingIOError):
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)  # this request follows that of the waiter
     for program in (waiter, holder):
         program.kill()
-        program.wait(5)
+        program.wait(20)
     assert has_lock(start(HOLD, pair.ann / "f"))
 
 

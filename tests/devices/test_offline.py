@@ -31,6 +31,7 @@ def come_back(cluster: Cluster, *mounts: Mount) -> None:
     """The servers are back, and these mounts have stored everything."""
     cluster.up()
     for mount in mounts:
+        wait_until(lambda of=mount: of.status().get("is_away") is False, OFFLINE_WITHIN_S, "it is online")
         mount.sync()
 
 
@@ -70,6 +71,7 @@ def test_files_edited_offline_on_both_devices_are_kept_in_both_versions(
     names = [f"note{number}.txt" for number in range(count)]
     for name in names:
         (pair.ann / name).write_text("before")
+    pair.ann.sync()
     assert sorted(os.listdir(pair.bob.path)) == sorted(names)
     go_offline(cluster, *pair)
     for name in names:
@@ -149,6 +151,7 @@ def test_a_laptop_returns_while_the_other_device_has_gone_on(travelling: tuple[M
     ann, bob = travelling
     for name in ("both", "bobs", "anns", "open", "gone"):
         (ann / name).write_text("before")
+    ann.sync()
     assert (bob / "both").read_text() == "before"
     laptop.unplug()
     wait_until(lambda: ann.status().get("is_away"), OFFLINE_WITHIN_S, "the mount knows that it is offline")

@@ -98,6 +98,12 @@ def _family(pid: int) -> list[int]:
     return [pid, *map(int, children)]
 
 
+def _signal(pids: list[int], number: int) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):  # children end at any time
+            os.kill(pid, number)
+
+
 class Scene:
     """The two mounts with their workers, and the faults that happen to them."""
 
@@ -112,11 +118,9 @@ class Scene:
         pid = mount.pid if mount else self.cluster.server(what)["pid"]
         if how == "stop":
             family = _family(pid)
-            for each in family:
-                os.kill(each, signal.SIGSTOP)
+            _signal(family, signal.SIGSTOP)
             time.sleep(absent_s)
-            for each in family:
-                os.kill(each, signal.SIGCONT)
+            _signal(family, signal.SIGCONT)
         elif mount:
             mount.kill()
             with self.workers[what].paused():

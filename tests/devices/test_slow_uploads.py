@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.faults.test_offline_start import pins_of_all_clusters
 from tests.fixtures.cluster import program, try_program, wait_until
 from tests.fixtures.slowuploads import SLOW, VIDEO, check_pending_rename, finish_upload
 
@@ -22,6 +23,10 @@ def devices(cluster):
     return slow, cluster.mount(user=slow.user)
 
 
+def has_size(path, size):
+    return path.exists() and path.stat().st_size == size
+
+
 def is_waited_for(mount, name):
     return any(f"/{name} cannot be read yet (the device " in each for each in mount.status()["degraded"])
 
@@ -29,7 +34,7 @@ def is_waited_for(mount, name):
 def test_a_closed_file_is_whole_or_unreadable_on_another_device(devices, tmp_path):
     slow, other = devices
     (slow / "video").write_bytes(VIDEO)
-    wait_until(lambda: (other / "video").stat().st_size == len(VIDEO), 30, "the close is known")
+    wait_until(lambda: has_size(other / "video", len(VIDEO)), 30, "the close is known")
     with subprocess.Popen(["cp", other / "video", tmp_path / "copy"]) as copying:
         try:
             wait_until(lambda: is_waited_for(other, "video"), 30, "the status names the device")
@@ -45,7 +50,7 @@ def test_a_closed_file_is_whole_or_unreadable_on_another_device(devices, tmp_pat
 def test_ctrl_c_ends_the_wait_and_truncate_accepts_the_part_of_a_lost_device(devices):
     slow, other = devices
     (slow / "video").write_bytes(VIDEO)
-    wait_until(lambda: (other / "video").stat().st_size == len(VIDEO), 30, "the close is known")
+    wait_until(lambda: has_size(other / "video", len(VIDEO)), 30, "the close is known")
     code = "import signal, sys; signal.signal(signal.SIGINT, lambda *_: sys.exit(7)); open(sys.argv[1])"
     with subprocess.Popen([sys.executable, "-c", code, other / "video"]) as reading:
         try:
@@ -80,7 +85,7 @@ def test_an_earlier_state_never_gives_a_part_of_a_file_as_the_whole(devices):
     (slow / "video").write_bytes(VIDEO)
     with open(slow / "log", "ab") as log:
         log.write(VIDEO[:1_000_000])
-    wait_until(lambda: (other / "log").stat().st_size == 1_000_000, 30, "the closes are known")
+    wait_until(lambda: has_size(other / "log", 1_000_000), 30, "the closes are known")
     done = try_program("cv", "snapshot", other.path, "early")
     assert (done.returncode, "1 of the files in this snapshot cannot be read" in done.stderr) == (0, True)
     finish_upload(slow.path)
@@ -104,8 +109,7 @@ def test_a_pending_rename_blocks_nothing_else_in_its_folder(devices):
 
 def test_a_pin_stays_with_its_path_and_covers_the_target_of_a_symlink(cluster):
     def pinned():
-        rows = json.loads(program("cv", "pin", "--json"))
-        return {Path(each["path"]).name for each in rows if Path(each["path"]).is_relative_to(mount.path)}
+        return {path.name for path in map(Path, pins_of_all_clusters()) if path.is_relative_to(mount.path)}
 
     mount = cluster.mount()
     (mount / "2026").mkdir()

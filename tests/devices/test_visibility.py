@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.fixtures.waiting import wait_until
+
 NAMES = [f"name{number}" for number in range(6)]
 SIZES = (0, 3, 4095, 4097, 70_000)
 Step = Callable[[Path, Path, str, random.Random], None]
@@ -132,5 +134,6 @@ def test_the_status_names_the_other_device(pair):
     (pair.ann / "file").touch()
     assert (pair.bob / "file").exists()
     for mount in pair:
+        wait_until(lambda of=mount: of.status()["shared_with"], 15, "the mount hears of the other one")
         status = mount.status()
         assert (status["lease"], len(status["shared_with"]), status["degraded"]) == ("SHARING", 1, [])

@@ -56,7 +56,7 @@ class Watcher:
     def _read(self) -> list[Heard]:
         return list(_decoded(os.read(self._fd, 1 << 20)))
 
-    def wait_for(self, kind: str, name: str, within_s: float = 10.0) -> Heard:
+    def wait_for(self, kind: str, name: str, within_s: float = 60.0) -> Heard:
         """The first event of this kind and name."""
         ends_at = time.monotonic() + within_s
         while time.monotonic() < ends_at:

@@ -5,7 +5,8 @@ import os
 import random
 import signal
 import subprocess
-import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -80,17 +81,19 @@ class Stored:
         self.mount = self.cluster.mount_again(self.mount, cold=True)
         return self.mount
 
-    def read_while_others_are_slow(self, name: str, spot: Spot) -> None:
-        """Read a file while only the server of its first replica answers at once."""
+    def read_while_others_are_slow(self, name: str, spot: Spot, slow_s: float = SLOW_S) -> None:
+        """Read a file while only the server of its first replica answers, until the mount has found damage."""
         slow = [self.cluster.server(each)["pid"] for each in spot.servers[1:]]
         for pid in slow:
             os.kill(pid, signal.SIGSTOP)
-        waking = threading.Timer(SLOW_S, lambda: [os.kill(pid, signal.SIGCONT) for pid in slow])
-        waking.start()
-        try:
-            assert self.read(name) == self.files[name]
-        finally:
-            waking.join()
+        with ThreadPoolExecutor(1) as pool:
+            reading, ends_at = pool.submit(self.read, name), time.monotonic() + slow_s
+            try:
+                wait_until(lambda: "no good bytes" in self.mount.log or time.monotonic() > ends_at)
+            finally:
+                for pid in slow:
+                    os.kill(pid, signal.SIGCONT)
+        assert reading.result() == self.files[name]
 
     def assert_all_is_right(self) -> None:
         """Every file, by its bytes."""
@@ -152,7 +155,7 @@ def test_a_replica_damaged_under_a_running_server_is_passed_over_and_told(stored
     spot = stored.spot("large", 1000)
     _damage(how, spot.paths[0], spot.offset)
     stored.mount_cold()
-    stored.read_while_others_are_slow("large", spot)
+    stored.read_while_others_are_slow("large", spot, TOLD_WITHIN_S)
     stored.assert_damage_is_told(spot.servers[0])
     stored.assert_all_is_right()
 

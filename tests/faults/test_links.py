@@ -1,6 +1,7 @@
 """Public links, the log and the end of a space on a real cluster, with auth's real routes."""
 
 import contextlib
+import re
 import secrets
 import stat
 import time
@@ -33,6 +34,7 @@ from tests.fixtures.cluster import Cluster, wait_until
 from tests.fixtures.framecaller import calling
 
 MIB = 1 << 20
+CUT_WITHIN_S = 10.0  # after 30 s, the server cuts every download that takes no data
 
 
 @dataclass
@@ -149,12 +151,20 @@ class Download:
     """Taken slowly."""
 
     def __init__(self, answer: httpx.Response) -> None:
+        stream = answer.extensions["network_stream"]
+        self._ports = [stream.get_extra_info(end)[1] for end in ("server_addr", "client_addr")]
         self._pieces = answer.iter_raw()
         self.size = len(next(self._pieces))
 
+    def _is_served(self) -> bool:
+        """Whether the server's end is open. Ours learns that only behind the bytes that it has not taken."""
+        established = r":{:04X} \w+:{:04X} 01 ".format(*self._ports)
+        return bool(re.search(established, Path("/proc/net/tcp").read_text()))
+
     def assert_is_cut(self) -> None:
         """What is on its way may still come, the end may not."""
-        time.sleep(1.5)
+        # Twice, because the kernel's list can skip a line while other connections end.
+        wait_until(lambda: not (self._is_served() or self._is_served()), CUT_WITHIN_S, "the download is cut")
         with pytest.raises(httpx.HTTPError):
             for piece in self._pieces:
                 self.size += len(piece)
@@ -199,9 +209,10 @@ def test_a_revoked_link_opens_no_more_and_cuts_its_downloads(space):
 
 
 def test_a_link_ends_at_its_time(space):
-    _, url = space.link(until=int(time.time()) + 3)
+    ends_at = int(time.time()) + 8  # the download must begin before
+    _, url = space.link(until=ends_at)
     with downloading(url) as download:
-        time.sleep(2)
+        wait_until(lambda: time.time() >= ends_at, what="the time of the link is over")
         download.assert_is_cut()
     assert_ends(url)
 

@@ -6,6 +6,7 @@ another user's things, and by somebody who was given a folder in another's space
 
 import contextlib
 import json
+import time
 from collections.abc import Callable, Iterator
 from functools import partial
 
@@ -25,6 +26,7 @@ from tests.fixtures.lies.table import LIES
 from tests.fixtures.spacestate import SpaceStates
 
 ROLES = ("at home", "guest")
+SCENE_LASTS_S = 45.0
 
 
 class Reader:
@@ -84,9 +86,25 @@ class Scene:
 
 
 @pytest.fixture(scope="module")
-def scene(lasting_cluster: Cluster) -> Iterator[Scene]:
+def young_scene(lasting_cluster: Cluster) -> Iterator[Callable[[], Scene]]:
+    """The tickets of the liars' chunks last a minute, and these tests can take longer."""
+    scene, made_at = None, 0.0
+
+    def current() -> Scene:
+        nonlocal scene, made_at
+        if scene is None or time.monotonic() > made_at + SCENE_LASTS_S:
+            stack.close()
+            scene, made_at = None, time.monotonic()
+            scene = Scene(lasting_cluster, stack)
+        return scene
+
     with contextlib.ExitStack() as stack:
-        yield Scene(lasting_cluster, stack)
+        yield current
+
+
+@pytest.fixture
+def scene(young_scene: Callable[[], Scene]) -> Scene:
+    return young_scene()
 
 
 @pytest.fixture

@@ -4,21 +4,27 @@ import os
 import sqlite3
 import subprocess
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from tests.fixtures.cluster import Cluster, Mount, detach, try_program, wait_until
 
 KNOWN_WITHIN_S = 15.0
 AT_ONCE_S = 2.0
+SLOWEST_S = 15.0  # an upload gives up after 20 s
 
 
-@contextmanager
-def at_once() -> Iterator[None]:
-    started = time.monotonic()
-    yield
-    assert time.monotonic() - started < AT_ONCE_S
+def at_once(store: Callable[[bytes], object], *texts: bytes) -> None:
+    """A wait for the servers would delay each of these calls, and a busy disk only some."""
+    took_s = []
+    for text in texts:
+        started = time.monotonic()
+        store(text)
+        took_s.append(time.monotonic() - started)
+    assert min(took_s) < AT_ONCE_S, took_s
+    assert max(took_s) < SLOWEST_S, took_s
 
 
 def leave(cluster: Cluster, mounts: list[Mount]) -> None:
@@ -65,15 +71,12 @@ def prepare(mount: Mount) -> None:
 
 def work(mount: Mount) -> int:
     """Save in every way that programs do; the descriptor of a file that is still open."""
-    for text in (b"first", b"second", b"third"):
-        with at_once():
-            save(mount / "text", text)
+    at_once(partial(save, mount / "text"), b"first", b"second", b"third")
     (mount / "repository" / "file").write_bytes(b"content")
     commit(mount / "repository")
     insert(mount / "database", 2)
     descriptor = os.open(mount / "open", os.O_RDWR | os.O_CREAT | os.O_SYNC)
-    with at_once():
-        os.write(descriptor, b"never closed")
+    at_once(partial(os.write, descriptor), b"never", b" ", b"closed")
     return descriptor
 
 

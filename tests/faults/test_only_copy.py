@@ -158,10 +158,10 @@ def test_a_copied_folder_gets_its_own_id_and_both_mounts_work(cluster, is_image)
 def test_of_two_images_of_a_running_mount_one_stops_and_says_why(cluster):
     first = cluster.mount()
     save(first / "first", "sent")
-    copy = shutil.copytree(
-        first.cache, cluster.new_path("copy"), ignore=shutil.ignore_patterns("place", "replica*")
-    )
     with stopped(first):
+        copy = shutil.copytree(
+            first.cache, cluster.new_path("copy"), ignore=shutil.ignore_patterns("place", "replica*")
+        )
         second = cluster.mount(user=first.user, cache=copy)
         save(second / "second", "sent")
     wait_for(first, "a copy of its folder")

@@ -71,12 +71,14 @@ class Faults:
         junk.unlink()
 
     def _cut(self, name: str) -> None:
-        if path := self._some_file(name):
-            os.truncate(path, self._choose.randrange(path.stat().st_size))
+        with suppress(FileNotFoundError):  # the server deletes and replaces files meanwhile
+            if path := self._some_file(name):
+                os.truncate(path, self._choose.randrange(path.stat().st_size))
 
     def _flip(self, name: str) -> None:
-        if path := self._some_file(name):
-            flip(path, self._choose)
+        with suppress(FileNotFoundError):
+            if path := self._some_file(name):
+                flip(path, self._choose)
 
     def _some_file(self, name: str) -> Path | None:
         files = sorted(path for path in data_files(self._cluster, name) if path.stat().st_size)

@@ -215,6 +215,7 @@ def _delay_s(greedy: Greedy, take_back: Callable[[], str]) -> float:
     try:
         wait_until(lambda: greedy.reads >= 20, 20, "bytes are served while there is a right")
         began_s = time.monotonic()
+        wait_until(lambda: greedy.last_s > began_s, 20, "bytes are served until the call", 0.001)
         take_back()
         time.sleep(GREEDY_FOR_S)
     finally:

@@ -12,6 +12,7 @@ from tests.fixtures.cluster import Mount, wait_until
 from tests.fixtures.sharing import Sharer
 from tests.fixtures.slowuploads import is_incomplete
 from tests.fixtures.witness import BELOW, LARGE, NOTE, SEEN, Witness
+from tests.posix.processes import thread_states
 
 ENDS_WITHIN_S = 5.0
 WARM_S = 2.0
@@ -47,9 +48,17 @@ def prepare(mount: Mount) -> None:
     mount.sync()
 
 
+def warm_up(*witnesses: Witness) -> None:
+    """Let them work for a while. Each opens its files, and then starts a thread for each use."""
+    pids = [witness._process.pid for witness in witnesses]
+    wait_until(lambda: all(len(thread_states(pid)) > len(USES) for pid in pids), what="all uses have begun")
+    time.sleep(WARM_S)
+
+
 def let_go(theirs: Mount, witness: Witness, deleted_at: float) -> dict[str, float]:
     """After the end of a right: how long each use still worked, having checked that all fail with EACCES."""
     wait_until(lambda: "right to this space" in "".join(theirs.status()["degraded"]), 8, "the mount lets go")
+    wait_until(lambda: "the right to the space is lost" in theirs.log, 30, "the mount has cleared its folder")
     time.sleep(AFTERWARDS_S)
     told = witness.end()
     lasted = {name: use["last_at"] - deleted_at for name, use in told.items()}
@@ -80,7 +89,7 @@ def test_all_of_a_grant_ends_within_seconds_each_time(rounds, fuse, ann, bob):
         grant = ann.give(mine, "given", bob)
         theirs = bob.mount("--grant", grant, "-o", f"fuse={fuse}")
         witness = Witness(theirs.path)
-        time.sleep(WARM_S)
+        warm_up(witness)
         deleted_at = ann.end(f"/v1/grants/{grant}")
         lasted.append(let_go(theirs, witness, deleted_at))
         assert left_in(theirs.cache) == []
@@ -127,7 +136,8 @@ def take_away(kind: str, ann: Sharer, bob: Sharer, path: str) -> float:
 def test_unshipped_work_is_kept_for_its_author_and_all_else_goes(kind, ann, bob):
     theirs, path = ends_of(kind, ann, bob)
     witness = Witness(theirs.path, "work")
-    time.sleep(WARM_S)
+    wait_until((theirs / "work-4").exists, what="the witness has written some notes")
+    warm_up(witness)
     deleted_at = take_away(kind, ann, bob, path)
     lasted = let_go(theirs, witness, deleted_at)
     print(kind, {name: round(seconds, 2) for name, seconds in lasted.items()})
@@ -177,7 +187,7 @@ def test_who_keeps_his_right_notices_nothing(ann, bob, cluster):
     reading, lost = dan.mount("--grant", granted), bob.mount("--grant", ended)
     writer, reader, loser = Witness(theirs.path, "work"), Witness(reading.path), Witness(lost.path)
     stop_at = time.monotonic() + 12
-    time.sleep(WARM_S)
+    warm_up(writer, reader, loser)
     let_go(lost, loser, ann.end(f"/v1/grants/{ended}"))
     for number in itertools.count():
         with open(theirs / f"upload{number}", "wb") as file:

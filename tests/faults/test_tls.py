@@ -23,6 +23,7 @@ from cloudverge_protocol.messages import FrameType, Hello
 from tests.fixtures.capture import Capture
 from tests.fixtures.cluster import Cluster, Report, program
 from tests.fixtures.enroller import Authority
+from tests.fixtures.waiting import wait_until
 
 TOKEN_HEAD = b"eyJhbGciOi"  # every JSON web token begins so
 
@@ -56,6 +57,12 @@ class Seen:
     secrets: dict[str, bytes]
 
 
+def wait_for_heartbeat(cluster: Cluster) -> None:
+    """Of each chunkserver."""
+    ((now,),), query = cluster.sql("select now()"), "select from meta.servers where last_seen > $1"
+    wait_until(lambda: len(cluster.sql(query, now)) >= len(cluster.chunkservers()), what="the heartbeats")
+
+
 def copy_in_and_out(cluster: Cluster) -> Seen:
     """Write a file of a random marker, have it durable, forget it, read it again; all under a capture."""
     marker, name = secrets.token_urlsafe(48).encode(), secrets.token_hex(16)
@@ -66,7 +73,8 @@ def copy_in_and_out(cluster: Cluster) -> Seen:
         mount.sync()
         mount = cluster.remount_cold(mount)
         assert (mount / name).read_bytes() == marker
-        time.sleep(4)  # heartbeats, which carry the join token
+        for _ in range(2):  # servers show their tokens regularly, and the first one may be under way already
+            wait_for_heartbeat(cluster)
     assert capture.dropped == 0
     return Seen(capture, marker, name.encode(), known_secrets(cluster, mount.user))
 

@@ -13,6 +13,7 @@ import pytest
 from tests.fixtures.cluster import Cluster, Mount
 from tests.fixtures.flakyproxy import CALM, FlakyProxy, Weather
 from tests.fixtures.trees import make_tree
+from tests.fixtures.waiting import wait_until
 from tests.fixtures.wanderer import Wanderer, compare
 
 SLOWEST_CALL_S = 32.0
@@ -111,6 +112,7 @@ def _live_through(front: tuple[Cluster, Front], shadow: Path, seed: int, storm: 
         storm()
         proxies.be(CALM)
         time.sleep(2 * CALM_S)
+        wait_until(lambda: sum(step.error is None for step in wanderer.steps) > 50, what="the work goes on")
         wanderer.finish(SLOWEST_CALL_S)
     finally:
         proxies.be(CALM)

@@ -3,15 +3,14 @@
 import os
 import shutil
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
 
-from tests.fixtures.cluster import Mount
-from tests.history.conftest import ask
+from tests.fixtures.cluster import Cluster, Mount
+from tests.fixtures.waiting import wait_until
+from tests.history.conftest import ask, space_of
 
-SETTLED_S = 0.3  # after a move into the trash or out of it, the kernel must forget the old inode first
 TRASH = f".Trash-{os.getuid()}"
 
 
@@ -21,14 +20,28 @@ def trash(mount: Mount) -> Path:
     return mount / TRASH
 
 
-def gio_trash(path: Path) -> None:
+def inode_at(path: Path) -> int | None:
+    try:
+        return path.lstat().st_ino
+    except FileNotFoundError:
+        return None
+
+
+def wait_for_new_inode(path: Path, old: int | None) -> None:
+    """For a moment after a move into the trash or out of it, the kernel takes it that the inode itself has moved."""
+    wait_until(lambda: inode_at(path) not in (old, None), 20, "the kernel forgets the old inode")
+
+
+def gio_trash(path: Path, trash: Path) -> None:
+    ino = inode_at(path)
     subprocess.run(["gio", "trash", path], check=True, timeout=60)
-    time.sleep(SETTLED_S)
+    wait_for_new_inode(trash / "files" / path.name, ino)
 
 
 def move(old: Path, new: Path) -> None:
+    ino = inode_at(old)
     old.rename(new)
-    time.sleep(SETTLED_S)
+    wait_until(lambda: inode_at(new) != ino, 20, "the kernel forgets the old inode")
 
 
 def fill(folder: Path, count: int) -> None:
@@ -40,9 +53,9 @@ def fill(folder: Path, count: int) -> None:
 def test_the_trash_has_what_programs_and_file_managers_deleted(mount: Mount, trash: Path) -> None:
     fill(mount / "one", 3)
     mount.sync()
-    gio_trash(mount / "one" / "0.txt")
     (mount / "one" / "1.txt").unlink()
     mount.sync()
+    gio_trash(mount / "one" / "0.txt", trash)
     assert sorted(os.listdir(trash / "files")) == ["0.txt", "1.txt"]
     assert "Path=one/0.txt\n" in (trash / "info" / "0.txt.trashinfo").read_text()
     move(trash / "files" / "0.txt", mount / "one" / "0.txt")
@@ -52,7 +65,7 @@ def test_the_trash_has_what_programs_and_file_managers_deleted(mount: Mount, tra
 
 def test_a_folder_goes_to_the_trash_with_its_contents(mount: Mount, trash: Path) -> None:
     fill(mount / "one", 3)
-    gio_trash(mount / "one")
+    gio_trash(mount / "one", trash)
     assert not (mount / "one").exists()
     assert (trash / "files" / "one" / "2.txt").read_text() == "one 2"
     move(trash / "files" / "one", mount / "back")
@@ -60,17 +73,18 @@ def test_a_folder_goes_to_the_trash_with_its_contents(mount: Mount, trash: Path)
 
 
 def test_a_folder_comes_back_completely_although_the_file_manager_is_killed(
-    mount: Mount, trash: Path
+    cluster: Cluster, mount: Mount, trash: Path
 ) -> None:
     fill(mount / "one", 3_000)
     mount.sync()
     shutil.rmtree(mount / "one")
     mount.sync()
     assert os.listdir(trash / "files") == ["one"]
+    ino, names = inode_at(trash / "files" / "one"), "select from meta.dentries where space = $1 limit 1"
     with subprocess.Popen(["mv", "-T", trash / "files" / "one", mount / "one"]) as moving:
-        time.sleep(0.2)
+        wait_until(lambda: cluster.sql(names, space_of(mount)), what="the restore has begun")
         moving.kill()
-    time.sleep(SETTLED_S)
+    wait_for_new_inode(mount / "one", ino)
     assert len(os.listdir(mount / "one")) == 3_000
 
 

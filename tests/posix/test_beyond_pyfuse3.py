@@ -15,6 +15,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.fixtures.waiting import wait_until
+from tests.posix.processes import wait_until_blocked
+
 MIB = 1 << 20
 KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE = 1, 2, 16
 F_OFD_SETLK = 37
@@ -218,7 +221,7 @@ def test_a_locked_range_is_released_by_close_and_by_the_end_of_the_process(share
     )
     other = python(*wanting)
     assert other.stdout.readline() == "beside\n"
-    time.sleep(0.3)
+    wait_until_blocked(other.pid)
     os.close(os.open(path, os.O_RDWR))  # closing any descriptor releases all locks of the process
     assert other.stdout.readline() == "mine\n"
     with pytest.raises(BlockingIOError):
@@ -226,7 +229,7 @@ def test_a_locked_range_is_released_by_close_and_by_the_end_of_the_process(share
     whose = fcntl.fcntl(fd, fcntl.F_GETLK, struct.pack("hhqqi4x", fcntl.F_WRLCK, 0, 0, 10, 0))
     assert struct.unpack("hhqqi4x", whose)[4] == other.pid
     other.kill()
-    other.wait(5)
+    other.wait(30)
     other.stdout.close()
     fcntl.lockf(fd, fcntl.LOCK_EX, 0, 0)
     os.close(fd)
@@ -239,12 +242,15 @@ def test_any_signal_ends_the_wait_for_a_lock(shared):
     other = python(
         "import fcntl, os, signal",
         "def alarm(*_): raise TimeoutError",
-        "signal.signal(signal.SIGALRM, alarm); signal.setitimer(signal.ITIMER_REAL, 0.5)",
+        "signal.signal(signal.SIGALRM, alarm)",
         f"fd = os.open({str(path)!r}, os.O_RDWR)",
-        "try: fcntl.flock(fd, fcntl.LOCK_EX)",
+        "try: print('asks', flush=True); fcntl.flock(fd, fcntl.LOCK_EX)",
         "except TimeoutError: print('gave up', flush=True)",
     )
-    assert other.communicate(timeout=5)[0] == "gave up\n"
+    assert other.stdout.readline() == "asks\n"
+    wait_until_blocked(other.pid)
+    other.send_signal(signal.SIGALRM)
+    assert other.communicate(timeout=20)[0] == "gave up\n"
     os.close(fd)
 
 
@@ -259,14 +265,15 @@ def test_open_file_descriptions_have_their_own_locks(shared):
     with pytest.raises(BlockingIOError):
         fcntl.fcntl(second, F_OFD_SETLK, whole)
     os.close(first)
-    for _ in range(50):  # the kernel reports the close of a file a moment later
+
+    def gets_the_lock():  # the kernel reports the close of a file a moment later
         try:
             fcntl.fcntl(second, F_OFD_SETLK, whole)
-            break
         except BlockingIOError:
-            time.sleep(0.1)
-    else:
-        raise AssertionError("the lock outlived its open file")
+            return False
+        return True
+
+    wait_until(gets_the_lock, 20, "the lock ends with its open file")
     os.close(second)
 
 
@@ -283,11 +290,12 @@ def test_a_deadlock_of_two_processes_is_reported(shared):
         "print('both', flush=True)",
     )
     assert other.stdout.readline() == "second\n"
-    time.sleep(0.5)
+    wait_until_blocked(other.pid)
+    fcntl.lockf(fd, fcntl.LOCK_EX, 1, 5)  # the mount takes this request after that of the other process
     with pytest.raises(OSError, match=os.strerror(errno.EDEADLK)):
         fcntl.lockf(fd, fcntl.LOCK_EX, 1, 1)
     fcntl.lockf(fd, fcntl.LOCK_UN, 1, 0)
-    assert other.communicate(timeout=5)[0] == "both\n"
+    assert other.communicate(timeout=20)[0] == "both\n"
     os.close(fd)
 
 
@@ -302,20 +310,24 @@ def test_a_killed_program_ends_at_once_though_the_servers_are_stopped(new_mount,
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
     try:
-        reader = subprocess.Popen(["cat", mount.path / "cold"], stdout=subprocess.DEVNULL)
+        reader = python(
+            f"import os; fd = os.open({str(mount.path / 'cold')!r}, os.O_RDONLY)",
+            "print('opened', flush=True); os.read(fd, 1 << 17)",
+        )
         writer = python(
             f"import os; fd = os.open({str(mount.path / 'new')!r}, os.O_CREAT | os.O_WRONLY)",
             "os.write(fd, b'x' * 1000); print('written', flush=True); os.fsync(fd)",
         )
         assert writer.stdout.readline() == "written\n"
-        time.sleep(1)
+        assert reader.stdout.readline() == "opened\n"
         for process in (reader, writer):
+            wait_until_blocked(process.pid, "SD")
             process.send_signal(signal.SIGCHLD)  # these programs ignore this signal
             time.sleep(0.3)
             assert process.poll() is None
             process.kill()
-            assert process.wait(1) == -signal.SIGKILL
-        writer.stdout.close()
+            assert process.wait(5) == -signal.SIGKILL  # the mount itself gives up after 10 s or more
+            process.stdout.close()
     finally:
         for pid in pids:
             os.kill(pid, signal.SIGCONT)

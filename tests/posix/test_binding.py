@@ -21,6 +21,7 @@ from cloudverge_mount.kernel.protocol import handshake
 from tests.fixtures.cluster import wait_until
 from tests.posix.memory.failures import WAYS
 from tests.posix.memory.memorymount import REQUEST_TIMEOUT_S, MemoryMount
+from tests.posix.processes import thread_states
 
 pytestmark = pytest.mark.posix
 
@@ -46,6 +47,12 @@ def new_mount(tmp_path, request):
 def patient_mount(tmp_path, request):
     """Its time limit is longer than the pauses of a busy machine."""
     yield from mounted(tmp_path, request.param, timeout_s=5.0)
+
+
+@pytest.fixture(params=KINDS)
+def endless_mount(tmp_path, request):
+    """A request that hangs does so until the end of the test."""
+    yield from mounted(tmp_path, request.param, timeout_s=120.0)
 
 
 @pytest.fixture(scope="module", params=KINDS)
@@ -146,8 +153,9 @@ def test_an_operation_without_a_reply_may_raise(mount, folder, operation):
     assert (folder / "file").read_bytes() == b"content"
 
 
-def test_the_kernel_gets_an_errno_for_every_failure_of_a_handler(mount, folder):
-    answers = {}
+def test_the_kernel_gets_an_errno_for_every_failure_of_a_handler(patient_mount):
+    mount, folder, answers = patient_mount, patient_mount.path, {}
+    (folder / "file").write_bytes(b"content")
 
     def ask(way):
         try:
@@ -158,7 +166,7 @@ def test_the_kernel_gets_an_errno_for_every_failure_of_a_handler(mount, folder):
     threads = [threading.Thread(target=ask, args=(way,), daemon=True) for way in WAYS]
     for thread in threads:
         thread.start()
-    deadline = time.monotonic() + REQUEST_TIMEOUT_S * 10
+    deadline = time.monotonic() + 50
     for thread in threads:
         thread.join(max(0, deadline - time.monotonic()))
     assert answers == {way: expected for way, (_, expected) in WAYS.items()}
@@ -205,7 +213,7 @@ def test_a_read_that_hangs_takes_one_time_limit_though_the_kernel_repeats_it(mou
 def test_a_program_may_be_killed_while_it_waits_for_the_mount(mount, folder):
     mount.fail("hang:setattr")
     victims = [subprocess.Popen(["chmod", "600", folder / "file"]) for _ in range(3)]
-    time.sleep(0.2)
+    wait_until(lambda: "setattr hangs" in mount.log(), 30, "a request has arrived", 0.01)
     for victim in victims:
         victim.send_signal(signal.SIGKILL)
     mount.fail()
@@ -294,23 +302,23 @@ def test_a_small_write_costs_one_request(new_mount):
     assert asked.get("getxattr", 0) <= 2
 
 
-def test_a_killed_mount_ends_though_one_of_its_threads_waits_for_the_kernel(new_mount):
+def test_a_killed_mount_ends_though_one_of_its_threads_waits_for_the_kernel(endless_mount):
     """The thread waits for pages under a read that the mount cannot answer any more."""
-    path = new_mount.path / "file"
+    path = endless_mount.path / "file"
     path.write_bytes(bytes(100_000))
     ino = path.stat().st_ino
     fd = os.open(path, os.O_RDONLY)
     os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
-    new_mount.fail(f"hang:{new_mount.asks_for('read')}")
+    endless_mount.fail(f"hang:{endless_mount.asks_for('read')}")
     reader = subprocess.Popen(["cat"], stdin=fd, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     with contextlib.suppress(OSError):  # the connection may be gone already
         os.close(fd)
-    wait_until(lambda: "hangs" in new_mount.log(), 30, "the read has arrived", 0.01)
-    new_mount.fail(str(ino), f"hang:{new_mount.asks_for('read')}")
-    new_mount.process.send_signal(signal.SIGUSR1)
-    time.sleep(0.2)
-    new_mount.process.kill()
-    new_mount.process.wait(10)
+    wait_until(lambda: "hangs" in endless_mount.log(), 30, "the read has arrived", 0.01)
+    endless_mount.fail(str(ino), f"hang:{endless_mount.asks_for('read')}")
+    endless_mount.process.send_signal(signal.SIGUSR1)
+    wait_until(lambda: "D" in thread_states(endless_mount.process.pid)[1:], 30, "the thread waits")
+    endless_mount.process.kill()
+    endless_mount.process.wait(10)
     assert reader.wait(10) != 0
 
 

@@ -12,6 +12,7 @@ import httpx
 import pytest
 
 from cloudverge_mount.process.runningmounts import mount_at
+from tests.faults.test_only_copy import stopped
 from tests.fixtures.cluster import (
     PROGRAMS,
     Cluster,
@@ -63,9 +64,10 @@ def test_status_names_every_mount_and_its_state(cluster):
 def test_commands_find_a_mount_again_after_the_runtime_folder_was_deleted(cluster):
     mount = cluster.mount()
     record = mount_at(mount.path)
-    for suffix in (".sock", ".json"):  # systemd does this when the user logs out
-        Path(record.socket).with_suffix(suffix).unlink()
-    assert mount_at(mount.path) is None
+    with stopped(mount):  # or it could list itself again at any moment
+        for suffix in (".sock", ".json"):  # systemd does this when the user logs out
+            Path(record.socket).with_suffix(suffix).unlink()
+        assert mount_at(mount.path) is None
     (mount / "file").write_bytes(b"x")
     wait_until(lambda: mount_at(mount.path), 15, "the mount is listed again")
     program("cv", "sync", mount.path)

@@ -229,10 +229,11 @@ def test_names_may_be_any_bytes_up_to_255(shared):
 def test_times_are_kept_to_the_nanosecond_and_updated_by_changes(shared):
     path = shared / "file"
     path.write_bytes(b"x")
+    earliest_ns = time.time_ns() - 10**9  # the kernel's clock is coarse
     os.utime(path, ns=(1_234_567_890_123_456_789, 987_654_321_987_654_321))
     found = path.stat()
     assert (found.st_atime_ns, found.st_mtime_ns) == (1_234_567_890_123_456_789, 987_654_321_987_654_321)
-    assert abs(found.st_ctime_ns - time.time_ns()) < 5e9
+    assert earliest_ns < found.st_ctime_ns <= time.time_ns()
     before = shared.stat().st_mtime_ns
     time.sleep(0.01)
     (shared / "another").touch()
@@ -240,7 +241,7 @@ def test_times_are_kept_to_the_nanosecond_and_updated_by_changes(shared):
     time.sleep(0.01)
     with path.open("ab") as file:
         file.write(b"y")
-    assert abs(path.stat().st_mtime_ns - time.time_ns()) < 5e9
+    assert earliest_ns < path.stat().st_mtime_ns <= time.time_ns()
     os.utime(path, ns=(-5, -1_000_000_001))
     assert path.stat().st_mtime_ns == -1_000_000_001
 

@@ -119,8 +119,8 @@ def test_a_copy_in_another_mount_namespace_delays_neither_an_unmount_nor_the_nex
     files = furnish(mount.path)
     with subprocess.Popen([*apart, "sleep", "60"]) as holder:
         table = Path(f"/proc/{holder.pid}/mountinfo")
-        wait_until(lambda: str(mount.path) in table.read_text(), 10, "the other namespace has the mount")
-        time.sleep(0.2)
+        wait_until(lambda: table.with_name("comm").read_text() == "sleep\n", 30, "the namespace is made")
+        assert str(mount.path) in table.read_text(errors="surrogateescape")
         started = time.monotonic()
         mount.umount()
         mount = cluster.mount_again(mount)
