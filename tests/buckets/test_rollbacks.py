@@ -89,7 +89,8 @@ def check_warning_of_one_bucket(site, s3):
     target = f"s3://{BUCKET}/backups", "--endpoint", s3.endpoint, *site.credentials
     words = "offsite", "set", *target, "--key-file", site.cluster.folder / "key", "--dir", site.cluster.home
     assert WARNING in try_program("cv", *words).stderr
-    assert site.cluster.mount().status()["backup"]["is_same_bucket"]
+    mount = site.cluster.mount()
+    wait_until(lambda: mount.status().get("backup", {}).get("is_same_bucket"), what="the mount warns, too")
 
 
 def test_objects_of_the_lost_time_stay_until_their_hold_is_released(make_cluster):

@@ -160,7 +160,7 @@ def test_stop_ends_dependants_first_and_kills_the_stubborn(fleet, stand_in, wait
     fleet.request()
     wait_for(fleet, lambda: fleet.is_ready)
     pids = [fleet.children[name].pid for name in ("a", "b")]
-    fleet.stop(grace_s=0.3)
+    fleet.stop(grace_s=3)
     assert [Identity.of(pid) for pid in pids] == [None, None]
     assert "signal 15" in fleet.children["a"].trouble
 

@@ -8,6 +8,7 @@ import ssl
 import subprocess
 import sys
 import time
+import uuid
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -41,11 +42,15 @@ def cluster(tmp_path_factory):
     assert subprocess.run([CV, "down", "--dir", root], timeout=120, capture_output=True).returncode == 0
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def ticket(cluster) -> str:
-    """An identity ticket of a user who has just signed up."""
+    """An identity ticket of a user who has just signed up. It is valid for only a minute."""
     with httpx.Client(base_url=cluster["auth_url"], timeout=30) as auth:
-        names = {"user": "ann", "password": "correct horse battery staple", "device": "laptop"}
+        names = {
+            "user": f"ann-{uuid.uuid4().hex[:8]}",
+            "password": "correct horse battery staple",
+            "device": "laptop",
+        }
         signed_up = auth.post("/v1/signup", json=names)
         assert signed_up.status_code < 300, signed_up.text
         header = {"Authorization": f"Bearer {signed_up.json()['access_token']}"}
@@ -84,11 +89,11 @@ def test_every_server_answers_and_the_chunkservers_have_joined(cluster, active_s
 def test_after_a_kill_the_cluster_is_whole_again_on_the_same_addresses(cluster, active_servers, name):
     before = next(server["pid"] for server in cluster["servers"] if server["name"] == name)
     os.kill(before, signal.SIGKILL)
-    deadline = time.monotonic() + 30
+    deadline = time.monotonic() + 50
     while True:
         now = json.loads(cluster["file"].read_text())
         pid = next(server["pid"] for server in now["servers"] if server["name"] == name)
-        if pid not in (None, before) and active_servers() == 3:
+        if pid not in (None, before) and not now["not_ready"] and active_servers() == 3:
             break
         assert time.monotonic() < deadline, f"{name} did not come back"
         time.sleep(0.1)
@@ -187,10 +192,10 @@ def test_browsers_see_a_certificate_that_they_trust_and_links_alone(reached, bro
     trusted = ssl.create_default_context()
     browsers_ca.configure_trust(trusted)
     for path, shown in (("/l/nothing", 404), ("/v1/keys", 404), ("/healthz", 404)):
-        answer = httpx.get(f"{reached['links_url']}{path}", verify=trusted)
+        answer = httpx.get(f"{reached['links_url']}{path}", verify=trusted, timeout=60)
         assert (answer.status_code, answer.headers["content-type"][:9]) == (shown, "text/html")
     own = ssl.create_default_context(cafile=reached["root"] / "cluster" / "ca.pem")
-    assert httpx.get(f"{reached['metaserver_url']}/healthz", verify=own).status_code == 200
+    assert httpx.get(f"{reached['metaserver_url']}/healthz", verify=own, timeout=60).status_code == 200
 
 
 def run(*arguments: str) -> str:

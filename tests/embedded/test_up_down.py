@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from cloudverge_embedded.atomicfile import read_optional
 from cloudverge_embedded.locks import holder_of
 from cloudverge_embedded.processes import Identity
 from tests.fixtures.waiting import wait_until
@@ -205,7 +206,7 @@ def test_the_cluster_lives_on_when_its_file_cannot_be_written(running):
     (running.root / "cluster.json").mkdir()
     os.kill(pids(before)["auth"], signal.SIGKILL)
     ready = running.root / "run" / "auth.ready"
-    wait_until(lambda: ready.exists() and json.loads(ready.read_text())["pid"] != pids(before)["auth"])
+    wait_until(lambda: (note := read_optional(ready)) and json.loads(note)["pid"] != pids(before)["auth"])
     (running.root / "cluster.json").rmdir()
     wait_until(lambda: (running.root / "cluster.json").exists())
     assert pids(running.file)["auth"] == json.loads(ready.read_text())["pid"]

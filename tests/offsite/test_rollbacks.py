@@ -59,7 +59,10 @@ def test_a_target_that_has_seen_the_lost_time_stays_untouched_until_the_operator
     for words in (("set", "--limit", "5M"), ("run",), ("prune",), ("set", "--take-over")):
         assert "was rolled back" in site.refusal(*words)
     assert files_in(site.target) == before
-    assert "its backup target has seen later changes" in cluster.mount(user="ann").status()["problems"][0]
+    mount, problem = cluster.mount(user="ann"), "its backup target has seen later changes"
+    wait_until(
+        lambda: problem in mount.status().get("problems", [""])[0], what="the metaserver answers in time"
+    )
     assert "was rolled back" in cv(cluster, "fsck").stdout
     cluster.end_mounts()
 
@@ -155,6 +158,8 @@ def test_a_restore_moves_replicas_with_other_contents_aside(make_cluster, has_di
     cluster.up()
     site = Site(cluster)
     put(cluster, "monday")
+    unsealed = "select from meta.chunks where live_bytes > 0 and state <> 2"
+    wait_until(lambda: not cluster.sql(unsealed), what="the chunk is sealed, so that it can get a digest")
     assert_consistent(lambda: cv(cluster, "fsck"))
     ((chunk,),) = cluster.sql(
         "select chunk from meta.chunks join meta.digests using (chunk) where live_bytes > 0"

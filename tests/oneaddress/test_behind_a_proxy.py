@@ -75,7 +75,7 @@ def test_mounts_commands_programs_the_page_apps_and_links_need_only_port_443(eac
     bob = site.newcomer()
     mount = bob.mount()
     save(mount / "film", data)
-    assert mount.status()["servers"]
+    wait_until(lambda: mount.status()["servers"], what="the metaserver lists the servers in time")
     assert "film" in bob.cv("log", mount / "film")
     link, entrance = bob.cv("link", mount / "film").split()[0], bob.cv("web", "--print").strip()
     assert link.startswith(f"{site.url}/l/")

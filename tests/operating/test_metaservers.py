@@ -8,7 +8,6 @@ import shlex
 import signal
 import subprocess
 import threading
-import time
 from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
@@ -24,7 +23,6 @@ from cloudverge_embedded.metaservers import metaserver_code
 from cloudverge_embedded.secretfiles import write_dsn
 from cloudverge_embedded.settings import Settings
 from cloudverge_embedded.supervisor import load_plan
-from cloudverge_metaserver.database.roster import BEAT_S
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.messages import ErrorReply, FrameType, Load, LoadReply, SessionOpen
 from tests.fixtures.accounts import sign_up
@@ -70,6 +68,8 @@ class Three:
     def restore(self):
         self.cluster.up()
         wait_until(lambda: len(ranked(self.cluster)) == 3, 60, "all three work")
+        for _ in range(2):  # a beat reads the list, and the next one shows that it has ended
+            wait_for_heartbeats(self.cluster, "metaservers")
 
         tickets = tickets_for(self.owner, [self.spaces[name] for name in self.at.values()])
 
@@ -81,7 +81,6 @@ class Three:
             return all(found.get(self.spaces[name], (home,))[0] == home for home, name in self.at.items())
 
         wait_until(are_back, 60, "the spaces have left the others")
-        time.sleep(2 * BEAT_S)  # until each one has read the new list
 
 
 @pytest.fixture(scope="module")
@@ -103,10 +102,10 @@ def three(lasting):
         lasting.restore()
 
 
-def wait_for_heartbeats(cluster):
-    ((since,),) = cluster.sql("select now()")
-    unheard = "select from meta.servers where last_seen < $1"
-    wait_until(lambda: not cluster.sql(unheard, since), 60, "all chunkservers have reported", every_s=0.2)
+def wait_for_heartbeats(cluster, table="servers"):
+    ((since,),) = cluster.sql("select meta.clock_timestamp()")
+    unheard = f"select from meta.{table} where last_seen < $1"
+    wait_until(lambda: not cluster.sql(unheard, since), 60, f"all {table} have reported", every_s=0.2)
 
 
 def test_spaces_spread_and_cv_metaservers_shows_them(three):
@@ -243,7 +242,9 @@ def test_the_next_leader_hears_the_chunkservers_runs_the_jobs_and_answers_operat
         wait_for_heartbeats(cluster)
         replicas = "select from meta.replicas where chunk = $1"
         wait_until(lambda: not cluster.sql(replicas, chunk), 60, "the chunk is deleted", every_s=0.3)
-        found = httpx.get(f"{cluster.server(third)['url']}/v1/servers/metaservers", headers=token).json()
+        found = httpx.get(
+            f"{cluster.server(third)['url']}/v1/servers/metaservers", headers=token, timeout=60
+        ).json()
         assert {each["name"]: each["leads"] for each in found} == {second: True, third: False}
     wait_until(lambda: not is_running(cluster.server(leader)["pid"]), 60, "the former leader ends")
 
@@ -278,7 +279,7 @@ def test_a_metaserver_that_the_others_cannot_reach_gets_no_work(three, tmp_path)
 def test_a_metaserver_whose_cluster_has_moved_to_another_database_does_not_start(three, tmp_path):
     class RestoredAuth(BaseHTTPRequestHandler):
         def do_GET(self):
-            keys = httpx.get(f"{three.cluster.report['auth_url']}/v1/keys").json()
+            keys = httpx.get(f"{three.cluster.report['auth_url']}/v1/keys", timeout=60).json()
             self.send_response(200)
             self.end_headers()
             self.wfile.write(json.dumps(keys | {"history": "0" * 32}).encode())

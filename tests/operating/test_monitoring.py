@@ -19,7 +19,10 @@ def metrics(cluster) -> dict[str, str]:
     """The metrics of each server."""
     headers = {"authorization": f"Bearer {(cluster.home / 'secrets' / 'join-token').read_text()}"}
     servers = [server for server in cluster.report["servers"] if server["url"]]
-    return {each["name"]: httpx.get(f"{each['url']}/metrics", headers=headers).text for each in servers}
+    return {
+        each["name"]: httpx.get(f"{each['url']}/metrics", headers=headers, timeout=60).text
+        for each in servers
+    }
 
 
 def test_every_metric_in_the_rules_and_in_the_dashboard_exists(cluster):
@@ -64,7 +67,7 @@ def prometheus(cluster, folder: Path) -> "subprocess.Popen[bytes]":
 
 def firing() -> set[str]:
     try:
-        answer = httpx.get(f"http://127.0.0.1:{PORT}/api/v1/alerts").raise_for_status().json()
+        answer = httpx.get(f"http://127.0.0.1:{PORT}/api/v1/alerts", timeout=60).raise_for_status().json()
     except httpx.HTTPError:  # also the 503 of a Prometheus that is starting
         return set()
     return {each["labels"]["alertname"] for each in answer["data"]["alerts"] if each["state"] == "firing"}

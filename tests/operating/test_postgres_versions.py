@@ -100,7 +100,7 @@ def test_a_restore_through_psql_that_fails_leaves_nothing(postgres, tmp_path, fa
 
 
 def test_a_backup_that_fails_keeps_no_deleted_contents(cluster, tmp_path, monkeypatch):
-    folder, holds = Folder(cluster.home), "select name from meta.backups"
+    folder, holds = Folder(cluster.home), "select name from meta.backups where not automatic"
     before = cluster.sql(holds)
     monkeypatch.setattr(make, "client_binaries", lambda *_: Binaries(tmp_path, (15, 0)))
     with pytest.raises(Unavailable, match="pg_dump could not be started"):

@@ -32,18 +32,30 @@ def backup_time_s(cluster) -> float:
     return float(METRIC.search(metrics(cluster)["metaserver-1"])[1])
 
 
+def known_status(mount, option):
+    """The output of ``cv status``. A mount waits only 2 s for the metaserver, and then tells nothing of backups."""
+    said = []
+
+    def is_known():
+        said.append(program("cv", "status", option, mount.path))
+        return "it is not known yet" not in said[-1]
+
+    wait_until(is_known, what="the metaserver answers in time")
+    return said[-1]
+
+
 def test_everybody_sees_the_age_of_the_backup_but_not_its_target_or_trouble(cluster, set_up_backup):
     mount = cluster.mount()
     wait_until(lambda: mount.status().get("is_on_one_disk"), 15, "all chunkservers have named their disk")
-    words = program("cv", "status", "-v")
+    words = known_status(mount, "-v")
     assert "there is no complete backup: cv offsite set DIR" in words
     assert "all copies of your files are on one disk" in words
-    assert problems_of(mount.status()) == []
+    wait_until(lambda: problems_of(mount.status()) == [], what="the mount has no problem")
     assert backup_time_s(cluster) == 0
 
     set_up_backup()
     wait_until(lambda: mount.status().get("backup", {}).get("is_set_up"), 15, "the mount asks again")
-    words, told = program("cv", "status", "-v"), program("cv", "status", "--json")
+    words, told = known_status(mount, "-v"), known_status(mount, "--json")
     problem = "last backup failed, and the last complete backup is 3 days old"
     assert problem in words
     assert "all copies of your files, and the backup, are on one disk" in words
@@ -61,7 +73,9 @@ def test_everybody_sees_the_age_of_the_backup_but_not_its_target_or_trouble(clus
 
     headers = {"authorization": f"Bearer {(cluster.home / 'secrets' / 'join-token').read_text()}"}
     answers = [
-        httpx.get(cluster.report["metaserver_url"] + path, headers=headers).raise_for_status().text
+        httpx.get(cluster.report["metaserver_url"] + path, headers=headers, timeout=60)
+        .raise_for_status()
+        .text
         for path in ("/v1/servers", "/v1/status")
     ]
     assert not [text for text in (words, told, page, *answers) if "secret-place" in text]

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from cloudverge_embedded.processes import working_in
 from tests.fixtures.cluster import Cluster, Mount, program, try_program, wait_until
 
 AWAY_WITHIN_S = 15.0
@@ -69,7 +70,9 @@ class Story:
     def lose_database(self) -> None:
         """Delete the data of PostgreSQL, and wait until the mount has noticed."""
         self.cluster.kill("postgres")
-        shutil.rmtree(self.cluster.home / "postgres" / "data")
+        data = self.cluster.home / "postgres" / "data"
+        wait_until(lambda: not working_in(data), what="the other processes of PostgreSQL have ended")
+        shutil.rmtree(data)
         wait_until(
             lambda: self.mount.status()["is_away"], AWAY_WITHIN_S, "the mount knows that it is offline"
         )

@@ -103,4 +103,5 @@ def test_mounts_go_on_with_the_next_metaserver_and_lose_nothing(cluster, metaser
 def test_a_waiting_metaserver_counts_as_started(cluster, metaservers, tmp_path):
     """Otherwise cv up would end the whole machine while another one has the active metaserver."""
     metaservers.add("--ready-file", str(tmp_path / "ready"))
+    wait_until((tmp_path / "ready").exists, what="the ready file follows the line in the log")
     assert json.loads((tmp_path / "ready").read_text())["pid"] == metaservers.last_pid

@@ -64,17 +64,17 @@ def test_an_app_makes_changes_and_deletes_a_link(ann, app):
     )
     assert (made.findtext("meta/statuscode"), made.findtext("data/item_type")) == ("200", "folder")
     url, own = made.findtext("data/url"), f"{SHARES}/{made.findtext('data/id')}"
-    assert httpx.get(f"{url}/raw/a").content == b"a"
+    assert httpx.get(f"{url}/raw/a", timeout=60).content == b"a"
     assert app.value("/trip", "oc:share-types") == ""
     assert b"share-type>3<" in app.find("/trip", "oc:share-types", depth="0").content
     ocs(app, "PUT", own, password="open sesame", expireDate="2099-01-31", permissions="1", note="")
     (listed,) = ocs(app, "GET", SHARES, path="/", subfiles="true")["data"]
     assert (listed["url"], listed["expiration"], listed["path"]) == (url, "2099-01-31 00:00:00", "/trip")
-    assert httpx.get(f"{url}/raw/a").status_code == 401
+    assert httpx.get(f"{url}/raw/a", timeout=60).status_code == 401
     for unknown in ({"permissions": "15"}, {"hideDownload": "true"}):
         assert ocs(app, "PUT", own, **unknown)["meta"]["status"] == "failure"
     ocs(app, "DELETE", own)
-    assert httpx.get(url).status_code == 404
+    assert httpx.get(url, timeout=60).status_code == 404
 
 
 def test_an_app_shares_a_folder_and_changes_the_right_to_it(ann, bob, app):
@@ -207,7 +207,7 @@ def test_removing_the_account_from_an_app_ends_its_password(ann, app):
 def test_small_requests_of_webdav_and_tus_get_the_answers_of_their_standards(ann, app):
     app.put("/a", content=b"a")
     assert app.request("PROPFIND", "/a").status_code == 207
-    assert httpx.get(f"{app.server}/dav/a", headers={"accept": "text/html"}).status_code == 401
+    assert httpx.get(f"{app.server}/dav/a", headers={"accept": "text/html"}, timeout=60).status_code == 401
     assert ann.options(f"/upload/{ann.space}").headers["tus-version"] == "1.0.0"
 
 

@@ -33,7 +33,7 @@ def app(ann):
 
 
 def test_the_root_sends_the_desktop_app_to_the_page_to_sign_in(web_url):
-    answer = httpx.get(web_url, follow_redirects=True)
+    answer = httpx.get(web_url, follow_redirects=True, timeout=60)
     assert (answer.status_code, answer.url.path) == (200, "/sign-in")
 
 

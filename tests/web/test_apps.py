@@ -99,7 +99,7 @@ def test_a_part_that_arrives_after_the_end_of_its_upload_is_refused(ann, web_url
 
 
 def test_an_app_gets_its_password_when_the_user_agrees(ann, web_url):
-    with httpx.Client(base_url=web_url, headers={"user-agent": f"My phone {'x' * 80}"}) as app:
+    with httpx.Client(base_url=web_url, headers={"user-agent": f"My phone {'x' * 80}"}, timeout=60) as app:
         begun = app.post("/index.php/login/v2").json()
         asked = {"token": begun["poll"]["token"]}
         assert app.post(begun["poll"]["endpoint"], data=asked).status_code == 404

@@ -28,6 +28,9 @@ def page(cluster: Cluster, browser: Browser, web_url: str) -> Iterator[Page]:
 def sign_up(page: Page, name: str) -> None:
     page.goto("/")
     page.get_by_role("link", name="Create an account").click()
+    expect(
+        page.get_by_role("button", name="Create the account")
+    ).to_be_visible()  # both forms have these fields
     page.get_by_label("User name").fill(name)
     page.get_by_label("Password").fill(PASSWORD)
     page.get_by_role("button", name="Create the account").click()
@@ -55,6 +58,7 @@ def test_a_new_user_uploads_looks_deletes_and_restores(page, album, browser):
     page.get_by_role("button", name="Make a public link").click()
     link = page.get_by_role("status").get_by_role("link").get_attribute("href")
     page.get_by_role("link", name="Close").click()
+    expect(page.get_by_role("dialog")).to_have_count(0)
     stranger = browser.new_context().new_page()
     stranger.goto(link)
     expect(stranger.get_by_text("notes.md").first).to_be_visible()
@@ -62,6 +66,7 @@ def test_a_new_user_uploads_looks_deletes_and_restores(page, album, browser):
     expect(page.get_by_text("Moved to the trash.")).to_be_visible()
     expect(page.get_by_role("link", name="notes.md", exact=True)).to_have_count(0)
     page.get_by_role("link", name="browser-carol").first.click()
+    expect(page.get_by_label("Select album")).to_be_visible()
     page.get_by_role("link", name="Trash").click()
     page.get_by_role("button", name="Restore /album/notes.md").click()
     expect(page.get_by_text("Restored.")).to_be_visible()

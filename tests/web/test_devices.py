@@ -34,7 +34,7 @@ def test_a_revoked_browser_is_signed_out_within_five_seconds(ann, web_url):
 def test_an_app_signs_in_with_its_own_password(ann, web_url):
     password = ann.new_password("phone")
     ann.upload("a", b"1")
-    with httpx.Client(base_url=web_url) as app:
+    with httpx.Client(base_url=web_url, timeout=60) as app:
         assert app.get("/dav/a", auth=(ann.name, password)).content == b"1"
         assert app.get("/dav/a", auth=("someone", password)).status_code == 401
         assert app.get("/dav/a", auth=(ann.name, password + "x")).status_code == 401
@@ -43,8 +43,8 @@ def test_an_app_signs_in_with_its_own_password(ann, web_url):
 def test_the_password_of_an_app_opens_no_pages(ann, web_url):
     password = ann.new_password("phone")
     for route in ("/devices", "/admin", ann.home, "/index.php/login/flow"):
-        assert httpx.get(web_url + route, auth=(ann.name, password)).status_code == 403
-        assert httpx.get(web_url + route, cookies={COOKIE: password}).status_code == 403
+        assert httpx.get(web_url + route, auth=(ann.name, password), timeout=60).status_code == 403
+        assert httpx.get(web_url + route, cookies={COOKIE: password}, timeout=60).status_code == 403
 
 
 def test_a_download_ends_soon_after_its_device_was_revoked(ann, web_url):
@@ -63,7 +63,7 @@ def test_a_download_ends_soon_after_its_device_was_revoked(ann, web_url):
 def test_after_signing_out_the_cookie_is_worthless(ann, web_url):
     cookies = dict(ann.cookies)
     assert ann.post("/sign-out").url.path == "/sign-in"
-    assert httpx.get(web_url + ann.home, cookies=cookies).status_code == 401
+    assert httpx.get(web_url + ann.home, cookies=cookies, timeout=60).status_code == 401
 
 
 @pytest.mark.trio

@@ -285,7 +285,9 @@ def use_account(tour, ann):
     tour.press("Sign out my phone")
     dav = f"{ann.base_url}/dav/"
     wait_until(
-        lambda: httpx.get(dav, auth=(ann.name, password)).status_code == 401, 20, "the app is signed out"
+        lambda: httpx.get(dav, auth=(ann.name, password), timeout=60).status_code == 401,
+        20,
+        "the app is signed out",
     )
     tour.open(ann.name)
     tour.follow("Password")

@@ -97,7 +97,7 @@ def test_a_password_guards_every_address_of_a_link(ann, stranger):
         401
     }
     assert "wrong" in stranger.post(link, data={"password": "guess"}).text
-    assert httpx.get(f"{link}/zip", auth=("", "open sesame")).status_code == 200
+    assert httpx.get(f"{link}/zip", auth=("", "open sesame"), timeout=60).status_code == 200
     assert "a.jpg" in stranger.post(link, data={"password": "open sesame"}).text
     assert stranger.get(f"{link}/raw/a.jpg").content == picture()
 

@@ -55,7 +55,9 @@ def test_other_sites_cannot_use_the_cookie_of_a_user(ann):
 def test_other_sites_cannot_sign_a_user_in(web_url):
     form = {"user": "mallory", "password": PASSWORD}
     assert (
-        httpx.post(f"{web_url}/sign-in", data=form, headers={"origin": "https://evil.example"}).status_code
+        httpx.post(
+            f"{web_url}/sign-in", data=form, headers={"origin": "https://evil.example"}, timeout=60
+        ).status_code
         == 403
     )
 
@@ -93,7 +95,7 @@ def test_signing_in_leads_only_to_our_own_pages(web_url, ann):
 
 
 def test_without_a_sign_in_nothing_is_shown(web_url, ann):
-    with httpx.Client(base_url=web_url) as stranger:
+    with httpx.Client(base_url=web_url, timeout=60) as stranger:
         for route in (ann.home, f"/raw/{ann.space}/x", "/devices", "/nothing"):
             assert stranger.get(route).status_code == 401
             assert stranger.get(route, headers={"accept": "text/html"}).status_code == 303
@@ -124,13 +126,13 @@ def test_a_refused_upload_gets_its_answer_and_blocks_nothing(web_url, ann):
 
 
 def test_a_link_on_another_page_cannot_sign_a_user_in(web_url):
-    answer = httpx.get(f"{web_url}/enter?code=x", headers={"sec-fetch-site": "cross-site"})
+    answer = httpx.get(f"{web_url}/enter?code=x", headers={"sec-fetch-site": "cross-site"}, timeout=60)
     assert "set-cookie" not in answer.headers
 
 
 def test_small_requests_do_not_occupy_the_server(web_url, ann):
     many = "a&" * 500_000
-    assert httpx.post(f"{web_url}/sign-in", content=many).status_code == 413
+    assert httpx.post(f"{web_url}/sign-in", content=many, timeout=60).status_code == 413
     assert ann.post(ann.home, content=many).status_code == 400
     tables = ("|a" * 256 + "|\n" + "|-" * 256 + "|\n" + "a\n" * 200 + "\n") * 20
     ann.upload("tables.md", tables.encode())

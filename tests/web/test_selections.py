@@ -163,12 +163,14 @@ def test_undo_brings_back_the_shares_and_links(ann, bob):
     ann.share("trip", bob.name, rw="1")
     folder, file = ann.link("trip/d\u00eda 1"), ann.link("trip/d\u00eda 1/a.txt")
     uploads = re.search(r'http://[^"]+/add/[\w-]+', ann.do("upload-link", "trip").text)[0]
-    assert [httpx.get(url).status_code for url in (folder, file, uploads)] == [200] * 3
+    assert [httpx.get(url, timeout=60).status_code for url in (folder, file, uploads)] == [200] * 3
     page = ann.do("delete", "trip")
-    wait_until(lambda: httpx.get(folder).status_code == 404, 5, "the link has ended")
+    wait_until(lambda: httpx.get(folder, timeout=60).status_code == 404, 5, "the link has ended")
     assert "Restored." in undo(ann, page).text
-    assert httpx.get(f"{folder}/raw/a.txt").text == httpx.get(f"{file}/file").text == "a"
-    assert httpx.get(uploads).status_code == 200
+    assert (
+        httpx.get(f"{folder}/raw/a.txt", timeout=60).text == httpx.get(f"{file}/file", timeout=60).text == "a"
+    )
+    assert httpx.get(uploads, timeout=60).status_code == 200
     bob.enter(f"trip ({ann.name})").upload("from bob", b"b")
     assert ann.listed("trip") == ["d\u00eda 1", "from bob"]
 
@@ -179,7 +181,7 @@ def test_undo_shares_no_newer_folder_with_that_name(ann):
     page = ann.do("delete", "trip")
     ann.upload("trip/private", b"p")
     assert "have ended" in undo(ann, page).text
-    assert httpx.get(link).status_code == 404
+    assert httpx.get(link, timeout=60).status_code == 404
 
 
 def test_sharing_again_changes_the_share(ann, bob):

@@ -28,7 +28,7 @@ def test_a_stranger_opens_a_public_link(ann):
     ann.upload("cat.jpg", b"miau")
     page = ann.post(f"{ann.home}/cat.jpg", data={"do": "share", "max_downloads": "1"}).text
     url = re.search(r'<a href="([^"]*/l/[^"]*)"', page)[1]
-    assert "cat.jpg" in httpx.get(url).text
+    assert "cat.jpg" in httpx.get(url, timeout=60).text
     assert "everybody with the link" in ann.get(f"{ann.home}/cat.jpg").text
 
 

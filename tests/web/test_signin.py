@@ -233,7 +233,9 @@ def test_a_passkey_replaces_password_and_code_if_it_verifies_its_user(site):
     with tour.page.expect_request("**/sign-in/passkey") as sent:
         tour.page.get_by_role("button", name="Sign in with a passkey").click()
     tour.says("This folder is empty")
-    assert httpx.post(f"{site.url}/sign-in/passkey", content=sent.value.post_data).status_code == 404
+    assert (
+        httpx.post(f"{site.url}/sign-in/passkey", content=sent.value.post_data, timeout=60).status_code == 404
+    )
     machine = Machine(site.cluster)
     machine.log_in_through(tour)
     assert "passkeys: my key" in machine.cv("2fa", "status")

@@ -31,8 +31,18 @@ def test_a_stranger_adds_files_and_sees_none(ann, web_url):
         assert added.status_code == 201
         begun = stranger.post(f"{link}/upload", headers=tus_headers("half", 8))
         upload = web_url + begun.headers["location"]
-        assert httpx.patch(upload, content=b"half", headers=BYTES | {"upload-offset": "0"}).status_code == 204
-        assert httpx.patch(upload, content=b"half", headers=BYTES | {"upload-offset": "4"}).status_code == 204
+        assert (
+            httpx.patch(
+                upload, content=b"half", headers=BYTES | {"upload-offset": "0"}, timeout=60
+            ).status_code
+            == 204
+        )
+        assert (
+            httpx.patch(
+                upload, content=b"half", headers=BYTES | {"upload-offset": "4"}, timeout=60
+            ).status_code
+            == 204
+        )
         assert ann.listed("inbox") == ["half", "photo (2).jpg", "photo.jpg"]
         assert ann.read("inbox/photo%20(2).jpg").content == b"Bob's"
         assert ann.read("inbox/photo.jpg").content == b"Ann's"

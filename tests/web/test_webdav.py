@@ -145,7 +145,7 @@ def test_all_properties_of_folders_can_be_listed_at_the_address_of_nextcloud(dav
 
 
 def test_windows_finds_webdav_from_the_root_of_the_server(web_url):
-    answer = httpx.options(f"{web_url}/", follow_redirects=True)
+    answer = httpx.options(f"{web_url}/", follow_redirects=True, timeout=60)
     assert answer.url.path == "/dav/"
     assert answer.status_code == 401
     assert answer.headers["www-authenticate"].startswith("Basic ")
