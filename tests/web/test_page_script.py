@@ -160,6 +160,20 @@ def test_a_late_refresh_does_not_replace_the_page_that_the_user_has_opened_meanw
     page.close()
 
 
+def test_the_late_answer_to_a_click_does_not_replace_the_page_of_the_next_click(browser):
+    body = '<div id="page"><a href="/slow">slow</a> <a href="/quick">quick</a></div>'
+    page, held = open_page(browser, body, folder_page("next")), []
+    page.route("**/slow", lambda route: held.append(route))
+    page.evaluate(PENDING)
+    page.get_by_text("slow").click()
+    wait_until(lambda: page.evaluate("window.pending") and held, 30, "the first page is requested")
+    page.get_by_text("quick").click()
+    expect(page.get_by_role("link", name="next")).to_be_visible()
+    answer_late(page, held[0])
+    assert page.get_by_role("link").all_inner_texts() == ["open", "next"]
+    page.close()
+
+
 def test_no_refresh_runs_beside_a_request_of_the_user(browser):
     page, _ = held_refresh(browser)
     actions, requests = [], []

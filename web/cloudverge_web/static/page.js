@@ -104,6 +104,8 @@
   document.addEventListener("htmx:before:request", (event) => {
     const {ctx} = event.detail;
     if (!ctx.isOutdated) {
+      // The last click decides which page is shown. Changes are never aborted.
+      for (const {request} of actions) if (request.method === "GET") request.abort();
       actions.add(ctx);
       refresh?.request.abort();
     } else if (actions.size || ctx.isOutdated()) event.preventDefault();
