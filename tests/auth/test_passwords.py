@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from cloudverge_auth.loginrate import Rate, login_charges, wait_of
 from cloudverge_auth.passwords import MAX_WAITING, Passwords
 from cloudverge_protocol.errors import Code, Unavailable
+from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.anyio
 
@@ -53,7 +54,8 @@ async def test_the_default_is_argon2id_with_the_parameters_of_the_library():
 
 async def test_hashing_does_not_block_the_loop_and_uses_two_threads(passwords, hasher):
     hashes = [asyncio.ensure_future(passwords.hash("some password")) for _ in range(6)]
-    await asyncio.sleep(0.05)
+    await until(lambda: hasher.most >= 2)
+    await asyncio.sleep(0.05)  # for a third thread, if there is one
     assert hasher.most == 2
     hasher.go.set()
     assert len(set(await asyncio.gather(*hashes))) == 6

@@ -1,6 +1,7 @@
 """A mount's names side over a metaserver and bytes in memory."""
 
 import os
+import time
 from pathlib import Path
 
 import pytest
@@ -98,3 +99,29 @@ def user() -> Caller:
 @pytest.fixture
 def clock(autojump_clock: trio.testing.MockClock) -> trio.testing.MockClock:
     return autojump_clock
+
+
+class SteadyClock(trio.abc.Clock):
+    """Real time without the stalls of a busy machine: at most ``STEP_S`` pass between two readings."""
+
+    STEP_S = 0.02
+
+    def __init__(self) -> None:
+        self._now_s = self._read_s = time.monotonic()
+
+    def start_clock(self) -> None:
+        pass
+
+    def current_time(self) -> float:
+        before_s, self._read_s = self._read_s, time.monotonic()
+        self._now_s += min(self._read_s - before_s, self.STEP_S)
+        return self._now_s
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return min(deadline - self.current_time(), self.STEP_S / 2)  # so that a wait is not taken for a stall
+
+
+@pytest.fixture
+def steady_clock() -> SteadyClock:
+    """For time limits beside real sockets. As with ``clock``, the test itself must have this argument."""
+    return SteadyClock()

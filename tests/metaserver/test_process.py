@@ -8,11 +8,13 @@ import shutil
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import httpx
 import msgspec
 import pytest
 
+from cloudverge_metaserver.upkeep.repair import Repairer
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.messages import (
     ChunkGrant,
@@ -83,7 +85,8 @@ async def test_after_a_seal_nothing_can_be_appended_and_no_ticket_is_given(runni
     ).append == ()
 
 
-async def test_after_a_server_died_a_writer_learns_the_common_length(running):
+async def test_after_a_server_died_a_writer_learns_the_common_length(running, monkeypatch):
+    monkeypatch.setattr(Repairer, "run", AsyncMock(return_value=False))  # until the seal is checked
     data = os.urandom(100_000)
     grant, _ = await running.stored_file(data)
     lonely = await running.append(grant, b"z" * 5000, 100_000, onward=False)
@@ -94,6 +97,7 @@ async def test_after_a_server_died_a_writer_learns_the_common_length(running):
     assert (states[grant.places[0].server], states[dead]) == (2, 5)
     located = await running.ask(FrameType.CHUNK_LOCATE, ChunkLocate(running.space, (grant.chunk,)))
     assert [place.server for place in located.chunks[0].places] == [grant.places[0].server]
+    monkeypatch.undo()
     third = third_server(running, grant)
     await until(lambda: has_state(running, grant, third, 2), "a third server has a copy")
     assert (await running.read_at(third, grant, 105_000)) == data + b"z" * 5000
@@ -134,6 +138,8 @@ async def test_a_takeover_seals_the_open_chunks_of_the_last_incarnation(running)
     spare = await running.allocate()
     await running.open()
     await until(lambda: has_state(running, grant, grant.places[0].server, 2), "sealed")
+    is_sealed = "select 1 from meta.chunks where chunk = $1 and state = 2"
+    await until(lambda: running.sql(is_sealed, spare.chunk), "the empty chunk is sealed, too")
     rows = await running.sql(
         "select chunk, state, sealed_length, pinned_by is null from meta.chunks where space = $1 order by chunk",
         running.space,
@@ -232,9 +238,12 @@ async def test_a_database_that_is_restarted_costs_an_error_and_nothing_else(runn
 
 
 async def test_room_for_two_copies_is_half_of_the_disk_that_all_servers_lie_on(running):
-    disk_free = shutil.disk_usage(running.servers[min(running.servers)].folder).free
-    told = await running.ask(FrameType.SESSION_RENEW, SessionRef(*running.ref))
-    assert disk_free // 4 < told.free_bytes <= disk_free // 2 + (64 << 20), "others write to this disk too"
+    async def is_half() -> bool:
+        disk_free = shutil.disk_usage(running.servers[min(running.servers)].folder).free
+        told = await running.ask(FrameType.SESSION_RENEW, SessionRef(*running.ref))
+        return disk_free // 4 < told.free_bytes <= disk_free // 2 + (64 << 20)
+
+    await until(is_half, "the heartbeats include what others have written to this disk")
 
 
 async def test_a_replica_whose_files_have_disappeared_is_replaced_before_a_reader_needs_it(running):

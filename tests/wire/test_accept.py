@@ -9,6 +9,7 @@ import pytest
 from cloudverge_wire import accept
 from cloudverge_wire.httpserve import serve_http
 from cloudverge_wire.listen import client_tls
+from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.anyio
 MANY, NEIGHBOUR = "127.0.0.2", "127.0.0.3"
@@ -32,6 +33,7 @@ async def test_other_addresses_are_served_while_one_holds_all_connections_it_can
     monkeypatch.setattr(accept, "PER_ADDRESS", 20)
     server = await serve_http(answer, "127.0.0.1", 0, tls=files if secure else None)
     held = [await asyncio.open_connection("127.0.0.1", server.port, local_addr=(MANY, 0)) for _ in range(30)]
+    assert await is_closed(held[-1], 60)  # the server accepts them in their order
     closed = await asyncio.gather(*map(is_closed, held))
     assert closed == [False] * 20 + [True] * 10
     transport = httpx.AsyncHTTPTransport(
@@ -41,7 +43,7 @@ async def test_other_addresses_are_served_while_one_holds_all_connections_it_can
         assert (await neighbour.get("/")).status_code == 204
     for _, writer in held:
         writer.close()
-    await asyncio.sleep(0.5)
+    await until(lambda: not server._server._acceptor._of_address[MANY], within_s=accept.TLS_WITHIN_S / 2)
     again = await asyncio.open_connection("127.0.0.1", server.port, local_addr=(MANY, 0))
     assert not await is_closed(again)
     again[1].close()

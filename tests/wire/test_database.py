@@ -94,9 +94,9 @@ async def test_a_transaction_is_unavailable_and_rolled_back_when_its_connection_
 
 
 async def test_an_exhausted_pool_is_unavailable_within_its_deadline(open_one, monkeypatch):
-    monkeypatch.setattr("cloudverge_wire.database.ACQUIRE_WITHIN_S", 0.1)
     pool = await open_one(max_size=1)
     async with connection(pool):
+        monkeypatch.setattr("cloudverge_wire.database.ACQUIRE_WITHIN_S", 0.1)
         with pytest.raises(Unavailable):
             async with connection(pool):
                 pass

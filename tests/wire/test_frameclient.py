@@ -66,9 +66,12 @@ async def test_a_call_without_a_reply_times_out_and_others_continue(frames):
 
 
 async def test_a_late_reply_is_ignored(frames):
+    given_up, answered = asyncio.Event(), asyncio.Event()
+
     def handle(peer, kind, message, body):
         async def late():
-            await asyncio.sleep(0.1)
+            await given_up.wait()
+            answered.set()
             return ReadReply(1, ()), ()
 
         return late() if message.offset else (ReadReply(0, ()), ())
@@ -76,7 +79,8 @@ async def test_a_late_reply_is_ignored(frames):
     client = await frames.client(await frames.serve(handle))
     with pytest.raises(Unavailable):
         await client.call(FrameType.READ, Read("", 1, 1, 0), timeout_s=0.05)
-    await asyncio.sleep(0.1)
+    given_up.set()
+    await answered.wait()
     assert (await client.call(FrameType.READ, READ))[0] == ReadReply(0, ())
 
 

@@ -8,6 +8,7 @@ from cloudverge_protocol import codec
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.messages import Append, AppendReply, Empty, FrameType, ReadReply
 from cloudverge_wire.limits import IN_FLIGHT, IN_FLIGHT_BYTES, WRITE_HIGH_BYTES, Callers, Shares
+from tests.fixtures.waiting import until
 from tests.wire.conftest import MIB, read, read_frame
 
 pytestmark = pytest.mark.anyio
@@ -29,6 +30,7 @@ async def test_the_number_of_concurrent_requests_is_limited(frames):
 
     client = await frames.client(await frames.serve(handle))
     calls = [client.begin(FrameType.READ, read()) for _ in range(3 * IN_FLIGHT)]
+    await until(lambda: most >= IN_FLIGHT)
     await asyncio.sleep(0.1)
     assert most == IN_FLIGHT
     release.set()
@@ -89,8 +91,7 @@ async def test_a_caller_that_reads_no_replies_is_disconnected(frames, monkeypatc
     caller = await frames.raw(server)
     await caller.greet()
     await caller.send(b"".join(read_frame(n, 0, 4 * MIB) for n in range(2, 30)))
-    await asyncio.sleep(1)
-    assert not server.peers
+    await until(lambda: not server.peers, within_s=20)
 
 
 async def test_a_server_with_too_many_connections_refuses_new_ones(frames, monkeypatch):
@@ -136,11 +137,12 @@ async def test_all_connections_of_one_caller_share_a_limit_of_bytes(frames):
     greedy = [await frames.client(server, "good-greedy") for _ in range(4)]
     append = Append("", 1, 1, 0, (), False)
     calls = [each.begin(FrameType.APPEND, append, (bytes(MIB),)) for each in greedy for _ in range(3)]
+    await until(lambda: len(running) >= 2)
     await asyncio.sleep(0.2)
     assert 2 <= len(running) <= 3
     modest = await frames.client(server, "good-modest")
     one = modest.begin(FrameType.APPEND, append, (bytes(MIB),))
-    await asyncio.sleep(0.1)
+    await until(lambda: "good-modest" in running)
     assert running.count("good-modest") == 1
     greedy[0].close()  # its running and unsent requests end
     release.set()

@@ -11,6 +11,7 @@ from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.errors import ChunkFault, Code, Denied, ProtocolFault, Unavailable
 from cloudverge_protocol.frames import encode_frame
 from cloudverge_protocol.messages import Append, AppendReply, Empty, FrameType, ReadReply
+from tests.fixtures.waiting import until
 from tests.wire.conftest import MIB, read, read_frame
 
 pytestmark = pytest.mark.anyio
@@ -182,8 +183,12 @@ async def test_a_running_request_is_completed_after_its_connection_is_lost(frame
 
 
 async def test_a_stopping_server_answers_running_requests(frames):
+    running, stopping = [], asyncio.Event()
+
     def handle(peer, kind, message, body):
         async def work():
+            running.append(message.offset)
+            await stopping.wait()
             await asyncio.sleep(message.offset / 1000)
             return ReadReply(message.offset, ()), ()
 
@@ -192,7 +197,8 @@ async def test_a_stopping_server_answers_running_requests(frames):
     server = await frames.serve(handle)
     client = await frames.client(server)
     quick, slow = client.begin(FrameType.READ, read(50)), client.begin(FrameType.READ, read(60_000))
-    await asyncio.sleep(0.02)
+    await until(lambda: len(running) == 2)
+    stopping.set()
     await server.close(grace_s=0.3)
     assert (await quick)[0] == ReadReply(50, ())
     with pytest.raises(Unavailable, match="stopping"):

@@ -15,6 +15,7 @@ from cloudverge_wire.bodylimit import LimitBody
 from cloudverge_wire.httperrors import UNAUTHORIZED_BODY, answer_errors, status_of
 from cloudverge_wire.httpserve import serve_http
 from cloudverge_wire.tokencheck import RequireToken, bearer_of
+from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.anyio
 
@@ -245,6 +246,7 @@ async def test_one_caller_has_only_some_requests_handled_at_a_time(anyio_backend
         caller = scope["state"]["claims"]
         running[caller] += 1
         most[caller] = max(most[caller], running[caller])
+        await until(lambda: most["ann"] >= 2)
         await asyncio.sleep(0.05)
         running[caller] -= 1
         await send({"type": "http.response.start", "status": 204, "headers": []})
@@ -255,7 +257,7 @@ async def test_one_caller_has_only_some_requests_handled_at_a_time(anyio_backend
 
     gated = RequireToken(slow, public=(), verify=verify, caller_of=lambda claims: claims)
     server = await serve_http(gated, "127.0.0.1", 0)
-    async with httpx.AsyncClient(base_url=server.url) as client:
+    async with httpx.AsyncClient(base_url=server.url, timeout=60) as client:
         crowd = [
             asyncio.ensure_future(client.get("/", headers={"authorization": "Bearer ann"})) for _ in range(20)
         ]

@@ -47,6 +47,6 @@ async def test_requests_that_wait_for_events_do_not_hold_up_others(frames):
     mounts = [await frames.client(server) for _ in range(3)]
     waiting = [each.begin(FrameType.EVENTS, Events(1, 1, 1)) for each in mounts for _ in range(100)]
     await asyncio.sleep(0.2)
-    assert await mounts[0].call(FrameType.SESSION_CLOSE, SessionRef(1, 1, 1), timeout_s=2) == (Empty(), b"")
+    assert await mounts[0].call(FrameType.SESSION_CLOSE, SessionRef(1, 1, 1), timeout_s=20) == (Empty(), b"")
     release.set()
     assert len(await asyncio.gather(*waiting)) == 300

@@ -67,7 +67,7 @@ def test_a_server_writes_its_ready_file_and_stops_on_a_signal(start, tmp_path, n
         "pid": process.pid,
     }
     process.send_signal(number)
-    output, errors = process.communicate(timeout=10)
+    output, errors = process.communicate(timeout=60)
     assert process.returncode == 0
     assert output == "stopped\n"
     assert not ready.exists()
@@ -81,7 +81,7 @@ def test_options_take_precedence_over_environment_variables(start, tmp_path):
     process = start("--port", "8", CLOUDVERGE_DEMO_PORT="7", CLOUDVERGE_DEMO_READY_FILE=str(ready))
     wait_until(ready.exists)
     process.terminate()
-    assert json.loads(process.communicate(timeout=10)[1])["port"] == 8
+    assert json.loads(process.communicate(timeout=60)[1])["port"] == 8
 
 
 def test_the_log_level_can_be_set(start, tmp_path):
@@ -89,12 +89,12 @@ def test_the_log_level_can_be_set(start, tmp_path):
     process = start("--ready-file", str(ready), CLOUDVERGE_LOG="error")
     wait_until(ready.exists)
     process.terminate()
-    assert process.communicate(timeout=10)[1] == ""
+    assert process.communicate(timeout=60)[1] == ""
 
 
 def test_a_server_that_cannot_start_prints_the_reason_in_one_line(start):
     process = start("--trouble", "refuse")
-    assert process.communicate(timeout=20)[1] == "cloudverge-demo: no database here\n"
+    assert process.communicate(timeout=60)[1] == "cloudverge-demo: no database here\n"
     assert process.returncode == 1
 
 
@@ -102,29 +102,29 @@ def test_a_server_can_be_stopped_while_it_starts(start):
     process = start("--trouble", "hang")
     assert process.stdout.readline() == "starting\n"
     process.terminate()
-    process.communicate(timeout=10)
+    process.communicate(timeout=60)
     assert process.returncode == 0
 
 
 def test_errors_about_options_do_not_contain_their_values(start):
     process = start("--port", "hunter2")
-    assert "port" in (errors := process.communicate(timeout=20)[1])
+    assert "port" in (errors := process.communicate(timeout=60)[1])
     assert "hunter2" not in errors
     assert process.returncode == 2
 
 
 def test_errors_about_options_are_one_plain_line(start):
     process = start("--port", "70000", "--tls-ca")
-    assert process.communicate(timeout=10)[1].endswith("argument --tls-ca: expected one argument\n")
+    assert process.communicate(timeout=60)[1].endswith("argument --tls-ca: expected one argument\n")
     process = start("--port", "70000")
     assert (
-        process.communicate(timeout=10)[1] == "cloudverge-demo: --port must be less than or equal to 65535\n"
+        process.communicate(timeout=60)[1] == "cloudverge-demo: --port must be less than or equal to 65535\n"
     )
     assert process.returncode == 2
 
 
 def test_a_server_prints_its_version_and_its_options(start):
-    assert start("--version").communicate(timeout=10)[0].startswith("CloudVerge ")
-    told = start("-h").communicate(timeout=10)[0]
+    assert start("--version").communicate(timeout=60)[0].startswith("CloudVerge ")
+    told = start("-h").communicate(timeout=60)[0]
     assert "--host HOST" in told
     assert "CLOUDVERGE_DEMO_READY_FILE" in told

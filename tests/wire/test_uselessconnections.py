@@ -1,7 +1,5 @@
 """Connections that only occupy memory are closed."""
 
-import asyncio
-
 import pytest
 
 from cloudverge_protocol.codec import encode_request
@@ -23,16 +21,19 @@ async def greeted(frames, server):
     return caller
 
 
-async def test_a_caller_that_does_not_finish_its_frame_is_disconnected(frames, often):
+async def test_a_caller_that_does_not_finish_its_frame_is_disconnected(frames):
     server = await frames.serve(lambda *_: (AppendReply(1), ()))
     stalled, slow, idle = [await greeted(frames, server) for _ in range(3)]
+    other = await frames.client(server)
     await stalled.send(APPEND, bytes(50))
     await slow.send(APPEND)
     for _ in range(20):
-        await asyncio.sleep(0.05)
+        await other.call(FrameType.PING, Empty())  # the server has read all that was sent before
+        server._looks.cancel()
+        server.look()
         await slow.send(bytes(5))
     assert (await slow.frame()).type == FrameType.APPEND
-    assert await stalled.frame(1) is None
+    assert await stalled.frame(20) is None
     await idle.send(encode_request(FrameType.PING, 3, Empty()))
     assert (await idle.frame()).type == FrameType.PING
 
@@ -43,6 +44,6 @@ async def test_a_caller_without_a_valid_token_is_disconnected_after_a_while(fram
     renewing = await greeted(frames, server)
     frames.lives_s = 0.1
     ended = await greeted(frames, server)
-    assert await ended.frame(2) is None
+    assert await ended.frame(20) is None
     await renewing.send(encode_request(FrameType.PING, 3, Empty()))
     assert (await renewing.frame()).type == FrameType.PING

@@ -5,7 +5,7 @@ import json
 import ssl
 import stat
 import sys
-import time
+import threading
 import types
 from pathlib import Path
 
@@ -25,6 +25,7 @@ from cloudverge_client.account.keyring import SERVICE, Keyring
 from cloudverge_client.account.profiles import Profiles
 from cloudverge_protocol.errors import Refused, Unavailable
 from tests.fixtures.fakepeople import CLUSTER, URL
+from tests.fixtures.waiting import wait_until
 
 ANN = Credentials(CLUSTER, "ann", refresh_token="refresh-1", server=URL)
 
@@ -77,13 +78,14 @@ def test_an_old_file_never_replaces_a_profile(profiles, tmp_path):
 
 
 class FakeRing:
-    """A keyring's backend; ``slow_s`` is how long it waits, as one that asks somebody to unlock it."""
+    """A keyring's backend; it waits for ``unlocked``, as one that asks somebody to unlock it."""
 
     priority = 5
 
     def __init__(self):
         self.kept = {}
-        self.slow_s = 0.0
+        self.unlocked = threading.Event()
+        self.unlocked.set()
         self.asked = 0
 
     def set_password(self, service, name, secret):
@@ -100,14 +102,15 @@ class FakeRing:
 
     def _wait(self):
         self.asked += 1
-        time.sleep(self.slow_s)
+        self.unlocked.wait(60)
 
 
 @pytest.fixture
 def ring(monkeypatch):
     backend = FakeRing()
     monkeypatch.setitem(sys.modules, "keyring", types.SimpleNamespace(get_keyring=lambda: backend))
-    return backend
+    yield backend
+    backend.unlocked.set()
 
 
 def test_the_keyring_stores_the_secret_if_there_is_one(ring, profiles, tmp_path):
@@ -138,12 +141,13 @@ def test_a_locked_keyring_does_not_end_the_sign_in(ring, profiles):
 
 
 def test_a_keyring_that_does_not_answer_is_asked_once_and_the_file_is_used(ring, tmp_path):
-    ring.slow_s = 2.0
+    ring.unlocked.clear()
     profiles = Profiles(tmp_path, Keyring(wait_s=0.05))
     for token in ("refresh-1", "refresh-2", "refresh-3"):
         profiles.file(CLUSTER, "ann").save(Credentials(CLUSTER, "ann", refresh_token=token))
     assert ring.asked <= 1
     assert profiles.file(CLUSTER, "ann").load().refresh_token == "refresh-3"
+    wait_until(lambda: ring.asked)
     assert ring.asked == 1
 
 

@@ -24,4 +24,5 @@ def test_a_keyring_is_asked_again_after_the_user_has_unlocked_it(monkeypatch):
     for thread in threading.enumerate():
         if thread.name == "keyring":
             thread.join(10)
+    monkeypatch.setattr(keyring, "_wait_s", 60.0)
     assert keyring.get("profile") == "secret"

@@ -184,6 +184,12 @@ def open_confined(open_mount):
     return opened
 
 
+@pytest.fixture
+def no_hedges(monkeypatch):
+    """For tests that count reads. On a busy machine, a late one would also go to a second replica."""
+    monkeypatch.setattr("cloudverge_client.filedata.download.replicas.HEDGE_AT_LEAST_S", 3600.0)
+
+
 def store(mount, data, chunk=CHUNK, servers=(1, 2)):
     """Store ``data`` as a chunk on two servers. ``name_file`` defines the ranges that may be read."""
     mount.cluster.grants[chunk] = servers

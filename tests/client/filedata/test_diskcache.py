@@ -31,16 +31,14 @@ def run(chunk, blocks=16, seed=0):
 async def stored(cache, *runs):
     for each in runs:
         cache.offer(each)
-    with trio.fail_after(5):
-        while not all(cache.has(each.chunk, each.end - 1) for each in runs):  # noqa: ASYNC110
-            await trio.sleep(0.005)
+    await until(lambda: all(cache.has(each.chunk, each.end - 1) for each in runs))
 
 
 @pytest.fixture
 async def cache(tmp_path, nursery):
     made = DiskCache(tmp_path, 4 * SEGMENT_BYTES)
     nursery.start_soon(made.run)
-    await trio.sleep(0.01)
+    await made._is_scanned.wait()
     yield made
     made.close()
 
@@ -143,7 +141,7 @@ async def test_a_restart_finds_all_blocks_before_an_incomplete_record(tmp_path, 
     os.truncate(path, path.stat().st_size - 1000)
     second = DiskCache(tmp_path, 4 * SEGMENT_BYTES)
     nursery.start_soon(second.run)
-    await trio.sleep(0.1)
+    await second._is_scanned.wait()
     found = await second.get(1, 0, MIB)
     assert found is not None
     assert found.data == kept.data[: found.end]
@@ -252,7 +250,7 @@ async def test_a_broken_disk_only_disables_the_cache(tmp_path, nursery, monkeypa
     nursery.start_soon(cache.run)
     for chunk in range(20):
         cache.offer(run(chunk))
-        await trio.sleep(0.01)
+        await until(lambda: cache._has_ended)
     assert not cache.has(1, 0)
     assert len(cache.queue) == 0
 

@@ -4,7 +4,6 @@ import os
 import random
 
 import pytest
-import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -121,13 +120,13 @@ async def test_the_limit_of_the_cache_changes_at_once_and_a_restart_keeps_a_high
         await saved(mount, [MIB] * 8)
         await until(lambda: mount.content.cache_bytes > 8 * MIB)
     async with open_mount(default, limits=Limits(cache=64 * MIB)) as mount:
-        await trio.sleep(0.1)
+        await until(lambda: mount.content._disk._new_limit is None, "the limit is applied")
         assert mount.content.cache_bytes > 8 * MIB
         mount.content.set_limits(Limits())
         await until(lambda: mount.content.cache_bytes <= 3 * MIB)
         mount.content.set_limits(Limits(cache=1000))
         await until(lambda: not mount.content.cache_bytes)
         mount.content.set_limits(Limits())
-        await trio.sleep(0.1)
+        await until(lambda: mount.content._disk._new_limit is None, "the limit is applied")
         await saved(mount, [MIB])
         await until(lambda: mount.content.cache_bytes)

@@ -53,7 +53,7 @@ async def test_holes_read_as_zeroes(open_mount):
         assert data == b"start" + bytes(99_995) + b"middle" + bytes(99_994) + b"end"
 
 
-async def test_a_damaged_replica_is_skipped_and_reported(open_mount):
+async def test_a_damaged_replica_is_skipped_and_reported(open_mount, no_hedges):
     async with open_mount() as mount:
         data = os.urandom(200_000)
         await stored(mount, data)
@@ -64,7 +64,7 @@ async def test_a_damaged_replica_is_skipped_and_reported(open_mount):
             mount.content._cache.clear()
             assert await mount.names.read(INO, offset, 50_000) == data[offset : offset + 50_000]
         assert {seen.server for seen in mount.content.damage} == {damaged.server}
-        await trio.sleep(0.1)
+        await until(lambda: mount.cluster.metaserver.damage_reports)
         assert mount.cluster.metaserver.damage_reports[0].server == damaged.server
 
 
@@ -105,7 +105,7 @@ async def test_good_blocks_beside_a_damaged_one_can_be_read(open_mount, step, or
         ]
 
 
-async def test_a_replica_without_the_chunk_is_skipped_and_reported(open_mount):
+async def test_a_replica_without_the_chunk_is_skipped_and_reported(open_mount, no_hedges):
     async with open_mount() as mount:
         data = os.urandom(100_000)
         await stored(mount, data)
@@ -163,7 +163,7 @@ async def test_a_long_read_takes_each_block_from_a_replica_on_which_it_is_good(o
         assert await mount.names.read(INO) == data
 
 
-async def test_damage_slows_down_only_the_blocks_around_it(open_mount):
+async def test_damage_slows_down_only_the_blocks_around_it(open_mount, no_hedges):
     async with open_mount() as mount:
         data = os.urandom(8 << 20)
         await stored(mount, data)
@@ -204,7 +204,7 @@ async def test_bytes_that_one_replica_has_cleaned_come_from_another(open_mount):
         assert await mount.names.read(INO) == data
 
 
-async def test_a_stopped_replica_is_skipped(open_mount):
+async def test_a_stopped_replica_is_skipped(open_mount, steady_clock):
     async with open_mount() as mount:
         data = os.urandom(100_000)
         await stored(mount, data)
@@ -217,7 +217,7 @@ async def test_a_stopped_replica_is_skipped(open_mount):
         assert trio.current_time() - started < 2
 
 
-async def test_a_slow_read_is_also_sent_to_another_replica(open_mount):
+async def test_a_slow_read_is_also_sent_to_another_replica(open_mount, steady_clock):
     async with open_mount() as mount:
         data = os.urandom(100_000)
         await stored(mount, data)
@@ -230,7 +230,7 @@ async def test_a_slow_read_is_also_sent_to_another_replica(open_mount):
         assert trio.current_time() - started < 1.5
 
 
-async def test_a_read_fails_in_time_when_all_replicas_are_away(open_mount, monkeypatch):
+async def test_a_read_fails_in_time_when_all_replicas_are_away(open_mount, monkeypatch, steady_clock):
     monkeypatch.setattr("cloudverge_client.filedata.download.replicas.PATIENCE_S", 1.0)
     async with open_mount() as mount:
         await stored(mount, b"x" * 1000)
@@ -241,7 +241,7 @@ async def test_a_read_fails_in_time_when_all_replicas_are_away(open_mount, monke
             await mount.names.read(INO)
 
 
-async def test_a_second_read_needs_no_server(open_mount):
+async def test_a_second_read_needs_no_server(open_mount, no_hedges):
     async with open_mount() as mount:
         data = os.urandom(100_000)
         await stored(mount, data)
@@ -251,7 +251,7 @@ async def test_a_second_read_needs_no_server(open_mount):
         assert len(reads(mount)) == before
 
 
-async def test_the_disk_cache_serves_the_next_mount(open_mount, tmp_path):
+async def test_the_disk_cache_serves_the_next_mount(open_mount, tmp_path, no_hedges):
     data = os.urandom(3 << 20)
     async with open_mount(CACHES) as mount:
         await stored(mount, data)
@@ -268,12 +268,12 @@ async def test_the_disk_cache_serves_the_next_mount(open_mount, tmp_path):
         assert names is not None
 
 
-async def test_bytes_written_by_this_mount_are_read_without_a_server(open_mount):
+async def test_bytes_written_by_this_mount_are_read_without_a_server(open_mount, steady_clock):
     files = {INO: os.urandom(3 << 20)} | {INO + n: os.urandom(9000 * n) for n in range(1, 12)}
     async with open_mount(CACHES) as mount:
         for ino, data in files.items():
             await stored(mount, data, ino)
-        await trio.sleep(0.1)
+        await until(lambda: not mount.content._disk.queue)
         for server in mount.cluster.chunkservers.values():
             await server.stop()
         with trio.fail_after(2):
@@ -281,7 +281,9 @@ async def test_bytes_written_by_this_mount_are_read_without_a_server(open_mount)
                 assert await mount.names.read(ino) == data
 
 
-async def test_bytes_written_too_fast_for_the_disk_cache_are_fetched_later(open_mount, monkeypatch):
+async def test_bytes_written_too_fast_for_the_disk_cache_are_fetched_later(
+    open_mount, monkeypatch, steady_clock
+):
     monkeypatch.setattr("cloudverge_client.filedata.download.writequeue.QUEUE_BYTES", 3 << 20)
     async with open_mount(CACHES) as mount:
         data = await stored_large(mount, 16)
@@ -302,11 +304,11 @@ def blocks_of(extent):
 
 
 @pytest.mark.parametrize("order", ["forward", "scattered"])
-async def test_reads_of_cached_blocks_do_not_wait_for_missing_blocks(open_mount, order):
+async def test_reads_of_cached_blocks_do_not_wait_for_missing_blocks(open_mount, order, steady_clock):
     """Every second block is cached, and the servers do not answer."""
     async with open_mount(CACHES) as mount:
         await stored(mount, data := os.urandom(2 << 20))
-        await trio.sleep(0.1)
+        await until(lambda: not mount.content._disk.queue)
         (extent,) = mount.names.extents[INO]
         starts = list(range(0, len(data), 2 * BLOCK_BYTES))
         for start in starts:
@@ -325,7 +327,7 @@ async def test_a_flipped_byte_in_the_disk_cache_is_not_served(open_mount, tmp_pa
     async with open_mount(CACHES) as mount:
         await stored(mount, data)
         assert await mount.names.read(INO) == data
-        await trio.sleep(0.2)
+        await until(lambda: not mount.content._disk.queue)
         path = next((tmp_path / "cache" / "blocks").iterdir())
         content = bytearray(path.read_bytes())
         content[5000] ^= 0xFF
@@ -342,7 +344,7 @@ async def stored_large(mount, size_mib):
     return data
 
 
-async def test_a_stream_is_prefetched_and_no_byte_is_fetched_twice(open_mount):
+async def test_a_stream_is_prefetched_and_no_byte_is_fetched_twice(open_mount, steady_clock):
     async with open_mount() as mount:
         data = await stored_large(mount, 24)
         for at in range(0, len(data), 128 << 10):
@@ -361,7 +363,7 @@ async def test_a_random_read_fetches_little(open_mount):
         assert all(message.length <= 128 << 10 for message in reads(mount))
 
 
-async def test_a_short_read_at_the_start_of_a_large_file_fetches_little(open_mount):
+async def test_a_short_read_at_the_start_of_a_large_file_fetches_little(open_mount, no_hedges):
     async with open_mount() as mount:
         data = await stored_large(mount, 8)
         assert await mount.names.read(INO, 0, 4096) == data[:4096]
@@ -369,7 +371,7 @@ async def test_a_short_read_at_the_start_of_a_large_file_fetches_little(open_mou
         assert sum(message.length for message in reads(mount)) <= FIRST_TRAIL + BLOCK_BYTES
 
 
-async def test_small_files_that_were_stored_together_are_fetched_together(open_mount):
+async def test_small_files_that_were_stored_together_are_fetched_together(open_mount, no_hedges):
     async with open_mount() as mount:
         files = {INO + n: os.urandom(8000) for n in range(300)}
         for ino, data in files.items():
@@ -381,7 +383,7 @@ async def test_small_files_that_were_stored_together_are_fetched_together(open_m
         assert len(reads(mount)) <= 12
 
 
-async def test_concurrent_reads_of_a_block_fetch_it_once(open_mount):
+async def test_concurrent_reads_of_a_block_fetch_it_once(open_mount, no_hedges):
     async with open_mount() as mount:
         await stored(mount, os.urandom(50_000))
         async with trio.open_nursery() as nursery:

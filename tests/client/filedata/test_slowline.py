@@ -71,7 +71,7 @@ def slow_down(monkeypatch):
 @pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.parametrize("confined", [False, True], ids=["a space", "a granted folder"])
-async def test_a_large_file_can_be_read_over_a_slow_line(open_mount, slow_down, confined):
+async def test_a_large_file_can_be_read_over_a_slow_line(open_mount, slow_down, confined, steady_clock):
     async with open_mount() as mount:
         cluster, names, data = mount.cluster, mount.names, os.urandom(3 * MIB)
         await names.write(INO, 0, data)
@@ -88,7 +88,7 @@ async def test_a_large_file_can_be_read_over_a_slow_line(open_mount, slow_down, 
 @pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.parametrize("size", [MIB, 4 * MIB])
-async def test_a_file_can_be_uploaded_over_a_slow_line(open_mount, monkeypatch, size):
+async def test_a_file_can_be_uploaded_over_a_slow_line(open_mount, monkeypatch, size, steady_clock):
     monkeypatch.setattr("cloudverge_client.filedata.upload.openchunk.APPEND_TIMEOUT_S", 1.2)
     monkeypatch.setattr("cloudverge_client.filedata.upload.uploader.PATIENCE_S", 50.0)
     busy, receive = trio.Lock(), trio.SocketStream.receive_some
@@ -109,7 +109,9 @@ async def test_a_file_can_be_uploaded_over_a_slow_line(open_mount, monkeypatch, 
 
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_bytes_that_the_disk_cache_lacks_are_fetched_over_a_slow_line(open_mount, slow_down):
+async def test_bytes_that_the_disk_cache_lacks_are_fetched_over_a_slow_line(
+    open_mount, slow_down, steady_clock
+):
     async with open_mount(Budgets(disk_cache_bytes=256 * MIB)) as mount:
         chunk, disk = 1, mount.content._disk
         mount.cluster.grants[chunk] = (1, 2)

@@ -115,7 +115,7 @@ async def test_spilled_bytes_are_removed_only_when_their_write_is_committed(open
         assert not [path for path in files if path.exists()]
 
 
-async def test_closed_files_free_their_memory_when_it_is_needed(open_mount):
+async def test_closed_files_free_their_memory_when_it_is_needed(open_mount, steady_clock):
     budgets = Budgets(dirty_bytes=1 << 20, disk_cache_bytes=0)
     async with open_mount(budgets) as mount:
         mount.cluster.metaserver.refuse_allocate = Code.UNAVAILABLE

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.trio
 MIB = 1 << 20
 
 
-async def test_a_ticket_that_is_not_available_yet_is_requested_again(open_confined, nursery):
+async def test_a_ticket_that_is_not_available_yet_is_requested_again(open_confined, nursery, steady_clock):
     async with open_confined() as mount:
         store(mount, b"mine" * 100)
         name_file(mount, (0, 400, 0), committed=False)
@@ -28,7 +28,7 @@ async def commit_later(mount, pause_s):
     mount.cluster.committed[INO] = mount.names.extents[INO]
 
 
-async def test_a_read_fails_if_no_ticket_becomes_available(open_confined, monkeypatch):
+async def test_a_read_fails_if_no_ticket_becomes_available(open_confined, monkeypatch, steady_clock):
     monkeypatch.setattr(subtreereader, "PATIENCE_S", 0.5)
     async with open_confined() as mount:
         store(mount, b"not mine" * 100)
@@ -66,7 +66,7 @@ async def test_a_refused_ticket_of_a_connection_is_replaced(open_confined):
         assert await mount.names.read(INO) == b"mine" * 100
 
 
-async def test_a_read_fails_if_new_tickets_are_refused_too(open_confined, monkeypatch):
+async def test_a_read_fails_if_new_tickets_are_refused_too(open_confined, monkeypatch, steady_clock):
     monkeypatch.setattr(subtreereader, "PATIENCE_S", 0.5)
     async with open_confined() as mount:
         store(mount, b"mine" * 100)
@@ -100,7 +100,7 @@ async def test_a_failed_fetch_fails_at_most_the_reader_that_started_it(open_conf
         assert False not in outcomes
 
 
-async def test_other_readers_continue_when_the_fetching_reader_is_cancelled(open_confined):
+async def test_other_readers_continue_when_the_fetching_reader_is_cancelled(open_confined, steady_clock):
     async with open_confined() as mount:
         data = os.urandom(1000)
         store(mount, data)

@@ -11,13 +11,14 @@ from cloudverge_client.filedata.download.subtreereader import PIECE_BYTES, _piec
 from cloudverge_client.filedata.limits import Budgets
 from cloudverge_protocol.inodes import Extent
 from tests.client.filedata.conftest import CHUNK, INO, asked, name_file, slow_down, store, ticket_requests
+from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.trio
 
 MIB = 1 << 20
 
 
-async def test_extents_are_read_in_pieces_of_1_mib_of_the_chunk(open_confined):
+async def test_extents_are_read_in_pieces_of_1_mib_of_the_chunk(open_confined, no_hedges):
     async with open_confined() as mount:
         data = os.urandom(4 * MIB)
         store(mount, data)
@@ -29,13 +30,13 @@ async def test_extents_are_read_in_pieces_of_1_mib_of_the_chunk(open_confined):
         assert len(asked(mount)) == 3
 
 
-async def test_bytes_written_by_this_mount_are_read_without_a_server(open_confined):
+async def test_bytes_written_by_this_mount_are_read_without_a_server(open_confined, steady_clock):
     async with open_confined(budgets=Budgets(disk_cache_bytes=256 * MIB)) as mount:
         files = {INO + n: os.urandom(1000 + n * 300_000) for n in range(6)}
         for ino, data in files.items():
             await mount.names.write(ino, 0, data)
             await mount.content.upload(ino)
-        await trio.sleep(0.1)
+        await until(lambda: not mount.content._disk.queue)
         for server in mount.cluster.chunkservers.values():
             await server.stop()
         with trio.fail_after(2):
@@ -76,7 +77,7 @@ async def test_dirty_bytes_replace_stored_ones(open_confined):
         assert await mount.names.read(INO) == b"x" * 990 + b"newer and longer"
 
 
-async def test_adjacent_small_files_are_fetched_together_without_files_of_others(open_confined):
+async def test_adjacent_small_files_are_fetched_together_without_files_of_others(open_confined, no_hedges):
     async with open_confined() as mount:
         data = os.urandom(200 * 100)
         store(mount, data)
@@ -126,13 +127,14 @@ async def test_many_readers_of_the_same_bytes_share_one_fetch(open_confined):
         assert len(asked(mount)) <= 2  # the second one is a hedge
 
 
-async def test_readahead_does_not_go_beyond_the_end_of_the_file(open_confined):
+async def test_readahead_does_not_go_beyond_the_end_of_the_file(open_confined, steady_clock):
     async with open_confined() as mount:
         data = os.urandom(8 * MIB)
         store(mount, data)
         name_file(mount, (0, 5 * MIB, MIB))
         for start in range(0, 4 * MIB, 128 * 1024):
             await mount.names.read(INO, start, 128 * 1024)
+        await until(lambda: max(end for _, end in asked(mount)) >= 6 * MIB)
         await trio.sleep(0.2)
         assert max(end for _, end in asked(mount)) == 6 * MIB
         assert all(end - start <= PIECE_BYTES for start, end in asked(mount))

@@ -46,7 +46,7 @@ async def test_a_closed_file_is_uploaded_soon_without_an_fsync(open_mount):
         assert mount.names.durable_bytes(INO) == b"abc"
 
 
-async def test_an_open_file_is_uploaded_after_a_second(open_mount):
+async def test_an_open_file_is_uploaded_after_a_second(open_mount, steady_clock):
     async with open_mount() as mount:
         await mount.names.write(INO, 0, b"abc")
         await trio.sleep(0.3)
@@ -98,6 +98,7 @@ async def test_scattered_writes_are_uploaded_in_few_appends(open_mount):
 
 async def test_bytes_wait_for_an_entry_that_takes_long_but_an_upload_does_not(open_mount, monkeypatch):
     """Each entry of a file with very many extents takes long, so there must be few."""
+    monkeypatch.setattr("cloudverge_client.filedata.upload.uploader.REST", 600)
     async with open_mount() as mount:
         enter, entries = mount.names.enter_write, []
 
@@ -112,8 +113,8 @@ async def test_bytes_wait_for_an_entry_that_takes_long_but_an_upload_does_not(op
             await mount.names.write(INO, 4096, b"later")
             await trio.lowlevel.checkpoint()
         mount.content.save_locally(INO)
+        await until(lambda: len(mount.cluster.appends()) > 1)
         await trio.sleep(0.3)
-        assert len(mount.cluster.appends()) > 1
         assert len(entries) == 1
         await mount.content.upload(INO)
         assert len(entries) == 2
@@ -155,7 +156,9 @@ async def test_an_upload_without_free_space_fails_and_a_later_one_succeeds(open_
         assert mount.names.durable_bytes(INO) == b"precious"
 
 
-async def test_an_upload_without_servers_fails_in_time_and_loses_nothing(open_mount, monkeypatch):
+async def test_an_upload_without_servers_fails_in_time_and_loses_nothing(
+    open_mount, monkeypatch, steady_clock
+):
     monkeypatch.setattr("cloudverge_client.filedata.upload.uploader.PATIENCE_S", 2.0)
     async with open_mount() as mount:
         await mount.names.write(INO, 0, b"before")
@@ -199,7 +202,9 @@ async def test_a_session_that_is_opened_again_uses_new_chunks(open_mount):
         assert mount.names.durable_bytes(INO) == b"onetwo"
 
 
-async def test_bytes_overwritten_or_removed_during_their_upload_never_reach_the_journal(open_mount):
+async def test_bytes_overwritten_or_removed_during_their_upload_never_reach_the_journal(
+    open_mount, steady_clock
+):
     async with open_mount() as mount:
         for server in mount.cluster.chunkservers.values():
             server.delay_s = 0.2
@@ -218,7 +223,7 @@ async def test_bytes_overwritten_or_removed_during_their_upload_never_reach_the_
         assert INO + 1 in mount.names.settled
 
 
-async def test_only_bytes_outside_a_hole_made_during_their_upload_reach_the_journal(open_mount):
+async def test_only_bytes_outside_a_hole_made_during_their_upload_reach_the_journal(open_mount, steady_clock):
     async with open_mount() as mount:
         for server in mount.cluster.chunkservers.values():
             server.delay_s = 0.2
@@ -261,7 +266,7 @@ async def test_a_write_fails_when_uploads_fail_and_the_spill_file_is_full(open_m
             await mount.names.write(INO, 1 << 20, bytes(4096))
 
 
-async def test_writing_continues_without_servers_until_the_spill_file_is_full(open_mount):
+async def test_writing_continues_without_servers_until_the_spill_file_is_full(open_mount, steady_clock):
     budgets = Budgets(dirty_bytes=1 << 20, spill_bytes=8 << 20, disk_cache_bytes=0)
     async with open_mount(budgets) as mount:
         contact = mount.rights.contact

@@ -50,7 +50,9 @@ async def idle(vfs, monkeypatch, *, within_s=5.0):
         nursery.cancel_scope.cancel()
 
 
-async def test_an_idle_file_gets_few_extents_and_keeps_its_contents_and_times(mounts, scattered, monkeypatch):
+async def test_an_idle_file_gets_few_extents_and_keeps_its_contents_and_times(
+    mounts, scattered, monkeypatch, steady_clock
+):
     ino, _, data = scattered
     before = await mounts.vfs.getattr(ino)
     await idle(mounts.vfs, monkeypatch)
@@ -75,7 +77,7 @@ async def delete(vfs, ino, fh):
 
 
 @pytest.mark.parametrize("change", [write, cut, delete])
-async def test_what_a_program_does_meanwhile_counts(mounts, scattered, monkeypatch, change):
+async def test_what_a_program_does_meanwhile_counts(mounts, scattered, monkeypatch, change, steady_clock):
     ino, fh, data = scattered
     vfs = mounts.vfs
     read = vfs.content.views
@@ -123,7 +125,7 @@ async def test_a_region_never_gets_more_extents_than_the_metaserver_allows(mount
 
 @pytest.mark.parametrize("after_s", [0.0, 60.0])
 async def test_a_program_can_write_although_its_region_cannot_be_rewritten(
-    mounts, scattered, monkeypatch, after_s
+    mounts, scattered, monkeypatch, after_s, steady_clock
 ):
     """For example, while the only storage server with older bytes of the file is away."""
     ino, fh, _ = scattered

@@ -73,7 +73,7 @@ async def test_a_program_that_waits_for_a_lease_goes_on_if_the_servers_go_away(m
     assert await vfs.write(fh, 0, b"written on a train") == 18
 
 
-async def test_an_fsync_without_servers_keeps_open_files_for_the_next_mount(mounts) -> None:
+async def test_an_fsync_without_servers_keeps_open_files_for_the_next_mount(mounts, steady_clock) -> None:
     vfs = await mounts.start()
     ino, fh = await opened(mounts)
     leave(mounts)
@@ -163,7 +163,7 @@ async def test_a_copy_by_reference_of_unsent_bytes_is_left_to_the_kernel_without
 
 @pytest.mark.parametrize("limit", ["holding", "journal", "ids"])
 async def test_without_servers_changes_beyond_the_local_limits_fail_at_once_and_reads_work(
-    mounts, monkeypatch, limit
+    mounts, monkeypatch, limit, steady_clock
 ) -> None:
     vfs = await mounts.start()
     mounts.rights.id_batch = 20

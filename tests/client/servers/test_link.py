@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from cloudverge_client.servers.contact import Contact
-from cloudverge_client.servers.reconnect import Link
+from cloudverge_client.servers.reconnect import GREET_EVERY_S, Link
 from cloudverge_protocol import codec
 from cloudverge_protocol import messages as m
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable, make_error
@@ -97,22 +97,22 @@ def purse():
 
 @pytest.fixture
 def link(server, purse, nursery):
-    return Link(
-        lambda: ("127.0.0.1", server.port), purse.hello, nursery, greet_every_s=0.5, distrusted=purse.distrust
-    )
+    return Link(lambda: ("127.0.0.1", server.port), purse.hello, nursery, distrusted=purse.distrust)
 
 
 async def ask(link):
     return await link.call(FrameType.TICKETS, QUESTION)
 
 
-async def test_a_token_is_shown_again_before_it_is_old_on_the_same_connection(server, link, purse):
+async def test_a_token_is_shown_again_before_it_is_old_on_the_same_connection(
+    server, link, purse, mock_clock
+):
     for _ in range(3):
         await ask(link)
     assert server.shown == ["first"]
     purse.token = "second"
     server.believed.add("second")
-    await trio.sleep(0.6)
+    mock_clock.jump(GREET_EVERY_S + 1)
     await ask(link)
     await ask(link)
     assert server.shown == ["first", "second"]
@@ -183,7 +183,7 @@ async def test_what_auth_refuses_is_told_and_not_taken_for_a_server_that_is_away
             await ask(fresh)
 
 
-async def test_a_server_that_is_away_is_tried_again_after_a_pause(purse, nursery):
+async def test_a_server_that_is_away_is_tried_again_after_a_pause(purse, nursery, mock_clock):
     server = Server()
     await server.start(nursery)
     port, server.port = server.port, 1
@@ -192,7 +192,7 @@ async def test_a_server_that_is_away_is_tried_again_after_a_pause(purse, nursery
         with pytest.raises(Unavailable):
             await ask(link)
     server.port = port
-    await trio.sleep(0.3)
+    mock_clock.jump(0.3)
     await ask(link)
 
 
@@ -213,12 +213,12 @@ async def test_while_the_servers_are_away_only_probes_are_sent_and_the_first_ans
     assert server.connections == 2
 
 
-async def test_a_link_reports_what_it_could_not_reach(server, purse, nursery, monkeypatch):
+async def test_a_link_reports_what_it_could_not_reach(server, purse, nursery, monkeypatch, mock_clock):
     contact = Contact()
     monkeypatch.setattr("cloudverge_client.servers.contact.AWAY_AFTER_S", 0.3)
     link = Link(lambda: ("127.0.0.1", 1), purse.hello, nursery, contact=contact)
     for pause_s in (0, 0.1, 0.3):
-        await trio.sleep(pause_s)
+        mock_clock.jump(pause_s)
         assert not contact.is_away
         with pytest.raises(Unavailable):
             await ask(link)

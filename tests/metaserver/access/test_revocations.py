@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 
 import pytest
 
@@ -43,7 +44,10 @@ async def known(authority) -> AsyncIterator[Revocations]:
 async def test_a_raised_epoch_and_an_ended_link_are_known_within_a_second(auth, known):
     await until(lambda: auth.polls, "it polls")
     auth.spaces, auth.ended = {7: 3}, [11]
-    await until(lambda: known.epoch_of(7) == 3 and known.ended(11, 7), "they are known", 1.5)
+    polls = auth.polls
+    await until(lambda: known.epoch_of(7) or auth.polls >= polls + 2, "the next poll has ended")
+    assert (known.epoch_of(7), known.ended(11, 7)) == (3, True)
+    assert module.POLL_S < 1
     assert known.epoch_of(8) == 0
     assert not known.ended(12, 7)
 
@@ -86,20 +90,20 @@ async def test_callbacks_run_once_or_until_they_succeed(auth, known, monkeypatch
 
 async def test_a_hanging_callback_delays_no_poll(auth, known):
     async def hang(raised):
-        await asyncio.sleep(60)
+        await asyncio.Event().wait()
 
     known.on_raised.append(hang)
     auth.spaces = {7: 3}
     await until(lambda: known.epoch_of(7) == 3, "it is known")
     auth.spaces = {7: 4}
-    await until(lambda: known.epoch_of(7) == 4, "it is known", 2)
+    await until(lambda: known.epoch_of(7) == 4, "it is known")
 
 
 async def test_while_auth_is_away_known_revocations_stay(auth, known):
     auth.spaces = {7: 3}
     await until(lambda: known.epoch_of(7) == 3, "it is known")
     auth.away = True
-    await asyncio.sleep(0.6)  # for an answer that is on its way
+    await until(lambda: not known._reachable, "a poll has failed")
     at = known.learned_at_s
     await asyncio.sleep(1.2)
     assert known.epoch_of(7) == 3
@@ -109,14 +113,16 @@ async def test_while_auth_is_away_known_revocations_stay(auth, known):
 
 
 async def test_old_revocations_are_forgotten_when_older_tickets_have_expired(auth, authority, monkeypatch):
-    monkeypatch.setattr(module, "KEEP_S", 0.2)
+    now_s = 1000.0
+    monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now_s))
     known = Revocations(authority, ignore)
     auth.spaces, auth.ended = {7: 3}, [11]
     await known.poll()
     auth.spaces, auth.ended = {}, []
+    now_s += module.KEEP_S - 1
     await known.poll()
     assert (known.epoch_of(7), known.ended(11, 7)) == (3, True)
-    await asyncio.sleep(0.3)
+    now_s += 2
     await known.poll()
     assert (known.epoch_of(7), known.ended(11, 7)) == (0, False)
 

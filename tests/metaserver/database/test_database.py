@@ -13,13 +13,9 @@ pytestmark = pytest.mark.anyio
 
 
 @pytest.fixture
-async def database(meta_database, monkeypatch):
+async def database(meta_database):
     made = Database(meta_database, size=3)
     await made.open()
-    async with AsyncExitStack() as stack:  # connect now, with time enough on a busy machine
-        for _ in range(3):
-            await stack.enter_async_context(made.connection())
-    monkeypatch.setattr(module, "ACQUIRE_TIMEOUT_S", 0.5)
     made.steady_since_s = 1.0
     yield made
     await made.close()
@@ -46,6 +42,7 @@ async def test_waiting_for_a_connection_in_vain_is_no_absence_while_others_are_a
     async with AsyncExitStack() as stack:
         for _ in range(3):
             await stack.enter_async_context(database.connection())
+        monkeypatch.setattr(module, "ACQUIRE_TIMEOUT_S", 0.5)
         waiting = asyncio.create_task(use())
         await asyncio.sleep(0)
         monkeypatch.setattr(module, "ACQUIRE_TIMEOUT_S", 60)  # other requests were answered within this time
@@ -54,10 +51,11 @@ async def test_waiting_for_a_connection_in_vain_is_no_absence_while_others_are_a
     assert database.steady_since_s == 1.0
 
 
-async def test_a_database_that_answers_no_request_is_absent(database):
+async def test_a_database_that_answers_no_request_is_absent(database, monkeypatch):
     async with AsyncExitStack() as stack:
         for _ in range(3):
             await stack.enter_async_context(database.connection())
+        monkeypatch.setattr(module, "ACQUIRE_TIMEOUT_S", 0.5)
         with pytest.raises(Unavailable):
             async with database.connection():
                 pass

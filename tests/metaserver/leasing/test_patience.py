@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -16,6 +17,19 @@ from tests.metaserver.leasing.conftest import DOCS, NOW_S, Device, refused
 pytestmark = pytest.mark.anyio
 ALL = (WHOLE_SPACE,)
 GUEST = (1, 2, 7)
+LONG_S = 8.0  # but shorter than a session, whose end would fence the guest, too
+
+
+class SteadyTime:
+    """Real time without the stalls of a busy machine. A waiting request looks at it four times a second."""
+
+    def __init__(self):
+        self._now_s = self._read_s = time.monotonic()
+
+    def monotonic(self):
+        before_s, self._read_s = self._read_s, time.monotonic()
+        self._now_s += min(self._read_s - before_s, 0.3)
+        return self._now_s
 
 
 @pytest.fixture
@@ -29,6 +43,7 @@ async def guest(ann, device, make_identity, monkeypatch):
     """A guest who holds the whole space."""
     monkeypatch.setattr(patience, "PATIENCE_S", 2.0)
     monkeypatch.setattr(patience, "TURN_S", 1.0)
+    monkeypatch.setattr(patience, "time", SteadyTime())
     shared = ann.mount.create(1, b"shared", 0o40755)
     await ann.mount.do(shared)
     made = await device(who=make_identity(user=2, device=2, role="editor", grant=7, root=shared.ino))
@@ -47,7 +62,7 @@ async def answer_all(guest, **answer):
 async def test_a_guest_who_never_answers_does_not_keep_a_member_from_changing_the_space(world, ann, guest):
     assert not (await ann.acquire(change=DOCS, wait_s=1.5)).change, "the guest may need time to commit"
     await world.sessions.renew(guest.who, guest.mount.ref)
-    assert (await ann.acquire(change=DOCS)).change
+    assert (await ann.acquire(change=DOCS, wait_s=LONG_S)).change
     assert (await refused(world.sessions.renew(guest.who, guest.mount.ref))).code == Code.FENCED
 
 
@@ -57,18 +72,18 @@ async def test_a_guest_who_keeps_everything_does_not_keep_a_member_from_changing
 ):
     answering = asyncio.ensure_future(answer_all(guest, **answer))
     assert not (await ann.acquire(change=DOCS, wait_s=1.0)).change
-    assert (await ann.acquire(change=DOCS)).change
+    assert (await ann.acquire(change=DOCS, wait_s=LONG_S)).change
     assert (await refused(answering)).code == Code.FENCED
 
 
 async def test_a_guest_who_does_not_declare_his_leases_after_a_restart_is_fenced(world, ann, guest):
     world.leasing = lone_leasing(world.database, 10.0)
     await ann.events(NOW_S)
-    assert (await ann.acquire(change=DOCS)).change
+    assert (await ann.acquire(change=DOCS, wait_s=LONG_S)).change
 
 
 async def test_a_fenced_guest_can_read_at_once_and_gets_a_lease_after_a_rest(world, ann, guest, monkeypatch):
-    assert (await ann.acquire(change=DOCS)).change
+    assert (await ann.acquire(change=DOCS, wait_s=LONG_S)).change
     again = Device(world, await world.open(guest.who, guest.mount.cache_id))
     await again.events(NOW_S)
     assert (await again.acquire(read=ALL, wait_s=NOW_S)).once == ALL
@@ -83,8 +98,9 @@ async def test_a_fenced_guest_can_read_at_once_and_gets_a_lease_after_a_rest(wor
 async def test_a_member_who_needs_long_is_not_fenced(world, device, ann, guest):
     with contextlib.suppress(TimeoutError):
         await asyncio.wait_for(answer_all(guest, units=ALL, kept=()), 0.1)
-    await ann.acquire(change=DOCS)
+    await ann.acquire(change=DOCS, wait_s=LONG_S)
     bob = await device()
+    await world.sessions.renew(ann.who, ann.mount.ref)
     assert not (await bob.acquire(change=DOCS, wait_s=4.0)).change
     await world.sessions.renew(ann.who, ann.mount.ref)
 

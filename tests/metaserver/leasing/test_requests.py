@@ -1,6 +1,8 @@
 """EVENTS, ACQUIRE and RELEASE: how mounts pass a space on, and what happens if one does not answer."""
 
 import asyncio
+import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -24,7 +26,8 @@ async def test_a_mount_alone_gets_the_whole_space_whatever_it_asks_for(device):
     assert [unit for unit, _ in reply.change] == [WHOLE_SPACE]
 
 
-async def test_a_reader_waits_until_the_holder_has_committed_and_gets_the_changes(world, device):
+async def test_a_reader_waits_until_the_holder_has_committed_and_gets_the_changes(world, device, monkeypatch):
+    monkeypatch.setattr(spaceleases, "RECEIPT_S", 60.0)  # a slow commit does not make the holder silent
     ann, bob = await device(), await device()
     await ann.acquire(change=DOCS)
     waiting = asyncio.ensure_future(bob.acquire(read=DOCS))
@@ -218,13 +221,17 @@ async def test_a_closed_session_delays_no_one(world, device):
     assert (await bob.acquire(change=ALL, wait_s=NOW_S)).change
 
 
-async def test_a_commit_is_news_for_the_others_but_not_at_once_again_and_again(world, device):
+async def test_a_commit_is_news_for_the_others_but_not_at_once_again_and_again(world, device, monkeypatch):
     ann, bob = await device(), await device()
     assert (await bob.events(NOW_S)).others == ("laptop 1",)
+    now_s = time.monotonic()
+    monkeypatch.setattr(requests, "time", SimpleNamespace(monotonic=lambda: now_s))
     waiting = asyncio.ensure_future(bob.events())
     for name in (b"a", b"b", b"c"):
         await ann.commit(ann.mount.create(1, name))
-    reply = await waiting
+    assert not waiting.done()
+    now_s += 2 * spaceleases.QUIET_S
+    reply = await asyncio.wait_for(waiting, 60)
     assert (reply.seq, len(reply.changes)) == (3, 3)
 
 

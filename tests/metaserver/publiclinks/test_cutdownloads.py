@@ -1,12 +1,14 @@
 """Downloads by public links end with the right to them, and only so many run at once."""
 
-import asyncio
 import time
 from contextlib import AsyncExitStack
+from types import SimpleNamespace
 
 import httpx
 import pytest
 
+from cloudverge_metaserver.access.revocations import POLL_S
+from cloudverge_metaserver.publiclinks import gateway
 from cloudverge_metaserver.publiclinks import streaming as download
 from tests.fixtures.waiting import until
 from tests.metaserver.publiclinks.conftest import MIB, Slow, large_file, slow
@@ -14,44 +16,57 @@ from tests.metaserver.publiclinks.conftest import MIB, Slow, large_file, slow
 pytestmark = [pytest.mark.anyio, pytest.mark.faults]
 
 
-async def _is_cut_within_2_s(got: Slow) -> None:
-    await asyncio.sleep(1.5)
-    with pytest.raises(httpx.HTTPError):
-        await got.rest()
-    assert got.size < 100 * MIB
+@pytest.fixture
+def is_cut_within_2_s(auth, monkeypatch):
+    """The polls of the metaserver measure the time, because a busy machine delays them, too."""
+    aborted, abort = [], download.abort
+    monkeypatch.setattr(download, "abort", lambda scope: aborted.append(scope["path"]) or abort(scope))
+
+    async def check(link: str, got: Slow) -> None:
+        last = auth.polls + 2 / POLL_S
+        await until(lambda: f"{link}/file" in aborted or auth.polls >= last)
+        assert f"{link}/file" in aborted
+        with pytest.raises(httpx.HTTPError):
+            await got.rest()
+        assert got.size < 100 * MIB
+
+    return check
 
 
-async def test_a_download_is_cut_when_its_link_is_ended(browser, auth, running, share):
+async def test_a_download_is_cut_when_its_link_is_ended(browser, auth, running, share, is_cut_within_2_s):
     link, _ = await large_file(running, share)
     async with slow(browser, link) as got:
         auth.ended.append(auth.links[link[3:]].id)
-        await _is_cut_within_2_s(got)
+        await is_cut_within_2_s(link, got)
 
 
-async def test_a_download_is_cut_when_its_space_is_deleted(browser, auth, running, share):
+async def test_a_download_is_cut_when_its_space_is_deleted(browser, auth, running, share, is_cut_within_2_s):
     link, _ = await large_file(running, share)
     async with slow(browser, link) as got:
         auth.deleted.append(running.space)
-        await _is_cut_within_2_s(got)
+        await is_cut_within_2_s(link, got)
 
 
-async def test_a_download_is_cut_when_its_links_time_is_over(browser, running, share):
+async def test_a_download_is_cut_when_its_links_time_is_over(
+    browser, running, share, is_cut_within_2_s, monkeypatch
+):
     link, ino = await large_file(running, share)
-    link = share(ino, until=time.time() + 1)
+    now_s = time.time()
+    monkeypatch.setattr(gateway, "time", SimpleNamespace(time=lambda: now_s, monotonic=time.monotonic))
+    link = share(ino, until=now_s + 1)
     async with slow(browser, link) as got:
-        await _is_cut_within_2_s(got)
+        now_s += 1
+        await is_cut_within_2_s(link, got)
     assert (await browser.get(link)).status_code == 404
 
 
 async def test_a_client_that_takes_no_data_is_disconnected_and_frees_its_slot(
-    browser, running, share, monkeypatch
+    browser, running, share, monkeypatch, is_cut_within_2_s
 ):
     monkeypatch.setattr(download, "STALLED_S", 0.5)
     link, _ = await large_file(running, share)
     async with slow(browser, link) as got:
-        await asyncio.sleep(1.5)
-        with pytest.raises(httpx.HTTPError):
-            await got.rest()
+        await is_cut_within_2_s(link, got)
 
 
 async def test_only_so_many_downloads_run_at_once_of_one_link_and_altogether(

@@ -90,7 +90,7 @@ async def test_the_kernel_keeps_nothing_of_what_other_mounts_may_change():
     assert kernel.lasting.of(ROOT, FILE_ROW) == 0
 
 
-async def test_a_listing_that_was_just_given_is_forgotten_again_later(monkeypatch):
+async def test_a_listing_that_was_just_given_is_forgotten_again_later(monkeypatch, autojump_clock):
     """The kernel may enter its names into the caches only after it was told to forget them."""
     monkeypatch.setattr(kernelcache, "AGAIN_S", 0.01)
     kernel = Kernel(has_epochs=True)

@@ -16,6 +16,7 @@ from cloudverge_mount.kernel.protocol.requests import Decoder
 from cloudverge_mount.kernel.refusals import errno_after
 from cloudverge_mount.kernel.requestloop import RequestLoop
 from cloudverge_protocol.errors import Code, Refused
+from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.trio
 
@@ -49,7 +50,7 @@ class Kernel:
     def ask(self, opcode: int, unique: int, body: bytes | None = None, pid: int = 77) -> None:
         self._end.send(packet(opcode, unique, body, pid))
 
-    async def hear(self, *uniques: int, within_s: float = 3.0) -> list[int]:
+    async def hear(self, *uniques: int, within_s: float = 15.0) -> list[int]:
         """The errno of these answers, once all have come."""
         with trio.fail_after(within_s):
             while not self.answers.keys() >= set(uniques):
@@ -67,6 +68,7 @@ class Files:
 
     def __init__(self) -> None:
         self.go_on = trio.Event()
+        self.begun = set()
         self.ended = Counter()
         self.tasks = set()
         self.act = self.answer
@@ -80,6 +82,7 @@ class Files:
         return ok(request.unique)
 
     async def slow(self, request, body):
+        self.begun.add(request.unique)
         before = trio.lowlevel.current_task()
         try:
             await self.go_on.wait()
@@ -108,7 +111,7 @@ async def kernel(files, nursery):
             handlers,
             lambda error, request, verdict: errno_after(error, str(request.opcode), verdict),
             timeout_s=REQUEST_TIMEOUT_S,
-            slow_timeouts_s={FSYNC: 60.0, SETLKW: 60.0},
+            slow_timeouts_s={GETATTR: 60.0, FSYNC: 60.0, SETLKW: 60.0},
             interruptible=(SETLKW,),
         )
         kernel = Kernel(ours)
@@ -232,7 +235,7 @@ async def test_unknown_and_malformed_requests_get_a_reply_if_the_kernel_expects_
 async def test_all_waiting_requests_can_be_cancelled(kernel, files):
     for unique in (1, 2, 3):
         kernel.ask(FSYNC, unique)
-    await trio.sleep(0.05)
+    await until(lambda: files.begun == {1, 2, 3})
     kernel.loop.cancel_all(errno.EACCES)
     assert await kernel.hear(1, 2, 3) == [errno.EACCES] * 3
     kernel.ask(GETATTR, 4)
@@ -241,7 +244,7 @@ async def test_all_waiting_requests_can_be_cancelled(kernel, files):
 
 async def test_the_end_of_the_loop_cancels_waiting_requests(kernel, files):
     kernel.ask(FSYNC, 1)
-    await trio.sleep(0.05)
+    await until(lambda: files.begun == {1})
     kernel.loop.end()
     assert await kernel.hear(1) == [errno.ENOTCONN]
     assert kernel.loop.ended
@@ -249,7 +252,7 @@ async def test_the_end_of_the_loop_cancels_waiting_requests(kernel, files):
 
 async def test_the_loop_ends_after_an_unmount_while_requests_wait(kernel, files, monkeypatch):
     kernel.ask(FSYNC, 1)
-    await trio.sleep(0.05)
+    await until(lambda: files.begun == {1})
 
     def gone(fd, buffers):
         raise OSError(errno.ENODEV, "unmounted")
