@@ -19,6 +19,7 @@ from cloudverge_chunkserver.nodefolder import NodeFolder
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault, Refused, Unavailable
 from tests.fixtures.chunkprocess import JOIN_TOKEN, Registrar
 from tests.fixtures.enroller import Authority, Enroller
+from tests.fixtures.waiting import wait_until
 
 CV = Path(sys.executable).with_name("cv")
 HOST = "127.0.0.1"
@@ -279,10 +280,12 @@ def test_the_join_token_is_not_sent_to_a_metaserver_with_another_ca(place, line,
     with Registrar(tls=Authority().server_context(tmp_path)) as stranger:
         enroller.metaserver_url = stranger.url
         node = settle(place, line)
-        process = subprocess.Popen(server_command(place, node), stderr=subprocess.PIPE)
-        time.sleep(2.5)
-        process.terminate()
-        process.communicate(timeout=20)
+        log = tmp_path / "log"
+        with log.open("wb") as file, subprocess.Popen(server_command(place, node), stderr=file) as process:
+            try:
+                wait_until(lambda: "CERTIFICATE_VERIFY_FAILED" in log.read_text(), what="it has tried")
+            finally:
+                process.terminate()
         assert stranger.registered == []
 
 
