@@ -50,6 +50,8 @@ def last_place(first: tuple[int, bytes], ops: Iterable[Departure]) -> tuple[int,
             is_deleted = not isinstance(op, Rename)
             if isinstance(op, Rename):
                 place = op.new_parent, op.new_name
+            elif is_backup(os.fsdecode(first[1]), os.fsdecode(op.name)):
+                place = first  # other files will use this temporary name, too
         elif is_deleted and isinstance(op, Rename) and (op.new_parent, op.new_name) == place:
             place, is_deleted = first, False
     return place

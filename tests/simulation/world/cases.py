@@ -1014,3 +1014,17 @@ async def a_pin_follows_renames_with_a_checkout_or_a_temporary_name_while_its_de
     await desktop.sync()
     await world.mount(laptop)
     assert await _pins(laptop) == {f"/pinned/{name}": "pinned" for name in ("A", "b-v1.2", "C")}
+
+
+@case
+async def a_pin_keeps_its_path_if_its_file_is_deleted_under_a_temporary_name(world):
+    laptop, desktop, _ = await world.start()
+    await laptop.pin(THESIS)
+    await laptop.kill()
+    await desktop.rename(THESIS, "pinned/x.tmp")
+    await desktop.unlink("pinned/x.tmp")
+    await desktop.write("pinned/x.tmp", b"unrelated", syncs=True)
+    await desktop.rename("pinned/x.tmp", "pinned/other")
+    await desktop.sync()
+    await world.mount(laptop)
+    assert await _pins(laptop) == {f"/{THESIS}": "deleted"}
