@@ -160,17 +160,34 @@ def test_a_late_refresh_does_not_replace_the_page_that_the_user_has_opened_meanw
     page.close()
 
 
-def test_the_late_answer_to_a_click_does_not_replace_the_page_of_the_next_click(browser):
+@pytest.mark.parametrize("clicks", [1, 2])
+def test_the_late_answer_to_a_click_does_not_replace_the_page_of_the_next_click(browser, clicks):
     body = '<div id="page"><a href="/slow">slow</a> <a href="/quick">quick</a></div>'
     page, held = open_page(browser, body, folder_page("next")), []
     page.route("**/slow", lambda route: held.append(route))
     page.evaluate(PENDING)
-    page.get_by_text("slow").click()
+    page.get_by_text("slow").click(click_count=clicks)
     wait_until(lambda: page.evaluate("window.pending") and held, 30, "the first page is requested")
     page.get_by_text("quick").click()
     expect(page.get_by_role("link", name="next")).to_be_visible()
     answer_late(page, held[0])
     assert page.get_by_role("link").all_inner_texts() == ["open", "next"]
+    page.close()
+
+
+def test_the_late_answer_to_the_back_button_does_not_replace_the_page_of_the_next_click(browser):
+    page, held = open_page(browser, folder_page("old"), folder_page("next")), []
+    page.evaluate(PENDING)
+    page.get_by_text("open").click()
+    expect(page.get_by_role("link", name="next")).to_be_visible()
+    page.route(ADDRESS, lambda route: held.append(route))
+    page.route("**/other", lambda route: route.fulfill(body=folder_page("last"), content_type="text/html"))
+    page.evaluate("history.back()")
+    wait_until(lambda: page.evaluate("window.pending") and held, 30, "the earlier page is requested")
+    page.get_by_text("open").click()
+    expect(page.get_by_role("link", name="last")).to_be_visible()
+    answer_late(page, held[0])
+    assert page.get_by_role("link").all_inner_texts() == ["open", "last"]
     page.close()
 
 

@@ -104,14 +104,29 @@
   document.addEventListener("htmx:before:request", (event) => {
     const {ctx} = event.detail;
     if (!ctx.isOutdated) {
-      // The last click decides which page is shown. Changes are never aborted.
+      // The late answer to a link must not replace the page of this request. Changes are never aborted.
       for (const {request} of actions) if (request.method === "GET") request.abort();
+      makeAbortable(ctx.request);
       actions.add(ctx);
       refresh?.request.abort();
     } else if (actions.size || ctx.isOutdated()) event.preventDefault();
     else refresh = ctx;
   });
   document.addEventListener("htmx:finally:request", (event) => actions.delete(event.detail.ctx));
+
+  // The request of the Back button has a signal that its abort() does not reach.
+  function makeAbortable(request) {
+    const own = new AbortController(), given = request.signal;
+    given.addEventListener("abort", () => own.abort(given.reason));
+    Object.assign(request, {signal: own.signal, abort: (reason) => own.abort(reason)});
+  }
+
+  // htmx would queue the second half of a double click, and send it after the click on another link.
+  document.addEventListener("htmx:config:request", (event) => {
+    const {ctx} = event.detail;
+    ctx.link = ctx.sourceElement.href;
+    if (ctx.link && [...actions].some((each) => each.link === ctx.link)) event.preventDefault();
+  });
 
   function show(disturbs = () => false) {
     const before = swaps, isOutdated = () => swaps !== before || disturbs();
