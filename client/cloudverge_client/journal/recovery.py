@@ -183,22 +183,17 @@ class CatchUp:
             if count > FOREIGN_MAX:
                 return None
 
-    async def departures(self, since: int) -> list[Departure]:
-        """Those of other devices after this seq, as far as the oplog tells them. Raises Unavailable."""
-        found: list[Departure] = []
-        last = since + FOREIGN_MAX
-        while since < last:
-            try:
-                reply = await self._source.feed(Feed(self._rights.space, Seq(since)))
-            except CloudVergeError as error:
-                if isinstance(error, Unavailable) and error.code != Code.RESYNC:
-                    raise
-                break
-            theirs = (entry.op for entry in reply.entries if entry.session != self._rights.session)
-            found += (op for op in theirs if isinstance(op, Departure))
-            last = min(last, reply.seq)
-            since = reply.entries[-1].seq if reply.entries else last
-        return found
+    async def departures(self, since: int) -> tuple[list[Departure], int | None]:
+        """One page of those after this seq, and the seq for the next page if there is one. Raises Unavailable."""
+        try:
+            reply = await self._source.feed(Feed(self._rights.space, Seq(since)))
+        except CloudVergeError as error:
+            if isinstance(error, Unavailable) and error.code != Code.RESYNC:
+                raise
+            return [], None
+        last = reply.entries[-1].seq if reply.entries else reply.seq
+        found = [entry.op for entry in reply.entries if isinstance(entry.op, Departure)]
+        return found, last if last < reply.seq else None
 
     async def compare(self, others: Others, ledger: Ledger, since: int) -> None:
         """Find what others may have changed since ``seq``, without the oplog: files of this mount with newer rows.

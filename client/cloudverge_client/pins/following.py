@@ -1,7 +1,6 @@
 """Finds each pin again after renames, saves and deletions (invariant I32). No pin ends here."""
 
 import os
-import re
 from collections.abc import Iterable
 from pathlib import PurePosixPath
 from typing import Final
@@ -9,52 +8,14 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from cloudverge_client.journal.recovery import Departure
 from cloudverge_client.pins.pinlist import Pin
 from cloudverge_client.pins.renames import RecentRenames
+from cloudverge_client.pins.successors import is_backup, places_after
 from cloudverge_client.pins.walking import DEPTH_MAX, Walker
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
-from cloudverge_protocol.operations import Rename
 
 SAVE_WITHIN_S: Final = 60.0
-_BACKUP: Final = re.compile(r"^[~#]|(~|___|\.(bak|backup|old|orig|tmp|sw.|\d{1,2}))$", re.IGNORECASE)
-
-
-def is_backup(path: str, moved_to: str) -> bool:
-    """Whether a rename looks like the first step of a save, such as that of ``thesis`` to ``thesis~``. Pure."""
-    return any(map(_BACKUP.search, set(moved_to.split("/")) - set(path.split("/"))))
-
-
-def place_after(first: tuple[int, bytes], ops: Iterable[Departure]) -> tuple[int, bytes]:
-    """The folder and name to which these renames lead. A deletion leads back to the first ones. Pure."""
-    place = first
-    for op in ops:
-        if op.name != place[1] or op.parent != place[0]:
-            continue
-        if not isinstance(op, Rename):
-            place = first
-        elif not is_backup(os.fsdecode(op.name), os.fsdecode(op.new_name)):
-            place = op.new_parent, op.new_name
-    return place
-
-
-def last_place(first: tuple[int, bytes], ops: Iterable[Departure]) -> tuple[int, bytes]:
-    """The second choice after ``place_after``. It also follows renames to the names of backups. Pure.
-
-    A checkout deletes a name and creates it again. So a deleted name stays, unless another file is renamed to it.
-    """
-    place, is_deleted = first, False
-    for op in ops:
-        if (op.parent, op.name) == place:
-            is_deleted = not isinstance(op, Rename)
-            if isinstance(op, Rename):
-                place = op.new_parent, op.new_name
-            elif is_backup(os.fsdecode(first[1]), os.fsdecode(op.name)):
-                place = first  # other files will use this temporary name, too
-        elif is_deleted and isinstance(op, Rename) and (op.new_parent, op.new_name) == place:
-            place, is_deleted = first, False
-    return place
 
 
 class Following:
@@ -78,13 +39,16 @@ class Following:
         if pin.former_until is not None and pin.former_until < self._now_s:
             pin = replace(pin, former="", former_until=None)
         here, exists = await self._at(pin.path, pin)
-        if not exists or here.ino != pin.ino:
-            if (moved_to := await self._new_path(pin)) not in ("", pin.path):
+        is_aside = bool(pin.former) and is_backup(pin.former, pin.path)
+        is_same = exists and here.ino == pin.ino
+        if not is_same or (is_aside and self._renames.may_have_missed):
+            moved_to = pin.path if is_same else await self._new_path(pin)
+            if moved_to in ("", pin.path) or is_backup(pin.path, moved_to):
+                moved_to = await self._path_of_successor(pin, is_aside, not exists) or moved_to
+            if moved_to not in ("", pin.path):
                 here = await self._moved(pin, moved_to)
-            elif not exists and pin.former and is_backup(pin.former, pin.path):
+            elif not exists and is_aside:
                 here, _ = await self._at(pin.former, replace(pin, former=""))
-            elif (moved_to := await self._path_of_successor(pin)) not in ("", pin.path):
-                here = await self._moved(pin, moved_to)
         if here.former:
             again, exists = await self._at(here.former, replace(here, former="", former_until=None))
             if exists:
@@ -96,18 +60,28 @@ class Following:
         row = await self._walker.row_of(pin.ino)
         return "" if row is None or row.nlink < pin.links else await self._path_of(pin.ino, pin.folder)
 
-    async def _path_of_successor(self, pin: Pin) -> str:
-        """Where a file is that was both renamed and replaced by a save. Empty if it was deleted."""
+    async def _path_of_successor(self, pin: Pin, is_aside: bool, is_missing: bool) -> str:
+        """Where a file is that was both renamed and replaced by a save. Empty if it was deleted.
+
+        ``is_aside``: the pin is at the name of a backup. ``is_missing``: its path does not exist.
+        """
         if pin.name != PurePosixPath(pin.path).name:
             return ""  # a folder above it was missing already
         await trio.lowlevel.checkpoint()  # thousands of pins can each go through thousands of changes
-        ops = await self._renames.since_loss_of(pin.ino)
-        for replay in (place_after, last_place):
-            folder, name = replay(pin.place, ops)
-            if (row := await self._walker.at(folder, name)) is not None:
-                break
-        above = await self._path_of(folder, folder) if row is not None and row.is_dir == pin.is_dir else ""
-        return above and str(PurePosixPath(above, os.fsdecode(name)))
+        ops = await self._renames.since_loss_of(pin, is_missing)
+        original = None
+        if is_aside:
+            former, _ = await self._at(pin.former, pin)
+            original = former.place if former.name == PurePosixPath(pin.former).name else None
+        for folder, name in places_after(pin.ino, pin.place, original, ops):
+            row = await self._walker.at(folder, name)
+            if (
+                row is not None
+                and row.is_dir == pin.is_dir
+                and (above := await self._path_of(folder, folder))
+            ):
+                return str(PurePosixPath(above, os.fsdecode(name)))
+        return ""
 
     async def _moved(self, pin: Pin, path: str) -> Pin:
         former = pin.former if pin.former and is_backup(pin.former, pin.path) else pin.path

@@ -1,6 +1,7 @@
 """The pins of a folder of a mount, in the file ``pins.json``."""
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -12,6 +13,7 @@ from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import Code, NoRoom
 
 PINS: Final = "pins.json"
+FOLLOWED: Final = "pins.seq"
 PINS_MAX: Final = 10_000
 
 _log = structlog.get_logger()
@@ -46,6 +48,7 @@ class PinList:
         self._path = folder / PINS
         self.pins: tuple[Pin, ...] = ()
         self.trouble = ""
+        self._noted: int | None = None
         try:
             self.pins = jsontext.decode(self._path.read_bytes(), tuple[Pin, ...])
         except FileNotFoundError:
@@ -65,3 +68,22 @@ class PinList:
         except OSError as error:
             raise disk_fault(error, f"{self._path} cannot be written") from None
         self.pins, self.trouble = pins, ""
+
+    def followed_to(self) -> int | None:
+        """The seq of the last ``note_followed``, or an earlier one after a power cut."""
+        try:
+            return abs(int(self._path.with_name(FOLLOWED).read_bytes()))
+        except (OSError, ValueError):
+            return None
+
+    def note_followed(self, seq: int) -> None:
+        """The pins have followed the oplog up to this seq.
+
+        This follows most changes, so it must not cost a sync. ext4 also flushes a file that is truncated or replaced.
+        """
+        if seq != self._noted:
+            with suppress(OSError):
+                descriptor = os.open(self._path.with_name(FOLLOWED), os.O_WRONLY | os.O_CREAT, 0o600)
+                with open(descriptor, "wb") as file:
+                    file.write(b"%20d\n" % seq)
+                self._noted = seq

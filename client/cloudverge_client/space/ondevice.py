@@ -18,6 +18,8 @@ from msgspec.structs import replace
 
 from cloudverge_client.filedata.content import Content
 from cloudverge_client.filedata.limits import Limits
+from cloudverge_client.journal.amend import uncommitted
+from cloudverge_client.journal.reconcile import Others
 from cloudverge_client.localdisk import disk_fault, write_durably
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.incomplete import lack_in_words
@@ -76,8 +78,9 @@ class OnDevice:
         self, vfs: Vfs, content: Content, store: KeptStore, folder: Path, limits: Mapping[str, int]
     ) -> None:
         self._vfs, self._content, self._store, self._folder = vfs, content, store, folder
-        renames = RecentRenames(vfs.catch_up, vfs.ledger.seq)
-        self._keeper = Keeper(vfs.ledger, vfs.runner, vfs.walker, store, PinList(folder), renames)
+        pins = PinList(folder)
+        renames = RecentRenames(vfs.catch_up, pins, vfs.ledger.seq, uncommitted(vfs.ledger, Others(0)))
+        self._keeper = Keeper(vfs.ledger, vfs.runner, vfs.walker, store, pins, renames)
         self._fetcher = Fetcher(vfs.ledger, vfs.runner, vfs.writer, vfs.walker, content, store, self._keeper)
         self._states = FileStates(
             vfs.ledger, vfs.content, vfs.gate, vfs.walker, content, store, self._keeper, self._fetcher

@@ -44,7 +44,7 @@ async def _uploading(world, path="videos/video", guests=()):
     return laptop, desktop
 
 
-async def _pins(device):
+async def pins_of(device):
     await trio.sleep(3)
     return {
         each["path"]: each["state"] for each in (await device.space.on_device.handlers["pins"]({}))["pins"]
@@ -175,13 +175,13 @@ async def a_pin_follows_a_rename_and_outlasts_a_checkout(world):
     await laptop.stat("pinned/src/a")
     await laptop.pin("pinned/src/a")
     await desktop.rename("pinned/src", "pinned/code")
-    assert await _pins(laptop) == {"/pinned/code/a": "pinned"}
+    assert await pins_of(laptop) == {"/pinned/code/a": "pinned"}
     await desktop.unlink("pinned/code/a")
     await desktop.rmdir("pinned/code")
-    assert await _pins(laptop) == {"/pinned/code/a": "deleted"}
+    assert await pins_of(laptop) == {"/pinned/code/a": "deleted"}
     await desktop.mkdir("pinned/code")
     await desktop.write("pinned/code/a", b"two")
-    assert await _pins(laptop) == {"/pinned/code/a": "pinned"}
+    assert await pins_of(laptop) == {"/pinned/code/a": "pinned"}
     laptop.link.is_cut = True
     await trio.sleep(10)
     assert await laptop.read("pinned/code/a") == b"two"
@@ -194,7 +194,7 @@ async def a_pin_does_not_move_to_another_link_of_a_deleted_name(world):
     await laptop.call("link", file.ino, folder.ino, b"link")
     await laptop.pin("pinned/thesis")
     await laptop.unlink("pinned/thesis")
-    assert await _pins(laptop) == {"/pinned/thesis": "deleted"}
+    assert await pins_of(laptop) == {"/pinned/thesis": "deleted"}
 
 
 @case
@@ -939,16 +939,16 @@ async def a_pin_follows_a_save_and_a_rename_that_come_together(world):
         await device.sync()
         if is_off:
             await world.mount(laptop)
-        assert await _pins(laptop) == {f"/{path}": "pinned"}
+        assert await pins_of(laptop) == {f"/{path}": "pinned"}
     await laptop.kill()
     await save(desktop, path)
     await desktop.rename("pinned", "final")
     await desktop.sync()
     await world.mount(laptop)
-    assert await _pins(laptop) == {"/final/draft2": "pinned"}
+    assert await pins_of(laptop) == {"/final/draft2": "pinned"}
     await desktop.unlink("final/draft2")
     await desktop.sync()
-    assert await _pins(laptop) == {"/final/draft2": "deleted"}
+    assert await pins_of(laptop) == {"/final/draft2": "deleted"}
     assert "1 path deleted" in pinned_in_words(laptop.space.on_device.status())
 
 
@@ -976,13 +976,25 @@ async def a_pin_does_not_move_to_a_file_that_has_used_its_temporary_name_later(w
     for name in "abc":
         await laptop.pin(f"pinned/{name}")
     await laptop.kill()
-    for step in ("a x", "x", "d x", "new b", "b work", "work B", "e work", "work E", "new c", "c C", "new c"):
+    for step in (
+        "a x~",
+        "x~",
+        "d x~",
+        "new b",
+        "b work",
+        "work B",
+        "e work",
+        "work E",
+        "new c",
+        "c C",
+        "new c",
+    ):
         await desktop.write("pinned/new", b"saved", syncs=True)
         paths = [f"pinned/{name}" for name in step.split()]
         await (desktop.rename if len(paths) == 2 else desktop.unlink)(*paths)
     await desktop.sync()
     await world.mount(laptop)
-    assert await _pins(laptop) == {"/pinned/a": "deleted"} | {f"/pinned/{name}": "pinned" for name in "BCc"}
+    assert await pins_of(laptop) == {"/pinned/a": "deleted"} | {f"/pinned/{name}": "pinned" for name in "BCc"}
 
 
 @case
@@ -1013,7 +1025,7 @@ async def a_pin_follows_renames_with_a_checkout_or_a_temporary_name_while_its_de
     await desktop.write("pinned/A", b"checked out")
     await desktop.sync()
     await world.mount(laptop)
-    assert await _pins(laptop) == {f"/pinned/{name}": "pinned" for name in ("A", "b-v1.2", "C")}
+    assert await pins_of(laptop) == {f"/pinned/{name}": "pinned" for name in ("A", "b-v1.2", "C")}
 
 
 @case
@@ -1027,4 +1039,4 @@ async def a_pin_keeps_its_path_if_its_file_is_deleted_under_a_temporary_name(wor
     await desktop.rename("pinned/x.tmp", "pinned/other")
     await desktop.sync()
     await world.mount(laptop)
-    assert await _pins(laptop) == {f"/{THESIS}": "deleted"}
+    assert await pins_of(laptop) == {f"/{THESIS}": "deleted"}

@@ -1,0 +1,125 @@
+"""Cases in which a pinned file is both saved and renamed before its device looks at it."""
+
+from unittest.mock import patch
+
+import trio
+
+from cloudverge_client.journal import recovery
+from cloudverge_client.pins import renames
+from cloudverge_metaserver.namespace import feed
+from tests.simulation.world.cases import pins_of
+
+# Each begins with a pin on ``a``, and must end with a pin on ``B`` alone.
+SEQUENCES = (
+    "save a, mv a B, save B",
+    "mv a B, rm B, save B",
+    "mv a a~, write a, mv a B",
+    "mv a B, mv B B~, write B",
+    "mv a a~, write a, rm a~, mv a a.tmp, mv a.tmp B",
+    "mv a x, write a, rm x, mv a B",
+    "mv a b, mv b x, write b, rm x, mv b B",
+    "mv a B, mv B x, write B, rm x",
+)
+MOVED = {f"/pinned/{number}/B": "pinned" for number in range(len(SEQUENCES))}
+CASES = {}
+
+
+def case(function):
+    CASES[function.__name__] = function
+    return function
+
+
+async def _run(device, folder, steps):
+    for step in steps.split(","):
+        verb, *names = step.split()
+        paths = [f"{folder}/{name}" for name in names]
+        if verb == "save":
+            await device.write(f"{folder}/new", b"saved")
+            await device.rename(f"{folder}/new", *paths)
+        elif verb == "write":
+            await device.write(*paths, b"written")
+        else:
+            await (device.rename if verb == "mv" else device.unlink)(*paths)
+
+
+async def _start(world, guests=()):
+    laptop, desktop, _ = await world.start(guests=guests)
+    for number in range(len(SEQUENCES)):
+        await laptop.mkdir(f"pinned/{number}")
+        await _run(laptop, f"pinned/{number}", "write a, mv a earlier, write a")
+        await laptop.pin(f"pinned/{number}/a")
+    await laptop.sync()
+    await pins_of(laptop)
+    return laptop, desktop
+
+
+async def _run_all(device):
+    for number, steps in enumerate(SEQUENCES):
+        await _run(device, f"pinned/{number}", steps)
+        await device.fsync_folder(f"pinned/{number}")
+
+
+def _without_looks(device):
+    return patch.object(device.space.on_device._keeper, "look", trio.sleep_forever)
+
+
+@case
+async def a_pin_follows_saves_and_renames_after_many_other_changes(world):
+    laptop, desktop = await _start(world)
+    await laptop.kill()
+    for _ in range(80):
+        await _run(desktop, "documents", "save other")
+    await _run_all(desktop)
+    await desktop.sync()
+    with (
+        patch.object(feed, "FEED_MAX", 20),
+        patch.object(recovery, "FOREIGN_MAX", 60),
+        patch.object(renames, "CHANGES_MAX", 60),
+    ):
+        await world.mount(laptop)
+        assert await pins_of(laptop) == MOVED
+
+
+@case
+async def a_pin_follows_the_last_changes_of_a_killed_mount(world, is_offline=False):
+    laptop, _ = await _start(world)
+    laptop.link.is_cut = is_offline
+    await trio.sleep(30)
+    with _without_looks(laptop):
+        await _run_all(laptop)
+        await trio.sleep(5)
+        await laptop.kill()
+    await world.mount(laptop)
+    assert await laptop.read("pinned/0/B") == b"saved"
+    laptop.link.is_cut = False
+    await trio.sleep(30)
+    assert await pins_of(laptop) == MOVED
+
+
+@case
+async def a_pin_follows_the_unsent_changes_of_a_killed_mount(world):
+    await a_pin_follows_the_last_changes_of_a_killed_mount(world, is_offline=True)
+
+
+@case
+async def a_pin_follows_if_its_device_was_switched_off_in_the_middle_of_a_save(world):
+    laptop, desktop = await _start(world)
+    await _run(desktop, "pinned/0", "mv a a~")
+    await _run(desktop, "pinned/1", "mv a a~")
+    assert "/pinned/0/a~" in await pins_of(laptop)
+    await laptop.kill()
+    await _run(desktop, "pinned/0", "write a, mv a B, rm a~")
+    await _run(desktop, "pinned/1", "write a, mv a B")
+    await desktop.sync()
+    await world.mount(laptop)
+    assert {"/pinned/0/B", "/pinned/1/B"} <= (await pins_of(laptop)).keys()
+
+
+@case
+async def the_pin_of_a_connected_guest_follows_a_save_and_a_rename(world):
+    laptop, desktop = await _start(world, ["laptop"])
+    await desktop.write("documents/other", b"long ago", syncs=True)
+    await trio.sleep(100)
+    await _run(desktop, "pinned/0", SEQUENCES[0])
+    await desktop.sync()
+    assert "/pinned/0/B" in await pins_of(laptop)
