@@ -32,12 +32,9 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import RESTORE_JUMP, InodeId, Seq
 from cloudverge_protocol.messages import Feed, FeedReply, Load, LoadReply
 from cloudverge_protocol.moments import PURGED
-from cloudverge_protocol.operations import Rename, Rmdir, Unlink
 from cloudverge_protocol.touched import inodes_met
 
 FOREIGN_MAX: Final = 20_000  # operations of others; for more, a new database is cheaper
-
-Departure = Rename | Unlink | Rmdir  # takes a name away
 
 _log = structlog.get_logger()
 
@@ -183,17 +180,14 @@ class CatchUp:
             if count > FOREIGN_MAX:
                 return None
 
-    async def departures(self, since: int) -> tuple[list[Departure], int | None]:
-        """One page of those after this seq, and the seq for the next page if there is one. Raises Unavailable."""
+    async def page_after(self, seq: int) -> FeedReply | None:
+        """A page of the oplog. None if it has expired, or this device may not read it. Raises Unavailable."""
         try:
-            reply = await self._source.feed(Feed(self._rights.space, Seq(since)))
+            return await self._source.feed(Feed(self._rights.space, Seq(seq)))
         except CloudVergeError as error:
             if isinstance(error, Unavailable) and error.code != Code.RESYNC:
                 raise
-            return [], None
-        last = reply.entries[-1].seq if reply.entries else reply.seq
-        found = [entry.op for entry in reply.entries if isinstance(entry.op, Departure)]
-        return found, last if last < reply.seq else None
+            return None
 
     async def compare(self, others: Others, ledger: Ledger, since: int) -> None:
         """Find what others may have changed since ``seq``, without the oplog: files of this mount with newer rows.

@@ -10,12 +10,16 @@ from msgspec.structs import replace
 
 from cloudverge_client.pins.pinlist import Pin
 from cloudverge_client.pins.renames import RecentRenames
-from cloudverge_client.pins.successors import is_backup, places_after
+from cloudverge_client.pins.successors import Place, Successors, Trail, is_backup
 from cloudverge_client.pins.walking import DEPTH_MAX, Walker
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 
 SAVE_WITHIN_S: Final = 60.0
+
+
+def _is_at_backup(pin: Pin) -> bool:
+    return bool(pin.former) and is_backup(pin.former, pin.path)
 
 
 class Following:
@@ -24,31 +28,73 @@ class Following:
     def __init__(self, walker: Walker, renames: RecentRenames, now_s: float) -> None:
         self._walker, self._renames, self._now_s = walker, renames, now_s
         self._steps: dict[tuple[int, str], Inode | None] = {}
+        self._walks: dict[tuple[str, Pin], tuple[Pin, bool]] = {}
+        self.missing: set[Pin] = set()  # after ``follow``: the pins whose paths do not exist
 
     async def follow(self, pins: Iterable[Pin]) -> tuple[Pin, ...]:
         """The pins as they are now."""
-        found = [each for pin in pins for each in await self._follow(pin)]
+        pins = [await self._refreshed(pin) for pin in pins]
+        paths = {pin: await self._path_of_inode(pin) for pin in pins}
+        trails = await self._trails([pin for pin in pins if await self._is_in_doubt(pin, paths[pin])])
+        moved = [each for pin in pins for each in await self._follow(pin, paths[pin], trails.get(pin))]
+        found = [each for pin in moved for each in await self._with_former(pin)]
+        self.missing = {pin for pin in found if not await self._exists(pin)}
         chosen = {pin.path: pin for pin in found if not pin.former}
         return tuple(({pin.path: pin for pin in found} | chosen).values())
 
-    async def _follow(self, pin: Pin) -> list[Pin]:
+    async def _refreshed(self, pin: Pin) -> Pin:
         if not pin.path:
             above = await self._path_of(pin.folder, pin.folder)
             path = str(PurePosixPath(above, pin.name)) if above else await self._path_of(pin.ino, pin.folder)
             pin = replace(pin, path=path or f"/{pin.name}")
         if pin.former_until is not None and pin.former_until < self._now_s:
             pin = replace(pin, former="", former_until=None)
+        return pin
+
+    async def _path_of_inode(self, pin: Pin) -> str:
+        """Empty if its name was deleted or replaced."""
         here, exists = await self._at(pin.path, pin)
-        is_aside = bool(pin.former) and is_backup(pin.former, pin.path)
-        is_same = exists and here.ino == pin.ino
-        if not is_same or (is_aside and self._renames.may_have_missed):
-            moved_to = pin.path if is_same else await self._new_path(pin)
-            if moved_to in ("", pin.path) or is_backup(pin.path, moved_to):
-                moved_to = await self._path_of_successor(pin, is_aside, not exists) or moved_to
-            if moved_to not in ("", pin.path):
-                here = await self._moved(pin, moved_to)
-            elif not exists and is_aside:
-                here, _ = await self._at(pin.former, replace(pin, former=""))
+        if exists and here.ino == pin.ino:
+            return pin.path
+        row = await self._walker.row_of(pin.ino) if pin.ino else None
+        return "" if row is None or row.nlink < pin.links else await self._path_of(pin.ino, pin.folder)
+
+    async def _is_in_doubt(self, pin: Pin, path: str) -> bool:
+        """Whether a save can have given the file another inode. The pinned one is at ``path``."""
+        if path == pin.path:
+            return _is_at_backup(pin) and self._renames.has_changes
+        if pin.name != PurePosixPath(pin.path).name or pin in self._renames.missing:
+            return False  # it was missing already, or a folder above it
+        return not path or is_backup(pin.path, path)
+
+    async def _trails(self, pins: list[Pin]) -> dict[Pin, Trail]:
+        trails, to_end = {}, False
+        for pin in pins:
+            original = None
+            if _is_at_backup(pin):
+                former, _ = await self._at(pin.former, pin)
+                original = former.place if former.name == PurePosixPath(pin.former).name else None
+            trails[pin] = Trail(pin.ino, pin.place, original)
+            to_end |= not await self._exists(pin)
+        if trails:
+            await self._renames.replay(Successors(trails.values()), to_end=to_end)
+        return trails
+
+    async def _follow(self, pin: Pin, path: str, trail: Trail | None) -> list[Pin]:
+        here, exists = await self._at(pin.path, pin)
+        paths = [path] if path else []
+        if trail is not None:
+            if not (names := await self._existing(trail.names, pin)):
+                self._renames.repeat_if_behind(trail.seq)
+            paths = names or paths or (await self._existing(trail.backups, pin))[-1:]
+            if self._renames.has_gap and path and not (names or exists):
+                # This may be a mere backup. The old path stays, so that the status shows the doubt.
+                return [replace(here, ino=0, is_dir=False), await self._moved(pin, path)]
+        if not paths and not exists and _is_at_backup(pin):
+            here, _ = await self._at(pin.former, replace(pin, former=""))
+        return [here if each == pin.path else await self._moved(pin, each) for each in paths] or [here]
+
+    async def _with_former(self, here: Pin) -> list[Pin]:
         if here.former:
             again, exists = await self._at(here.former, replace(here, former="", former_until=None))
             if exists:
@@ -56,32 +102,21 @@ class Following:
                 return [again] if is_left else [again, replace(here, former="", former_until=None)]
         return [here]
 
-    async def _new_path(self, pin: Pin) -> str:
-        row = await self._walker.row_of(pin.ino)
-        return "" if row is None or row.nlink < pin.links else await self._path_of(pin.ino, pin.folder)
-
-    async def _path_of_successor(self, pin: Pin, is_aside: bool, is_missing: bool) -> str:
-        """Where a file is that was both renamed and replaced by a save. Empty if it was deleted.
-
-        ``is_aside``: the pin is at the name of a backup. ``is_missing``: its path does not exist.
-        """
-        if pin.name != PurePosixPath(pin.path).name:
-            return ""  # a folder above it was missing already
-        await trio.lowlevel.checkpoint()  # thousands of pins can each go through thousands of changes
-        ops = await self._renames.since_loss_of(pin, is_missing)
-        original = None
-        if is_aside:
-            former, _ = await self._at(pin.former, pin)
-            original = former.place if former.name == PurePosixPath(pin.former).name else None
-        for folder, name in places_after(pin.ino, pin.place, original, ops):
+    async def _existing(self, places: Iterable[Place], pin: Pin) -> list[str]:
+        paths = []
+        for folder, name in places:
             row = await self._walker.at(folder, name)
             if (
                 row is not None
                 and row.is_dir == pin.is_dir
                 and (above := await self._path_of(folder, folder))
             ):
-                return str(PurePosixPath(above, os.fsdecode(name)))
-        return ""
+                paths.append(str(PurePosixPath(above, os.fsdecode(name))))
+        await trio.lowlevel.checkpoint()  # thousands of pins can each read long folders
+        return paths
+
+    async def _exists(self, pin: Pin) -> bool:
+        return (await self._at(pin.path, pin))[1]
 
     async def _moved(self, pin: Pin, path: str) -> Pin:
         former = pin.former if pin.former and is_backup(pin.former, pin.path) else pin.path
@@ -90,6 +125,11 @@ class Following:
 
     async def _at(self, path: str, pin: Pin) -> tuple[Pin, bool]:
         """The pin at this path, and whether the path exists."""
+        if (path, pin) not in self._walks:
+            self._walks[path, pin] = await self._walk(path, pin)
+        return self._walks[path, pin]
+
+    async def _walk(self, path: str, pin: Pin) -> tuple[Pin, bool]:
         folder, name, ino, is_dir, links = int(ROOT_INODE), "", int(ROOT_INODE), True, 1
         for step in PurePosixPath(path).parts[1:]:
             row = None

@@ -151,6 +151,7 @@ class Keeper(Subscriber):
         """Runs until cancelled."""
         while True:
             self._wake, began_at, self._tidy_at = trio.Event(), trio.current_time(), math.inf
+            seq = self._ledger.seq
             try:
                 if not self.is_current or not self._store.is_empty:
                     await self.look()
@@ -162,6 +163,8 @@ class Keeper(Subscriber):
             while self.is_current and not self._wake.is_set() and trio.current_time() < self._tidy_at:
                 with trio.move_on_after(RETRY.pause_s()):  # the store does not tell of a loss
                     await self._wake.wait()
+                if self.pins.pins and seq != self._ledger.seq:
+                    break  # our own commits; a guest may read the oplog only from a recent seq
             if self.trouble:
                 await RETRY.pause()
 
@@ -238,7 +241,8 @@ class Keeper(Subscriber):
     async def _follow_pins(self) -> None:
         """Find each pin again after renames and saves, and the folders above it."""
         self._renames.begin(self._ledger.seq)
-        pins = await Following(self._walker, self._renames, time.time()).follow(self.pins.pins)
+        following = Following(self._walker, self._renames, time.time())
+        pins = await following.follow(self.pins.pins)
         above: dict[int, set[bytes]] = {}
         for pin in pins:
             for folder in await self._walker.folders_above(pin.folder):
@@ -247,7 +251,7 @@ class Keeper(Subscriber):
                 above[pin.folder].add(pin.place[1])
         if pins != self.pins.pins:
             self.pins.store(pins)
-        self._renames.end()
+        self._renames.end(following.missing)
         self._todo.update(folder for folder, names in above.items() if self._above.get(folder) != names)
         self._above = above
         self._add(pin.ino for pin in pins if pin.is_dir)

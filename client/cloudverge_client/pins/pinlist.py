@@ -26,7 +26,7 @@ class Pin(msgspec.Struct, frozen=True):
     before a rename. It gets its pin back if it exists again before ``former_until``, in Unix seconds; None: ever.
     """
 
-    ino: int
+    ino: int  # 0: none is known
     folder: int
     name: str  # as in Python file names
     is_dir: bool
@@ -72,7 +72,8 @@ class PinList:
     def followed_to(self) -> int | None:
         """The seq of the last ``note_followed``, or an earlier one after a power cut."""
         try:
-            return abs(int(self._path.with_name(FOLLOWED).read_bytes()))
+            with self._path.with_name(FOLLOWED).open("rb") as file:
+                return abs(int(file.read(20)))
         except (OSError, ValueError):
             return None
 

@@ -1,14 +1,15 @@
 """The renames since the last look at the pins. A pin needs them if a save has replaced its inode in the same time."""
 
-import os
 from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-from cloudverge_client.journal.recovery import CatchUp, Departure
+from cloudverge_client.journal.accept import made
+from cloudverge_client.journal.recovery import CatchUp
 from cloudverge_client.pins.pinlist import Pin, PinList
+from cloudverge_client.pins.successors import Departure, Successors
 from cloudverge_protocol.errors import Unavailable
-from cloudverge_protocol.operations import Operation, Rename
+from cloudverge_protocol.operations import Operation
 
 CHANGES_MAX: Final = 20_000
 
@@ -21,66 +22,62 @@ class RecentRenames:
 
     def __init__(self, catch_up: CatchUp, pins: PinList, seq: int, unsent: Iterable[Operation]) -> None:
         self._catch_up, self._pins = catch_up, pins
-        self._since = min(each for each in (pins.followed_to(), catch_up.first_seq, seq) if each is not None)
-        self._next_since = self._since
-        self._own = deque[tuple[int, Departure]](maxlen=CHANGES_MAX)  # each with the look before it
-        self._committed: dict[Departure, None] = {}  # an ordered set
-        self._names: set[bytes] = set()  # that pinned files can have had
-        self._read_to: int | None = None  # None: this look reads no more of the oplog
+        self._first_seq = seq if catch_up.first_seq is None else catch_up.first_seq
+        self._since = self._next_since = min(self._first_seq, pins.followed_to() or self._first_seq)
+        self._own = deque[tuple[int, Operation]](maxlen=2 * CHANGES_MAX)  # each with the look before it
         self._looks = 0
-        self._asked: set[tuple[int, str]] = set()
-        self._asked_before = set[tuple[int, str]]()  # a deleted pin must not cost a request in each look
-        self._has_failed = False
-        self.may_have_missed = True  # until a look has covered the time in which the mount was off
+        self._must_repeat = False
+        self.missing: set[Pin] = set()  # since an earlier look: these must not cost a request each time
+        self.has_gap = False  # the servers do not tell this device all that has happened
         for op in unsent if pins.pins else ():
             self.accepted(op)
 
     def accepted(self, op: Operation) -> None:
         """This device has made a change."""
-        if isinstance(op, Departure):
+        if isinstance(op, Departure) or made(op):
             self._own.append((self._looks, op))
 
     def begin(self, seq: int) -> None:
         """A look begins, and the rows are at ``seq``."""
         self._looks += 1
-        self._next_since, self._asked, self._has_failed = seq, set(), False
-        self._committed, self._names, self._read_to = {}, set(), self._since
+        self._next_since, self._must_repeat, self.has_gap = seq, False, False
 
-    def end(self) -> None:
-        """The pins have followed all that happened before this look."""
+    @property
+    def has_changes(self) -> bool:
+        """Whether anything has happened since the last look."""
+        return self._next_since != self._since or bool(self._own)
+
+    def repeat_if_behind(self, seq: int) -> None:
+        """A file is not where the oplog has left it at this seq. If the rows are older, the next look tries again."""
+        self._must_repeat |= seq > self._next_since
+
+    def end(self, missing: set[Pin]) -> None:
+        """The pins have followed all that happened before this look. The paths of these do not exist."""
         while self._own and self._own[0][0] < self._looks:
             self._own.popleft()
-        if not self._has_failed:
-            self._since, self._asked_before = self._next_since, self._asked
-            self.may_have_missed = False
+        if not self._must_repeat:
+            self._since, self.missing = self._next_since, missing
             self._pins.note_followed(self._since)
 
-    async def since_loss_of(self, pin: Pin, is_missing: bool) -> list[Departure]:
-        """The recent renames and deletions in their order; none if the path was missing at the last look, too.
-
-        A long oplog delays all downloads, so it is read to its end only for a path that is missing.
-        """
-        if is_missing:
-            self._asked.add((pin.ino, pin.path))
-            if (pin.ino, pin.path) in self._asked_before:
-                return []
-        last = self._next_since + CHANGES_MAX if is_missing else self._since + CHANGES_MAX
+    async def replay(self, successors: Successors, *, to_end: bool) -> None:
+        """Give it the recent changes in their order. A long oplog delays all downloads, so its end is optional."""
+        committed: set[Operation] = set()
+        seq, last = self._since, (self._next_since if to_end else self._since) + CHANGES_MAX
         try:
-            while self._read_to is not None and self._read_to < last and len(self._committed) < CHANGES_MAX:
-                page, self._read_to = await self._catch_up.departures(self._read_to)
-                self._keep(page)
+            while seq < last:
+                if (reply := await self._catch_up.page_after(seq)) is None:
+                    self.has_gap = True
+                    seq = self._first_seq if seq < self._first_seq else last
+                    continue
+                own = {op for _, op in self._own}  # programs go on working during the request
+                for entry in reply.entries:
+                    if isinstance(entry.op, Departure) or made(entry.op):
+                        successors.take(entry.op, entry.seq)
+                        committed |= own & {entry.op}
+                last = min(last, reply.seq)
+                seq = reply.entries[-1].seq if reply.entries else last
         except Unavailable:
-            self._read_to, self._has_failed = None, True
-        return [*self._committed, *(op for _, op in self._own if op not in self._committed)]
-
-    def _keep(self, page: Iterable[Departure]) -> None:
-        if not self._names:
-            paths = (path for pin in self._pins.pins for path in (pin.name, pin.former))
-            self._names = {os.fsencode(path.rpartition("/")[2]) for path in paths}
-        own = {op for _, op in self._own}  # without its position, one of these would count as unsent
-        for op in page:
-            new_name = op.new_name if isinstance(op, Rename) else op.name
-            if op.name in self._names:
-                self._names.add(new_name)
-            if new_name in self._names or op in own:
-                self._committed[op] = None
+            self._must_repeat = True
+        for _, op in self._own:
+            if op not in committed:
+                successors.take(op)

@@ -1,17 +1,22 @@
-"""Decides where renames, saves and deletions have taken a pinned file. Pure."""
+"""Decides where renames, saves and deletions have taken pinned files. No I/O."""
 
 import os
 import re
-from collections.abc import Sequence
-from itertools import pairwise
+from collections import defaultdict
+from collections.abc import Iterable
 from typing import Final
 
-from cloudverge_client.journal.recovery import Departure
-from cloudverge_protocol.operations import Rename
+from cachetools import FIFOCache
 
+from cloudverge_client.journal.accept import made
+from cloudverge_protocol.operations import Operation, Rename, Rmdir, Unlink
+
+NEW_FILES_MAX: Final = 20_000
+PLACES_MAX: Final = 100_000
 _BACKUP: Final = re.compile(r"^[~#]|(~|___|\.(bak|backup|old|orig|tmp|sw.|\d{1,2}))$", re.IGNORECASE)
 
 Place = tuple[int, bytes]  # a folder and a name
+Departure = Rename | Unlink | Rmdir  # takes a name away
 
 
 def is_backup(path: str, moved_to: str) -> bool:
@@ -19,48 +24,91 @@ def is_backup(path: str, moved_to: str) -> bool:
     return any(map(_BACKUP.search, set(moved_to.split("/")) - set(path.split("/"))))
 
 
-def places_after(ino: int, place: Place, original: Place | None, ops: Sequence[Departure]) -> list[Place]:
-    """Where to look for the file that had this inode and place, the best guess first.
+class Trail:
+    """Where the file can be that had this inode and place. ``original``: the place of which that is a backup.
 
-    ``original`` is the place of which ``place`` is a backup. ``ops`` can begin before the file had its place. They
-    lack creations, so a name that was left is known to exist again only when it is left a second time.
+    In doubt there are several ``names``, because a needless pin does less harm than a missing one. They need not
+    exist. ``backups`` count only if no name does. Both map each place to the name from which the file came.
     """
-    trail = [place] if original is None else [original, place]
-    is_deleted = False
-    for op in ops[_first_change(ino, place, ops) if original is None else _after_arrival(ino, place, ops) :]:
+
+    def __init__(self, ino: int, place: Place, original: Place | None) -> None:
+        self._ino, self._place, self._first = ino, place, original or place
+        self._has_met_inode = False
+        self.seq = 0  # of the last committed operation at one of its places
+        self._reset()
+
+    def _reset(self) -> None:
+        self.names = {self._first: self._first}
+        self.backups = {} if self._place == self._first else {self._place: self._first}
+        self._vacated: set[Place] = set()
+
+    def watches(self, place: Place) -> bool:
+        """Whether an operation at this place can change the trail."""
+        return place in self.names or place in self.backups or place in (self._place, self._first)
+
+    def take(self, op: Departure, is_new_file: bool) -> list[Place]:
+        """Follow an operation. Returns the places for which ``watches`` can have changed."""
+        if not self._has_met_inode and self._meets_inode(op):
+            self._has_met_inode = True
+            self._reset()  # earlier operations were about earlier files with this name
         source = op.parent, op.name
-        if source in trail and (is_deleted or source == trail[-1] or source in _originals(trail)):
-            del trail[trail.index(source) + 1 :]
-            is_deleted = not isinstance(op, Rename)
-            if (target := _target(op)) is not None:
-                trail.append(target)
-                del trail[trail.index(target) + 1 :]
-            while is_deleted and _originals(trail[-2:]):
-                trail.pop()  # other files will use this temporary name, too
-        elif _target(op) == trail[-1]:
-            is_deleted = False
-    # The first place needs no preference: ``Pin.former`` gives it its pin back.
-    return [*_originals(trail[1:]), *reversed(trail if is_deleted else trail[-1:])]
+        if not isinstance(op, Rename):
+            return self._deleted(source)
+        target = op.new_parent, op.new_name
+        if source in self.names or source in self.backups:
+            name = self.backups.pop(source, source)
+            if target not in self.names and is_backup(os.fsdecode(name[1]), os.fsdecode(op.new_name)):
+                self.backups[target] = name
+            else:
+                self.names.pop(source, None)
+                self.names.setdefault(target, target if target == self._first else name)
+        elif target in self._vacated and target != self._first and not is_new_file:
+            self.names.pop(target, None)  # it was a temporary name, and an unrelated file uses it now
+        self._vacated -= {source, target}
+        return [source, target]
+
+    def _deleted(self, place: Place) -> list[Place]:
+        self.backups.pop(place, None)
+        if place not in self.names:
+            return [place]
+        # A checkout creates this name again. A save by way of it has created the earlier one.
+        earlier = [each for each in (self.names[place], self._first) if each not in self.names]
+        self.names.update(dict.fromkeys(earlier, self._first))
+        self._vacated.update((place, *earlier))
+        return earlier
+
+    def _meets_inode(self, op: Departure) -> bool:
+        """Whether the operation takes the first name from the pinned inode."""
+        if isinstance(op, Rename) and (op.target, (op.new_parent, op.new_name)) == (self._ino, self._first):
+            return True
+        return (op.ino, (op.parent, op.name)) == (self._ino, self._first)
 
 
-def _target(op: Departure) -> Place | None:
-    return (op.new_parent, op.new_name) if isinstance(op, Rename) else None
+class Successors:
+    """Gives each operation to the trails that it concerns."""
 
+    def __init__(self, trails: Iterable[Trail]) -> None:
+        self._watchers: defaultdict[Place, set[Trail]] = defaultdict(set)
+        self._new_files: FIFOCache[int, None] = FIFOCache(NEW_FILES_MAX)
+        for trail in trails:
+            self._watch(trail, (*trail.names, *trail.backups))
 
-def _originals(trail: Sequence[Place]) -> list[Place]:
-    """The places that were left for the name of a backup."""
-    steps = pairwise(trail)
-    return [old for old, new in steps if is_backup(os.fsdecode(old[1]), os.fsdecode(new[1]))]
+    def take(self, op: Operation, seq: int = 0) -> None:
+        """The next operation, with its seq if it is committed."""
+        if not isinstance(op, Departure):
+            self._new_files[made(op)] = None
+            return
+        places = [(op.parent, op.name), *([(op.new_parent, op.new_name)] if isinstance(op, Rename) else [])]
+        for trail in {each for place in places for each in self._watchers.get(place, ())}:
+            trail.seq = max(trail.seq, seq)
+            self._watch(trail, trail.take(op, op.ino in self._new_files))
 
-
-def _first_change(ino: int, place: Place, ops: Sequence[Departure]) -> int:
-    """The index of the operation that takes the place from the inode; 0 without one."""
-    for index, op in enumerate(ops):
-        is_replaced = isinstance(op, Rename) and (op.target, _target(op)) == (ino, place)
-        if is_replaced or (op.ino, (op.parent, op.name)) == (ino, place):
-            return index
-    return 0
-
-
-def _after_arrival(ino: int, place: Place, ops: Sequence[Departure]) -> int:
-    return next((index + 1 for index, op in enumerate(ops) if (op.ino, _target(op)) == (ino, place)), 0)
+    def _watch(self, trail: Trail, places: Iterable[Place]) -> None:
+        for place in places:
+            watchers = self._watchers[place]
+            if not trail.watches(place):
+                watchers.discard(trail)
+            elif len(self._watchers) <= PLACES_MAX:
+                watchers.add(trail)
+            if not watchers:
+                del self._watchers[place]

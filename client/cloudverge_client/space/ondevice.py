@@ -281,7 +281,7 @@ class OnDevice:
 
     def _is_deleted(self, pin: Pin) -> bool:
         node = self._vfs.ledger.rows.node(pin.ino)
-        return node is not None and (node.row is None or node.row.nlink < pin.links)
+        return not pin.ino or (node is not None and (node.row is None or node.row.nlink < pin.links))
 
     async def _previous(self, request: PreviousRequest) -> Answer:
         """Copy the last whole version of a pinned file to the absolute path ``to``, which must not exist."""

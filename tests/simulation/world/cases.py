@@ -976,19 +976,7 @@ async def a_pin_does_not_move_to_a_file_that_has_used_its_temporary_name_later(w
     for name in "abc":
         await laptop.pin(f"pinned/{name}")
     await laptop.kill()
-    for step in (
-        "a x~",
-        "x~",
-        "d x~",
-        "new b",
-        "b work",
-        "work B",
-        "e work",
-        "work E",
-        "new c",
-        "c C",
-        "new c",
-    ):
+    for step in ("a x", "x", "d x", "new b", "b work", "work B", "e work", "work E", "new c", "c C", "new c"):
         await desktop.write("pinned/new", b"saved", syncs=True)
         paths = [f"pinned/{name}" for name in step.split()]
         await (desktop.rename if len(paths) == 2 else desktop.unlink)(*paths)

@@ -6,6 +6,7 @@ import trio
 
 from cloudverge_client.journal import recovery
 from cloudverge_client.pins import renames
+from cloudverge_client.words.pendingwork import pinned_in_words
 from cloudverge_metaserver.namespace import feed
 from tests.simulation.world.cases import pins_of
 
@@ -19,6 +20,9 @@ SEQUENCES = (
     "mv a x, write a, rm x, mv a B",
     "mv a b, mv b x, write b, rm x, mv b B",
     "mv a B, mv B x, write B, rm x",
+    "mv a B, rm B, write a, rm a, write B",
+    "mv a a.bak, write a, rm a, mv a.bak B, save B",
+    "save a, mv a x, mv x B, rm B, write B, mv earlier x, mv x other",
 )
 MOVED = {f"/pinned/{number}/B": "pinned" for number in range(len(SEQUENCES))}
 CASES = {}
@@ -68,7 +72,7 @@ async def a_pin_follows_saves_and_renames_after_many_other_changes(world):
     laptop, desktop = await _start(world)
     await laptop.kill()
     for _ in range(80):
-        await _run(desktop, "documents", "save other")
+        await _run(desktop, "documents", "save a")
     await _run_all(desktop)
     await desktop.sync()
     with (
@@ -118,8 +122,32 @@ async def a_pin_follows_if_its_device_was_switched_off_in_the_middle_of_a_save(w
 @case
 async def the_pin_of_a_connected_guest_follows_a_save_and_a_rename(world):
     laptop, desktop = await _start(world, ["laptop"])
-    await desktop.write("documents/other", b"long ago", syncs=True)
+    await laptop.write("documents/other", b"long ago")
     await trio.sleep(100)
     await _run(desktop, "pinned/0", SEQUENCES[0])
     await desktop.sync()
     assert "/pinned/0/B" in await pins_of(laptop)
+
+
+@case
+async def a_pin_leaves_a_backup_if_the_new_file_is_renamed_at_once(world):
+    laptop, desktop = await _start(world)
+    for number, device in enumerate((laptop, desktop)):
+        await _run(device, f"pinned/{number}", "write new, mv a a.bak")
+        assert f"/pinned/{number}/a.bak" in await pins_of(laptop)
+        await _run(device, f"pinned/{number}", "mv new a, mv a B")
+        assert f"/pinned/{number}/B" in await pins_of(laptop)
+
+
+@case
+async def the_pin_of_an_absent_guest_is_listed_as_deleted_if_only_a_backup_is_found(world):
+    laptop, desktop = await _start(world, ["laptop"])
+    await laptop.kill()
+    await _run(desktop, "pinned/0", "mv a a.bak, write a, mv a B")
+    await trio.sleep(100)
+    await world.mount(laptop)
+    await _run(desktop, "pinned/0", "write other")
+    assert {("/pinned/0/a", "deleted"), ("/pinned/0/a.bak", "pinned")} <= (await pins_of(laptop)).items()
+    assert "1 path deleted" in pinned_in_words(laptop.space.on_device.status())
+    await _run(desktop, "pinned/0", "mv B a")
+    assert await pins_of(laptop) == {path.replace("B", "a"): "pinned" for path in MOVED}
