@@ -8,7 +8,7 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from cloudverge_client.pins.pinlist import Pin
+from cloudverge_client.pins.pinlist import PINS_MAX, Pin
 from cloudverge_client.pins.renames import RecentRenames
 from cloudverge_client.pins.successors import Place, Successors, Trail, is_backup
 from cloudverge_client.pins.walking import DEPTH_MAX, Walker
@@ -35,10 +35,22 @@ class Following:
         """The pins as they are now."""
         pins = [await self._refreshed(pin) for pin in pins]
         paths = {pin: await self._path_of_inode(pin) for pin in pins}
-        trails = await self._trails([pin for pin in pins if await self._is_in_doubt(pin, paths[pin])])
-        moved = [each for pin in pins for each in await self._follow(pin, paths[pin], trails.get(pin))]
+        followed = {
+            pin: await self._follow(pin, paths[pin], None)
+            for pin in pins
+            if not await self._is_in_doubt(pin, paths[pin])
+        }
+        was_there = {pin for each in followed.values() for pin in each if await self._exists(pin)}
+        trails = await self._trails([pin for pin in pins if pin not in followed])
+        if trails:  # a save can have ended during the request
+            self._steps.clear()
+            self._walks.clear()
+            paths = {pin: await self._path_of_inode(pin) for pin in trails}
+        followed |= {pin: await self._follow(pin, paths[pin], trail) for pin, trail in trails.items()}
+        is_full = sum(map(len, followed.values())) > PINS_MAX
+        moved = [each for pin in pins for each in (followed[pin][-1:] if is_full else followed[pin])]
         found = [each for pin in moved for each in await self._with_former(pin)]
-        self.missing = {pin for pin in found if not await self._exists(pin)}
+        self.missing = {pin for pin in found if pin not in was_there and not await self._exists(pin)}
         chosen = {pin.path: pin for pin in found if not pin.former}
         return tuple(({pin.path: pin for pin in found} | chosen).values())
 
@@ -62,7 +74,10 @@ class Following:
     async def _is_in_doubt(self, pin: Pin, path: str) -> bool:
         """Whether a save can have given the file another inode. The pinned one is at ``path``."""
         if path == pin.path:
-            return _is_at_backup(pin) and self._renames.has_changes
+            if not _is_at_backup(pin):
+                return False
+            folder = (await self._at(pin.former, pin))[0].folder
+            return self._renames.has_changed(folder, await self._walker.row_of(folder))
         if pin.name != PurePosixPath(pin.path).name or pin in self._renames.missing:
             return False  # it was missing already, or a folder above it
         return not path or is_backup(pin.path, path)
@@ -87,7 +102,7 @@ class Following:
             if not (names := await self._existing(trail.names, pin)):
                 self._renames.repeat_if_behind(trail.seq)
             paths = names or paths or (await self._existing(trail.backups, pin))[-1:]
-            if self._renames.has_gap and path and not (names or exists):
+            if self._renames.has_gap and path and not (names or exists or _is_at_backup(pin)):
                 # This may be a mere backup. The old path stays, so that the status shows the doubt.
                 return [replace(here, ino=0, is_dir=False), await self._moved(pin, path)]
         if not paths and not exists and _is_at_backup(pin):
@@ -119,7 +134,7 @@ class Following:
         return (await self._at(pin.path, pin))[1]
 
     async def _moved(self, pin: Pin, path: str) -> Pin:
-        former = pin.former if pin.former and is_backup(pin.former, pin.path) else pin.path
+        former = pin.former if _is_at_backup(pin) and path != f"{pin.path}~" else pin.path
         until = None if is_backup(former, path) else self._now_s + SAVE_WITHIN_S
         return (await self._at(path, replace(pin, former=former, former_until=until)))[0]
 

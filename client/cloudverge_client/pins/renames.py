@@ -9,6 +9,7 @@ from cloudverge_client.journal.recovery import CatchUp
 from cloudverge_client.pins.pinlist import Pin, PinList
 from cloudverge_client.pins.successors import Departure, Successors
 from cloudverge_protocol.errors import Unavailable
+from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.operations import Operation
 
 CHANGES_MAX: Final = 20_000
@@ -25,6 +26,8 @@ class RecentRenames:
         self._first_seq = seq if catch_up.first_seq is None else catch_up.first_seq
         self._since = self._next_since = min(self._first_seq, pins.followed_to() or self._first_seq)
         self._own = deque[tuple[int, Operation]](maxlen=2 * CHANGES_MAX)  # each with the look before it
+        self._folders: dict[int, Inode | None] = {}
+        self._next_folders: dict[int, Inode | None] = {}
         self._looks = 0
         self._must_repeat = False
         self.missing: set[Pin] = set()  # since an earlier look: these must not cost a request each time
@@ -41,11 +44,12 @@ class RecentRenames:
         """A look begins, and the rows are at ``seq``."""
         self._looks += 1
         self._next_since, self._must_repeat, self.has_gap = seq, False, False
+        self._next_folders = {}
 
-    @property
-    def has_changes(self) -> bool:
-        """Whether anything has happened since the last look."""
-        return self._next_since != self._since or bool(self._own)
+    def has_changed(self, folder: int, row: Inode | None) -> bool:
+        """Whether the last look has not asked with this row of the folder."""
+        self._next_folders.setdefault(folder, row)
+        return self._folders.get(folder) != row
 
     def repeat_if_behind(self, seq: int) -> None:
         """A file is not where the oplog has left it at this seq. If the rows are older, the next look tries again."""
@@ -56,7 +60,7 @@ class RecentRenames:
         while self._own and self._own[0][0] < self._looks:
             self._own.popleft()
         if not self._must_repeat:
-            self._since, self.missing = self._next_since, missing
+            self._since, self._folders, self.missing = self._next_since, self._next_folders, missing
             self._pins.note_followed(self._since)
 
     async def replay(self, successors: Successors, *, to_end: bool) -> None:

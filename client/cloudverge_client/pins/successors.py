@@ -33,7 +33,7 @@ class Trail:
 
     def __init__(self, ino: int, place: Place, original: Place | None) -> None:
         self._ino, self._place, self._first = ino, place, original or place
-        self._has_met_inode = False
+        self._began_at = 0  # the number of the operation that took the first name from the inode
         self.seq = 0  # of the last committed operation at one of its places
         self._reset()
 
@@ -46,10 +46,13 @@ class Trail:
         """Whether an operation at this place can change the trail."""
         return place in self.names or place in self.backups or place in (self._place, self._first)
 
-    def take(self, op: Departure, is_new_file: bool) -> list[Place]:
-        """Follow an operation. Returns the places for which ``watches`` can have changed."""
-        if not self._has_met_inode and self._meets_inode(op):
-            self._has_met_inode = True
+    def take(self, op: Departure, number: int, created_at: int) -> list[Place]:
+        """Follow an operation. Returns the places for which ``watches`` can have changed.
+
+        ``created_at`` is the number of the operation that created its inode, or 0 if that was long ago.
+        """
+        if not self._began_at and self._meets_inode(op):
+            self._began_at = number
             self._reset()  # earlier operations were about earlier files with this name
         source = op.parent, op.name
         if not isinstance(op, Rename):
@@ -57,12 +60,15 @@ class Trail:
         target = op.new_parent, op.new_name
         if source in self.names or source in self.backups:
             name = self.backups.pop(source, source)
+            if op.new_name == op.name + b"~":  # an editor saves it, so it is no backup, whatever its name
+                self.names.setdefault(source, name)
+                name = source
             if target not in self.names and is_backup(os.fsdecode(name[1]), os.fsdecode(op.new_name)):
                 self.backups[target] = name
             else:
                 self.names.pop(source, None)
                 self.names.setdefault(target, target if target == self._first else name)
-        elif target in self._vacated and target != self._first and not is_new_file:
+        elif target in self._vacated and target != self._first and created_at <= self._began_at:
             self.names.pop(target, None)  # it was a temporary name, and an unrelated file uses it now
         self._vacated -= {source, target}
         return [source, target]
@@ -89,19 +95,21 @@ class Successors:
 
     def __init__(self, trails: Iterable[Trail]) -> None:
         self._watchers: defaultdict[Place, set[Trail]] = defaultdict(set)
-        self._new_files: FIFOCache[int, None] = FIFOCache(NEW_FILES_MAX)
+        self._new_files: FIFOCache[int, int] = FIFOCache(NEW_FILES_MAX)
+        self._count = 0
         for trail in trails:
             self._watch(trail, (*trail.names, *trail.backups))
 
     def take(self, op: Operation, seq: int = 0) -> None:
         """The next operation, with its seq if it is committed."""
+        self._count += 1
         if not isinstance(op, Departure):
-            self._new_files[made(op)] = None
+            self._new_files[made(op)] = self._count
             return
         places = [(op.parent, op.name), *([(op.new_parent, op.new_name)] if isinstance(op, Rename) else [])]
         for trail in {each for place in places for each in self._watchers.get(place, ())}:
             trail.seq = max(trail.seq, seq)
-            self._watch(trail, trail.take(op, op.ino in self._new_files))
+            self._watch(trail, trail.take(op, self._count, self._new_files.get(op.ino, 0)))
 
     def _watch(self, trail: Trail, places: Iterable[Place]) -> None:
         for place in places:

@@ -151,3 +151,35 @@ async def the_pin_of_an_absent_guest_is_listed_as_deleted_if_only_a_backup_is_fo
     assert "1 path deleted" in pinned_in_words(laptop.space.on_device.status())
     await _run(desktop, "pinned/0", "mv B a")
     assert await pins_of(laptop) == {path.replace("B", "a"): "pinned" for path in MOVED}
+
+
+@case
+async def a_pin_follows_a_save_that_ends_while_the_oplog_is_read(world):
+    async def slowly(catch_up, seq, page_after=recovery.CatchUp.page_after):
+        await trio.sleep(0.5)
+        return await page_after(catch_up, seq)
+
+    laptop, _ = await _start(world)
+    with patch.object(recovery.CatchUp, "page_after", slowly):
+        for number in range(6):
+            for steps, pause_s in (("mv a a~", 0.1), ("write a, rm a~", 0.3 * number), ("mv a B", 10)):
+                await _run(laptop, f"pinned/{number}", steps)
+                await trio.sleep(pause_s)
+            assert f"/pinned/{number}/B" in await pins_of(laptop)
+
+
+@case
+async def a_pin_at_a_name_like_that_of_a_backup_costs_no_requests_and_outlasts_saves(world):
+    laptop, desktop = await _start(world)
+    await _run(desktop, "pinned/0", "mv a a.1")
+    await pins_of(laptop)
+    with patch.object(recovery.CatchUp, "page_after", return_value=None) as page_after:
+        for _ in range(10):
+            await _run(desktop, "documents", "save other")
+            await pins_of(laptop)
+    assert page_after.call_count <= 1
+    for steps in ("mv a.1 a.1~", "write a.1, rm a.1~"):
+        await _run(desktop, "pinned/0", steps)
+        await pins_of(laptop)
+    await _run(desktop, "pinned/1", "mv a a.1, mv a.1 a.1~, write a.1")
+    assert {"/pinned/0/a.1", "/pinned/1/a.1"} <= (await pins_of(laptop)).keys()
