@@ -80,6 +80,34 @@ def test_a_backup_does_not_wait_for_an_upload_and_its_export_names_the_file(make
     assert "is incomplete: the device" in done.stdout + done.stderr
 
 
+def test_an_export_names_a_file_whose_overwrite_in_place_has_arrived_in_part(make_cluster, tmp_path):
+    cluster = make_cluster(1, 1)
+    cluster.up()
+    mount = cluster.mount()
+    (mount / "video").write_bytes(bytes(len(VIDEO)))
+    mount.sync()
+    program("cv", "limit", "--path", mount.path, "upload=64K")
+    with open(mount / "video", "r+b") as file:
+        file.write(VIDEO)
+    versions = set()
+
+    def has_a_part():
+        versions.update(row[0] for row in cluster.sql("select version from meta.inodes where upload <> ''"))
+        return len(versions) > 2
+
+    wait_until(has_a_part, 60, "a part has arrived")
+    mount.kill()
+    program("cv", "backup", "--dir", cluster.home, "--to", place := cluster.new_path("backups"))
+    done = try_program(
+        "cv", "export", next(place.iterdir()), "--chunks", cluster.home, "--to", tmp_path / "out"
+    )
+    assert done.returncode == 1
+    assert "/video is incomplete: the device" in done.stderr
+    stored = next(tmp_path.glob("out/*/video")).read_bytes().rstrip(b"\0")
+    assert 0 < len(stored) < len(VIDEO)
+    assert VIDEO.startswith(stored)
+
+
 def test_an_earlier_state_never_gives_a_part_of_a_file_as_the_whole(devices):
     slow, other = devices
     (slow / "video").write_bytes(VIDEO)

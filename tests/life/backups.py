@@ -1,10 +1,12 @@
 """The off-site target of the life test, and what each of its backups must contain."""
 
 import json
+import os
 import re
 import shutil
 import time
 
+from cloudverge_protocol.terminaltext import clean
 from tests.fixtures.cluster import wait_until
 from tests.life.machine import COMMAND_WITHIN_S
 from tests.life.oracle import DAY_S, check_between
@@ -96,7 +98,13 @@ class Backups:
             if name in self._made:
                 expect_equal(found, *self._wanted[name], what)
             else:
-                check_between(found, self._wanted[name], what)
+                print(done.stderr, end="")
+                named = {
+                    path
+                    for path in found
+                    if clean(f"ann/life/{os.fsdecode(path)} is incomplete") in done.stderr
+                }
+                check_between(found, self._wanted[name], what, named)
             self._compared.add(name)
             shutil.rmtree(to)
         listed = [name for name in names if name in self._made]

@@ -76,14 +76,24 @@ def check_restored(before, source, after):
     expect_equal(*newer, "what was created since")
 
 
-def check_between(found, trees, what):
-    """A backup from an unknown moment, at which the files were like one of ``trees`` or on their way to the next."""
+def _is_mixed(data, versions):
+    """Whether an overwrite in place has got halfway: the beginning is of one version, and the rest of another."""
+    ends = {len(os.path.commonprefix([data, each])) for each in versions}  # noqa: RUF071
+    return any(each[end:] == data[end:] for end in ends for each in versions)
+
+
+def check_between(found, trees, what, incomplete):
+    """A backup from an unknown moment, at which the files were like one of ``trees`` or on their way to the next.
+
+    ``incomplete``: the paths that the export has reported as still being uploaded.
+    """
     anywhere = {data for tree in trees for data in contents(tree)}
     for path in files(found):
         data = found[path].data
         here = {tree[path].data for tree in trees if path in tree}
         is_lock = os.path.basename(path) == b"x.lock"
         is_begun = any(each.startswith(data) for each in here or anywhere)
+        is_begun = is_begun or (path in incomplete and _is_mixed(data, here or anywhere))
         assert is_lock or is_begun, f"{what} has wrong bytes in {path}: {found[path]}"
     for path in files(trees[0]):
         if all(tree.get(path) == trees[0][path] for tree in trees):
