@@ -13,6 +13,7 @@ import pytest
 from cloudverge_mount.process import eventcalls
 from tests.devices.watcher import Watcher
 from tests.fixtures.cluster import Mount, program, wait_until
+from tests.fixtures.slowuploads import SLOW, VIDEO, finish_upload
 
 QUIET_S = 1.5  # after this time, no further event of a change arrives
 SAVED = [("MODIFY", "file"), ("CLOSE_WRITE", "file")]
@@ -86,6 +87,27 @@ def test_a_watched_folder_tells_once_what_another_device_does(folders, watch):
     assert heard_of(watcher, lambda: (there / "file").chmod(0o600)) == [("ATTRIB", "file")]
     assert sorted(os.listdir(here)) == sorted(os.listdir(there)) == ["file"]
     assert (here / "file").read_text() == "second"
+
+
+@pytest.mark.parametrize(("name", "mode"), [("new", "wb"), ("file", "r+b"), ("file", "ab")])
+def test_a_closed_file_is_told_as_written_only_when_its_bytes_have_arrived(cluster, watch, name, mode):
+    slow = cluster.mount(*SLOW)
+    other = cluster.mount(user=slow.user)
+    (slow / "file").write_text("first")
+    slow.sync()
+    assert os.listdir(other.path) == ["file"]
+    watcher = watch(other.path)
+    skip_earlier_changes(watcher, slow.path)
+    watcher.forget()
+    with (slow / name).open(mode) as file:
+        file.write(VIDEO)
+    size = (slow / name).stat().st_size
+    wait_until(lambda: (other / name).exists() and (other / name).stat().st_size == size, 30, "it is closed")
+    skip_earlier_changes(watcher, slow.path)
+    assert ("CLOSE_WRITE", name) not in watcher.said()
+    saved = [("MODIFY", name), ("CLOSE_WRITE", name)]
+    assert heard_of(watcher, lambda: finish_upload(slow.path), *saved) == saved
+    assert (other / name).read_bytes().endswith(VIDEO)
 
 
 def test_a_file_that_another_device_saves_by_a_rename_is_told_as_such(folders, watch):

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 import trio
+from msgspec.structs import replace
 
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.subscribers import Subscriber
@@ -81,7 +82,7 @@ class ForeignChanges(Subscriber):
                 break
             node = rows.node(ino)
             if node is not None and node.row is not None:
-                self._inodes[ino] = self._view.shown(node.row)
+                self._inodes[ino] = self._compared(node.row)
         self._late.update(Place(*key) for key in touched.names if key in self._names)
         self._late.update(known & self._inodes.keys(), known & self._crowded)
 
@@ -110,8 +111,16 @@ class ForeignChanges(Subscriber):
             return None
         node = self._ledger.rows.node(entry.ino)
         if node is not None and node.row is not None:
-            return self._view.shown(node.row)
+            return self._compared(node.row)
         return Inode(entry.ino, entry.kind | 0o600, 0, 0, 1, 0, 0, 0, 0, 0)
+
+    def _compared(self, row: Inode) -> Inode:
+        """The inode as programs see it, with the mark of another device's upload if its end will be noted.
+
+        Changes of an unknown row are not noted, so the event of such a file cannot wait for the end.
+        """
+        is_awaited = self._view.upload_of(row) is not None and self._ledger.rows.node(row.ino) is not None
+        return replace(self._view.shown(row), upload=row.upload if is_awaited else b"")
 
     # --- comparing ---------------------------------------------------------------------------------------
 
@@ -186,10 +195,10 @@ class ForeignChanges(Subscriber):
             if entry is UNKNOWN or (entry is not None and node is None):
                 missing.append(place)
             else:
-                found[place] = None if node is None or node.row is None else self._view.shown(node.row)
+                found[place] = None if node is None or node.row is None else self._compared(node.row)
         if missing:
             reply = await self._loader.look((), missing)
-            inodes = {inode.ino: self._view.shown(inode) for inode in reply.inodes}
+            inodes = {inode.ino: self._compared(inode) for inode in reply.inodes}
             found |= dict.fromkeys(missing)
             found |= {Place(entry.parent, entry.name): inodes.get(entry.ino) for entry in reply.dentries}
         return found
@@ -207,7 +216,7 @@ class ForeignChanges(Subscriber):
         row = node.row if node is not None else None
         if node is None:
             row = next(iter((await self._loader.look((ino,), ())).inodes), None)
-        return None if row is None else self._view.shown(row)
+        return None if row is None else self._compared(row)
 
     def is_current(self, event: Event) -> bool:
         """Whether a name is still as the event left it. Programs on this device may have changed it."""
