@@ -13,9 +13,11 @@ import pytest
 from cloudverge_mount.process import eventcalls
 from tests.devices.watcher import Watcher
 from tests.fixtures.cluster import Mount, program, wait_until
+from tests.fixtures.sharing import Sharer
 from tests.fixtures.slowuploads import SLOW, VIDEO, finish_upload
 
 QUIET_S = 1.5  # after this time, no further event of a change arrives
+CLIP = VIDEO[:4_000_000]  # closed long before its first part has arrived
 SAVED = [("MODIFY", "file"), ("CLOSE_WRITE", "file")]
 
 
@@ -89,25 +91,38 @@ def test_a_watched_folder_tells_once_what_another_device_does(folders, watch):
     assert (here / "file").read_text() == "second"
 
 
+def check_told_after_the_upload(watch, slow, there, here, name, mode):
+    watcher = watch(here)
+    skip_earlier_changes(watcher, there)
+    watcher.forget()
+    with (there / name).open(mode) as file:
+        file.write(CLIP)
+    size = (there / name).stat().st_size
+    wait_until(lambda: (here / name).exists() and (here / name).stat().st_size == size, 30, "it is closed")
+    skip_earlier_changes(watcher, there)
+    assert ("CLOSE_WRITE", name) not in watcher.said()
+    saved = [("MODIFY", name), ("CLOSE_WRITE", name)]
+    assert heard_of(watcher, lambda: finish_upload(slow.path), *saved) == saved
+    assert (here / name).read_bytes().endswith(CLIP)
+
+
 @pytest.mark.parametrize(("name", "mode"), [("new", "wb"), ("file", "r+b"), ("file", "ab")])
-def test_a_closed_file_is_told_as_written_only_when_its_bytes_have_arrived(cluster, watch, name, mode):
+def test_a_closed_file_is_told_as_written_when_its_bytes_have_arrived(cluster, watch, name, mode):
     slow = cluster.mount(*SLOW)
     other = cluster.mount(user=slow.user)
     (slow / "file").write_text("first")
     slow.sync()
     assert os.listdir(other.path) == ["file"]
-    watcher = watch(other.path)
-    skip_earlier_changes(watcher, slow.path)
-    watcher.forget()
-    with (slow / name).open(mode) as file:
-        file.write(VIDEO)
-    size = (slow / name).stat().st_size
-    wait_until(lambda: (other / name).exists() and (other / name).stat().st_size == size, 30, "it is closed")
-    skip_earlier_changes(watcher, slow.path)
-    assert ("CLOSE_WRITE", name) not in watcher.said()
-    saved = [("MODIFY", name), ("CLOSE_WRITE", name)]
-    assert heard_of(watcher, lambda: finish_upload(slow.path), *saved) == saved
-    assert (other / name).read_bytes().endswith(VIDEO)
+    check_told_after_the_upload(watch, slow, slow.path, other.path, name, mode)
+
+
+def test_a_guest_hears_of_the_end_of_the_upload_of_a_new_file(cluster, watch):
+    ann, bob = Sharer(cluster, "ann"), Sharer(cluster, "bob")
+    slow = ann.mount(*SLOW)
+    (slow / "given").mkdir()
+    guest = bob.mount("--grant", ann.give(slow, "given", bob, rw=True))
+    assert os.listdir(guest.path) == []
+    check_told_after_the_upload(watch, slow, slow / "given", guest.path, "new", "wb")
 
 
 def test_a_file_that_another_device_saves_by_a_rename_is_told_as_such(folders, watch):

@@ -26,6 +26,7 @@ from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.sharing.foreignevents import Event, Kind, Place, difference, events_between
+from cloudverge_client.sharing.postponedwrites import PostponedWrites
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Dentry, Inode
@@ -59,6 +60,8 @@ class ForeignChanges(Subscriber):
         self._late: set[Place | int] = (
             set()
         )  # of the names, inodes and crowded folders: changed since ``looking``
+        self._postponed = PostponedWrites()
+        self._notes = 0
         self._is_ready = trio.Event()
         self._are_rows_old = False
 
@@ -67,7 +70,9 @@ class ForeignChanges(Subscriber):
     def note(self, touched: Touched) -> None:
         """These rows are about to change."""
         if len(touched.inodes) + len(touched.names) > TOUCHED_MAX:
-            return
+            return self._postponed.clear()
+        self._postponed.note(touched.inodes)
+        self._notes += 1
         self._are_rows_old = True
         if self._is_ready.is_set():
             self._is_ready = trio.Event()
@@ -82,14 +87,14 @@ class ForeignChanges(Subscriber):
                 break
             node = rows.node(ino)
             if node is not None and node.row is not None:
-                self._inodes[ino] = self._compared(node.row)
+                self._inodes[ino] = self._view.shown(node.row)
         self._late.update(Place(*key) for key in touched.names if key in self._names)
         self._late.update(known & self._inodes.keys(), known & self._crowded)
 
     def taken_in(self) -> None:
         """The rows are as new as the noted changes."""
         self._are_rows_old = False
-        if self._names or self._inodes or self._crowded:
+        if self._names or self._inodes or self._crowded or self._postponed.is_due:
             self._is_ready.set()
 
     async def arrived(self) -> None:
@@ -111,16 +116,12 @@ class ForeignChanges(Subscriber):
             return None
         node = self._ledger.rows.node(entry.ino)
         if node is not None and node.row is not None:
-            return self._compared(node.row)
+            return self._view.shown(node.row)
         return Inode(entry.ino, entry.kind | 0o600, 0, 0, 1, 0, 0, 0, 0, 0)
 
-    def _compared(self, row: Inode) -> Inode:
-        """The inode as programs see it, with the mark of another device's upload if its end will be noted.
-
-        Changes of an unknown row are not noted, so the event of such a file cannot wait for the end.
-        """
-        is_awaited = self._view.upload_of(row) is not None and self._ledger.rows.node(row.ino) is not None
-        return replace(self._view.shown(row), upload=row.upload if is_awaited else b"")
+    def _with_mark(self, row: Inode) -> Inode:
+        """The inode as programs see it, with its mark if another device is uploading it."""
+        return replace(self._view.shown(row), upload=row.upload if self._view.upload_of(row) else b"")
 
     # --- comparing ---------------------------------------------------------------------------------------
 
@@ -153,8 +154,10 @@ class ForeignChanges(Subscriber):
         if self._are_rows_old:
             return []
         before, inodes, crowded = self._names, self._inodes, self._crowded
+        due, notes = self._postponed.take_due(), self._notes
         self._forget(watched, is_all=is_all)
         if not watched:
+            self._postponed.clear()
             return []
         elsewhere = [place for place in before if place.folder not in watched]
         known = [
@@ -169,7 +172,12 @@ class ForeignChanges(Subscriber):
         for folder in crowded & watched:
             if (inode := await self.inode(folder)) is not None:
                 events.append(Event(Kind.CHANGED, Place(folder, _ITSELF), inode))
-        return events
+        told = self._postponed.sift(events, {ino: await self.inode(ino) for ino in due})
+        if self._notes != notes:  # an upload may have ended since its inode was read
+            self._postponed.note(event.inode.ino for event in events)
+            if not self._are_rows_old:
+                self.taken_in()
+        return told
 
     def _forget(self, watched: set[int], *, is_all: bool) -> None:
         self._counts.clear()
@@ -195,10 +203,10 @@ class ForeignChanges(Subscriber):
             if entry is UNKNOWN or (entry is not None and node is None):
                 missing.append(place)
             else:
-                found[place] = None if node is None or node.row is None else self._compared(node.row)
+                found[place] = None if node is None or node.row is None else self._with_mark(node.row)
         if missing:
             reply = await self._loader.look((), missing)
-            inodes = {inode.ino: self._compared(inode) for inode in reply.inodes}
+            inodes = {inode.ino: self._with_mark(inode) for inode in reply.inodes}
             found |= dict.fromkeys(missing)
             found |= {Place(entry.parent, entry.name): inodes.get(entry.ino) for entry in reply.dentries}
         return found
@@ -216,7 +224,7 @@ class ForeignChanges(Subscriber):
         row = node.row if node is not None else None
         if node is None:
             row = next(iter((await self._loader.look((ino,), ())).inodes), None)
-        return None if row is None else self._compared(row)
+        return None if row is None else self._with_mark(row)
 
     def is_current(self, event: Event) -> bool:
         """Whether a name is still as the event left it. Programs on this device may have changed it."""

@@ -1,15 +1,14 @@
 """Works out what programs that watch files must be told, from how things were before and are now. Pure.
 
 The steps in between are not known, and do not matter: a file that was saved ten times counts as written once, and one
-that was created and deleted again is not mentioned. A closed file that is still being uploaded (``Inode.upload``) counts
-as written when its last part has arrived, because programs cannot open it earlier.
+that was created and deleted again is not mentioned.
 """
 
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from typing import NamedTuple
 
-from cloudverge_protocol.inodes import Inode, Upload
+from cloudverge_protocol.inodes import Inode
 
 
 class Place(NamedTuple):
@@ -71,19 +70,12 @@ def events_between(before: State, now: State) -> list[Event]:
 
 def difference(was: Inode, now: Inode) -> Kind | None:
     """What has happened to an inode that kept its name."""
-    if was.is_file and _is_written(was, now):
+    if was.is_file and (was.size, was.mtime_ns) != (now.size, now.mtime_ns):
         return Kind.WRITTEN
     if (was.mode, was.uid, was.gid) != (now.mode, now.uid, now.gid):
         return Kind.CHANGED
     has_other_names = (was.mtime_ns, was.nlink) != (now.mtime_ns, now.nlink)
     return Kind.CHANGED if was.ctime_ns != now.ctime_ns and not has_other_names else None
-
-
-def _is_written(was: Inode, now: Inode) -> bool:
-    if now.upload:
-        # The mark alone changes the size. A busy log may never lose its mark, so its parts count.
-        return Upload.unpack(now.upload).is_usable and was.mtime_ns != now.mtime_ns
-    return bool(was.upload) or (was.size, was.mtime_ns) != (now.size, now.mtime_ns)
 
 
 def _number(inode: Inode | None) -> int:
@@ -98,8 +90,7 @@ def _changed_name(place: Place, was: Inode | None, inode: Inode | None) -> Itera
         yield Event(Kind.REMOVED, place, was, successor=_number(inode))
     if inode is not None:
         yield Event(Kind.CREATED, place, inode)
-        # An empty file is probably about to be written.
-        if inode.is_file and inode.size and not inode.upload:
+        if inode.is_file and inode.size:  # an empty file is probably about to be written
             yield Event(Kind.WRITTEN, place, inode)
 
 

@@ -8,15 +8,13 @@ from msgspec.structs import replace
 
 from cloudverge_client.sharing.foreignchanges import PAGE
 from cloudverge_client.sharing.foreignevents import Event, Kind, Place, difference, events_between
-from cloudverge_protocol.inodes import Inode, Upload
+from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.touched import Touched
 from tests.fixtures.openfiles import ROOT
 
 FILE = Inode(10, stat.S_IFREG | 0o644, 0, 0, 1, 5, 0, 0, 0, 0, parent=1)
 OTHER = replace(FILE, ino=11)
 FOLDER = replace(FILE, ino=12, mode=stat.S_IFDIR | 0o755, size=0)
-ARRIVING = replace(FILE, size=9, upload=Upload(7, 9, False, "laptop").pack())
-LOG = replace(FILE, size=9, upload=Upload(7, 9, True, "laptop").pack())
 A, B, C = (Place(1, name) for name in (b"a", b"b", b"c"))
 
 
@@ -93,25 +91,6 @@ def test_exchanged_files_are_both_moved_and_none_is_replaced():
 )
 def test_an_inode_with_its_old_name_was_written_or_has_other_attributes(changes, kind):
     assert difference(FILE, replace(FILE, **changes)) == kind
-
-
-@pytest.mark.parametrize(
-    ("was", "now", "kind"),
-    [
-        pytest.param(FILE, ARRIVING, None, id="closed"),
-        pytest.param(ARRIVING, replace(ARRIVING, mtime_ns=1, ctime_ns=1), None, id="a part"),
-        pytest.param(ARRIVING, replace(ARRIVING, mode=stat.S_IFREG | 0o600), Kind.CHANGED, id="chmod"),
-        pytest.param(ARRIVING, replace(ARRIVING, upload=b""), Kind.WRITTEN, id="the last part"),
-        pytest.param(FILE, LOG, None, id="a closed log"),
-        pytest.param(LOG, replace(LOG, mtime_ns=1, ctime_ns=1), Kind.WRITTEN, id="lines of a busy log"),
-    ],
-)
-def test_a_file_that_is_being_uploaded_counts_as_written_when_programs_can_read_it(was, now, kind):
-    assert difference(was, now) == kind
-
-
-def test_a_new_file_that_is_being_uploaded_is_only_created():
-    assert events_between({A: None}, {A: ARRIVING}) == [Event(Kind.CREATED, A, ARRIVING)]
 
 
 def test_new_names_in_a_folder_are_no_change_of_the_folder():
