@@ -51,8 +51,8 @@ class Following:
         moved = [each for pin in pins for each in (followed[pin][-1:] if is_full else followed[pin])]
         found = [each for pin in moved for each in await self._with_former(pin)]
         self.missing = {pin for pin in found if pin not in was_there and not await self._exists(pin)}
-        chosen = {pin.path: pin for pin in found if not pin.former}
-        return tuple(({pin.path: pin for pin in found} | chosen).values())
+        # Pins that meet at one path stay apart as long as each may return to its own former one.
+        return tuple({(pin.path, pin.former): pin for pin in found}.values())
 
     async def _refreshed(self, pin: Pin) -> Pin:
         if not pin.path:
@@ -104,10 +104,13 @@ class Following:
             paths = names or paths or (await self._existing(trail.backups, pin))[-1:]
             if self._renames.has_gap and path and not (names or exists or _is_at_backup(pin)):
                 # This may be a mere backup. The old path stays, so that the status shows the doubt.
-                return [replace(here, ino=0, is_dir=False), await self._moved(pin, path)]
+                return [replace(here, ino=0, is_dir=False), *await self._moved(pin, path)]
         if not paths and not exists and _is_at_backup(pin):
             here, _ = await self._at(pin.former, replace(pin, former=""))
-        return [here if each == pin.path else await self._moved(pin, each) for each in paths] or [here]
+        found = []
+        for each in paths:
+            found += [here] if each == pin.path else await self._moved(pin, each)
+        return found or [here]
 
     async def _with_former(self, here: Pin) -> list[Pin]:
         if here.former:
@@ -133,10 +136,13 @@ class Following:
     async def _exists(self, pin: Pin) -> bool:
         return (await self._at(pin.path, pin))[1]
 
-    async def _moved(self, pin: Pin, path: str) -> Pin:
+    async def _moved(self, pin: Pin, path: str) -> list[Pin]:
+        """The pin at a new path. After a second rename within ``SAVE_WITHIN_S``, one for each former path."""
         former = pin.former if _is_at_backup(pin) and path != f"{pin.path}~" else pin.path
         until = None if is_backup(former, path) else self._now_s + SAVE_WITHIN_S
-        return (await self._at(path, replace(pin, former=former, former_until=until)))[0]
+        earlier = [pin] if until is not None and pin.former_until is not None else []
+        moved = (*earlier, replace(pin, former=former, former_until=until))
+        return [(await self._at(path, each))[0] for each in moved]
 
     async def _at(self, path: str, pin: Pin) -> tuple[Pin, bool]:
         """The pin at this path, and whether the path exists."""

@@ -1,6 +1,7 @@
 """The pins of a folder of a mount, in the file ``pins.json``."""
 
 import os
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -56,6 +57,11 @@ class PinList:
         except (OSError, msgspec.DecodeError) as error:
             _log.error("the pins cannot be read", path=str(self._path), error=str(error))
             self.trouble = f"{self._path} is damaged, so nothing is kept on this device: run cv pin again"
+
+    @property
+    def distinct(self) -> Collection[Pin]:
+        """One for each path, as users see them. After renames, several can differ only in ``former``."""
+        return {pin.path or pin.place: pin for pin in self.pins}.values()
 
     def store(self, pins: tuple[Pin, ...]) -> None:
         """Raises CloudVergeError, and then changes nothing."""

@@ -130,8 +130,8 @@ class OnDevice:
         """The keys ``pinned`` and ``limits`` of ``cv status``."""
         left = self._fetcher.left.values()
         pinned: PinStatus = {
-            "pins": len(self._keeper.pins.pins),
-            "deleted": sum(map(self._is_deleted, self._keeper.pins.pins)),
+            "pins": len(self._keeper.pins.distinct),
+            "deleted": sum(map(self._is_deleted, self._keeper.pins.distinct)),
             "bytes": self._store.size_bytes,
             "files_to_fetch": sum(files for files, _ in left),
             "bytes_to_fetch": sum(size for _, size in left),
@@ -248,7 +248,10 @@ class OnDevice:
                 await self._keeper.change(each for each in pins if each not in gone)
                 if not self._store.is_empty:
                     await self._store.write(Tables.sync)
-        return {"unpinned": len(gone), "freed_bytes": max(0, held - self._store.size_bytes)}
+        return {
+            "unpinned": len(set(map(self._path_of, gone))),
+            "freed_bytes": max(0, held - self._store.size_bytes),
+        }
 
     def _is_at_or_below(self, pin: Pin, other: Pin) -> bool:
         return pin.ino == other.ino or (other.is_dir and self._keeper.is_within(pin.folder, other.ino))
@@ -265,7 +268,8 @@ class OnDevice:
     async def _pins(self, request: PathRequest) -> Answer:
         """All pins, and some of the files that they lack."""
         pins = [
-            {"path": self._path_of(pin), "state": await self._state_of(pin)} for pin in self._keeper.pins.pins
+            {"path": self._path_of(pin), "state": await self._state_of(pin)}
+            for pin in self._keeper.pins.distinct
         ]
         wanted = (
             [] if self._store.is_empty else await self._store.read(partial(Tables.wanted, after=0, count=20))

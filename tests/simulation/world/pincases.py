@@ -183,3 +183,33 @@ async def a_pin_at_a_name_like_that_of_a_backup_costs_no_requests_and_outlasts_s
         await pins_of(laptop)
     await _run(desktop, "pinned/1", "mv a a.1, mv a.1 a.1~, write a.1")
     assert {"/pinned/0/a.1", "/pinned/1/a.1"} <= (await pins_of(laptop)).keys()
+
+
+@case
+async def no_pin_ends_when_pins_meet_at_one_path_or_a_file_is_renamed_twice(world):
+    laptop, desktop, _ = await world.start()
+    # The pinned names, the steps with a look at each semicolon, and the names that are pinned in the end.
+    stories = (
+        ("a a.bak", "mv a a.bak; write a", "a a.bak"),
+        ("a a~", "mv a a~; write a, rm a~", "a a~"),
+        ("a b", "mv a b; write a", "a b"),
+        ("a b", "mv a b", "b"),
+        ("a a.1 a.2", "mv a.1 a.2, mv a a.1; write a", "a a.1 a.2"),
+        ("a b", "mv a x; mv b a; mv x b", "a b"),
+        ("a", "mv a x; mv x y; write a", "a y"),
+        ("a", "mv a x; mv x y; write x", "x y"),
+        ("a", "mv a x; mv x y", "y"),
+    )
+    for number, (names, steps, expected) in enumerate(stories):
+        await laptop.mkdir(folder := f"pinned/{number}")
+        for name in names.split():
+            await laptop.write(f"{folder}/{name}", b"first")
+            await laptop.pin(f"{folder}/{name}")
+        await laptop.sync()
+        for part in steps.split(";"):
+            await _run(desktop, folder, part)
+            await desktop.sync()
+            pins = await pins_of(laptop)
+        found = sorted(path.rpartition("/")[2] for path in pins if path.startswith(f"/{folder}/"))
+        assert found == expected.split(), (steps, pins)
+    assert laptop.space.on_device.status()["pinned"]["pins"] == len(pins)
