@@ -15,6 +15,7 @@ from cloudverge_embedded.backup.folders import (
     drop_old_backups,
     load_info,
     next_number,
+    reserved,
     restore_files,
 )
 from cloudverge_embedded.backup.make import client_access
@@ -71,6 +72,16 @@ def test_other_clusters_and_damaged_backups_in_the_same_folder_do_not_count(tmp_
     assert list(backups_in(tmp_path, CLUSTER)) == [own]
     assert all(path.exists() for path in others)
     assert is_due(tmp_path, CLUSTER, 2 * EVERY_S)
+
+
+def test_a_backup_that_is_being_made_stays_after_a_leap_of_the_date(tmp_path):
+    (unfinished := tmp_path / ".2010-01-01_000000").mkdir()
+    os.utime(unfinished, (0, 0))
+    with reserved(unfinished):
+        drop_old_backups(tmp_path, CLUSTER)
+    assert unfinished.exists()
+    drop_old_backups(tmp_path, CLUSTER)
+    assert not unfinished.exists()
 
 
 def test_a_folder_without_a_complete_backup_is_refused(tmp_path):

@@ -1,8 +1,11 @@
 """The folders of backups: what is in them, and which of them are old."""
 
 import contextlib
+import fcntl
+import os
 import shutil
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -80,11 +83,27 @@ def place_of(folder: Folder, settings: Settings) -> Path:
     return Path(settings.backups) if settings.backups else folder.backups
 
 
+@contextlib.contextmanager
+def reserved(unfinished: Path) -> Iterator[bool]:
+    """Lock the folder of a backup that is being made. Yields False if another process has it."""
+    with contextlib.ExitStack() as stack:
+        is_free = True
+        try:
+            descriptor = os.open(unfinished, os.O_RDONLY | os.O_CLOEXEC)
+            stack.callback(os.close, descriptor)
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:  # some network file systems cannot lock a folder
+            is_free = not isinstance(error, BlockingIOError)
+        yield is_free
+
+
 def drop_old_backups(place: Path, cluster: str) -> None:
     """Delete a cluster's daily backups, except the newest ones, and what interrupted backups have left."""
     for path in place.glob(".[0-9]*_[0-9]*"):
         if abs(time.time() - path.stat().st_mtime) > MAKING_LIMIT_S:
-            shutil.rmtree(path, ignore_errors=True)
+            with reserved(path) as is_free:  # a leap of the date makes a running backup look old
+                if is_free:
+                    shutil.rmtree(path, ignore_errors=True)
     daily = [path for path, info in backups_in(place, cluster).items() if info.automatic]
     for path in daily[:-DAILY_KEPT]:
         shutil.rmtree(path, ignore_errors=True)

@@ -16,7 +16,7 @@ import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from importlib.metadata import version
 from pathlib import Path
 from typing import Final
@@ -34,6 +34,7 @@ from cloudverge_embedded.backup.folders import (
     drop_old_backups,
     next_number,
     place_of,
+    reserved,
 )
 from cloudverge_embedded.backup.room import check_room
 from cloudverge_embedded.binaries import (
@@ -102,7 +103,9 @@ def make_backup(
     except OSError as error:
         _abandon(folder, name)
         raise file_error(error, f"no backup can be written to {place}") from error
+    lock = ExitStack()
     try:
+        lock.enter_context(reserved(unfinished))
         dsn = read_dsn(folder, "owner")
         binaries = client_binaries(folder, settings)
         run_client(binaries, "pg_dump", _DUMP_OPTIONS, dsn, unfinished / DUMP, yields=yields)
@@ -123,6 +126,7 @@ def make_backup(
     except OSError as error:
         raise file_error(error, f"the backup {finished} cannot be written") from error
     finally:
+        lock.close()
         shutil.rmtree(unfinished, ignore_errors=True)
         if not os.path.exists(finished):
             _abandon(folder, name)
