@@ -35,7 +35,7 @@ from cloudverge_offsite.config import Config, shares_a_disk, stored_key
 from cloudverge_offsite.confirming import confirm, doubtful_pieces, usable_pieces
 from cloudverge_offsite.formats import Head, Piece, Stored, cover
 from cloudverge_offsite.identities import has_no_digest
-from cloudverge_offsite.namespace import files_with
+from cloudverge_offsite.namespace import files_with, partial_files, paths_of
 from cloudverge_offsite.needs import Need, Needs
 from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.pruning import Pruning
@@ -63,6 +63,7 @@ class Outcome:
     faults: list[str]
     lacking_files: list[str] = field(default_factory=list)
     pruned: list[Head] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
     trouble: str = ""
 
 
@@ -196,7 +197,11 @@ class Backup:
             index = await asyncio.to_thread(self._send_all, formats.encode_index(pieces))
         metadata = await asyncio.to_thread(self._send_all, _archive_of(made, self._object_bytes))
         older, wrong = await asyncio.to_thread(self._older_backups)
-        outcome = Outcome(await self._finish(load_info(made), metadata, index, older), faults + wrong)
+        partial = await asyncio.to_thread(partial_files, dump)
+        outcome = Outcome(
+            await self._finish(load_info(made), metadata, index, older, partial), faults + wrong
+        )
+        outcome.warnings = await asyncio.to_thread(_upload_warnings, dump, partial)
         if not outcome.head.is_complete:
             await asyncio.to_thread(self._name_doubts, outcome, dump)
             return outcome
@@ -376,7 +381,12 @@ class Backup:
         return stored
 
     async def _finish(
-        self, info: Info, metadata: tuple[Stored, ...], index: tuple[Stored, ...], older: list[Head]
+        self,
+        info: Info,
+        metadata: tuple[Stored, ...],
+        index: tuple[Stored, ...],
+        older: list[Head],
+        partial: list[tuple[int, int]],
     ) -> Head:
         taken, at_s = await asyncio.to_thread(self._vault.names), info.taken_at_s
         while formats.head_name(at_s) in taken:
@@ -393,12 +403,22 @@ class Backup:
             clock_s=clock_s, counted_s=keeping.counted_time(last, info.taken_at_s, clock_s),
             wrong_backups={each.name: each.wrong_objects for each in older if each.wrong_objects},
             disputed_backups={name: objects for name, objects in disputed.items() if objects or name in named},
+            partial_files=tuple(partial),
         )  # fmt: skip
         await self._writing.leave_mark()  # a snapshot that was taken during this run has the first mark
         await asyncio.to_thread(self._vault.put_head, head)
         self._catalog.note_reported()
         self._files.last_backup.touch()
         return replace(head, disputed_objects=tuple(self._disputed))
+
+
+def _upload_warnings(dump: Dump, partial: list[tuple[int, int]]) -> list[str]:
+    """An upload does not make the run fail, because a sleeping device would then stop all backups."""
+    return [
+        f"{path} is in this backup only in part, because a device is still uploading it: run cv sync there, and then "
+        "cv offsite run"
+        for path in (paths_of(dump, dict.fromkeys(partial, True)) if partial else ())
+    ]
 
 
 async def _several_times_at_once(work: Callable[[], Coroutine[None, None, None]]) -> None:

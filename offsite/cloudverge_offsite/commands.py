@@ -189,7 +189,7 @@ def run(limit: Limit = "", folder: ClusterFolder = None) -> None:
     cluster, settings = existing_cluster(folder)
     outcome = back_up(cluster, settings, _with_limit(needed_config(cluster), limit), yields=False)
     head = outcome.head
-    say_some([*outcome.faults, *outcome.lacking_files])
+    say_some([*outcome.faults, *outcome.lacking_files, *outcome.warnings])
     if head.is_complete:
         pruned = f", {count_in_words(len(outcome.pruned), 'old backup')} deleted" if outcome.pruned else ""
         sizes = f"{size_in_words(head.content_bytes)} of contents, {size_in_words(head.sent_bytes)} sent"
@@ -225,6 +225,7 @@ def list_(
             "sent_bytes": head.sent_bytes,
             "has_wrong_contents": bool(head.wrong_objects),
             "has_disputed_contents": bool(head.disputed_objects),
+            "has_unfinished_uploads": bool(head.partial_files),
         }
         for head in heads
     ]
@@ -256,6 +257,8 @@ def _condition(head: Head) -> str:
         return "has wrong contents: see cv offsite check"
     if head.disputed_objects:
         return "has disputed contents: see cv offsite check"
+    if head.is_complete and head.partial_files:
+        return "complete, but for unfinished uploads"
     return "complete" if head.is_complete else f"lacks {size_in_words(head.lacking_bytes)}"
 
 

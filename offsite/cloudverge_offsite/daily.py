@@ -22,7 +22,7 @@ def main(arguments: list[str]) -> None:
     try:
         folder, settings = existing_cluster(Path(arguments[0]))
         outcome = back_up(folder, settings, needed_config(folder), yields=True)
-        lines, trouble = [*outcome.faults, *outcome.lacking_files], outcome.trouble
+        lines, trouble = [*outcome.faults, *outcome.lacking_files, *outcome.warnings], outcome.trouble
         lines.append(trouble or f"the backup {outcome.head.name} is complete")
     except (CloudVergeError, OSError) as error:
         trouble = (error if isinstance(error, CloudVergeError) else file_error(error)).message

@@ -64,6 +64,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
     ``wrong_objects`` is never stored: it is what later heads say so about this one. ``disputed_backups`` and
     ``disputed_objects``: the same for objects that differ from another copy, if nothing tells which one is right.
     ``follows``: the backups without a number that existed before this one; None: all.
+    ``partial_files``: the space and the inode of files that a device had uploaded only in part.
     """
 
     format: int
@@ -85,6 +86,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
     disputed_backups: dict[str, tuple[str, ...]] = {}
     disputed_objects: tuple[str, ...] = ()
     follows: tuple[str, ...] | None = None
+    partial_files: tuple[tuple[int, int], ...] = ()
 
     @property
     def is_complete(self) -> bool:

@@ -9,7 +9,7 @@ time, which follows the cluster's own clock across a leap of the date. A backup 
 
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import product
 from typing import Final
 
@@ -53,7 +53,9 @@ def expired(heads: Sequence[Head], rules: Mapping[str, int]) -> list[Head]:
     newest_first = in_order(heads)[::-1]
     # A disputed object may be the only right copy, so the newest backup with it stays.
     kept = {*{each: head.name for head in reversed(newest_first) for each in head.disputed_objects}.values()}
-    for candidates in (newest_first, [head for head in newest_first if head.is_complete]):
+    complete = [head for head in newest_first if head.is_complete]
+    kept.update(_with_whole_versions(complete))
+    for candidates in (newest_first, complete):
         kept.update(head.name for head in candidates[:1])
         for (rule, count), is_counted in product(rules.items(), (False, True)):
             periods: dict[str, str] = {}
@@ -61,6 +63,15 @@ def expired(heads: Sequence[Head], rules: Mapping[str, int]) -> list[Head]:
                 periods.setdefault(_period_of(head, rule, is_counted=is_counted), head.name)
             kept.update(list(periods.values())[:count])
     return [head for head in heads if head.name not in kept]
+
+
+def _with_whole_versions(newest_first: Sequence[Head]) -> Iterator[str]:
+    """For each file that the newest backup has only in part, the last one from before that upload."""
+    lacking = set(newest_first[0].partial_files if newest_first else ())
+    for head in newest_first[1:]:
+        if lacking.difference(head.partial_files):
+            yield head.name
+            lacking.intersection_update(head.partial_files)
 
 
 def _period_of(head: Head, rule: str, *, is_counted: bool) -> str:

@@ -1,5 +1,6 @@
 """The spaces, names and attributes in a dump, for the export and for messages about files."""
 
+import heapq
 import os
 import stat
 from collections import Counter
@@ -11,7 +12,7 @@ from typing import Final, NamedTuple
 from cloudverge_metaserver.database.rows import unpack_extents
 from cloudverge_offsite.tables import NULL, Dump, bytes_in, scratch_database, text_in
 from cloudverge_protocol.ids import ID_MAX, NAME_MAX, ROOT_INODE
-from cloudverge_protocol.inodes import Extent, Upload, is_cut_short
+from cloudverge_protocol.inodes import Extent, Upload, is_partial
 from cloudverge_protocol.ranges import Ranges, common
 
 NAMED_MAX: Final = 1000
@@ -134,10 +135,8 @@ class Namespace:
             seq = seqs.get(int(space), -1)
             if int(version) > seq or (until != NULL and int(until) <= seq):
                 continue
-            if upload != NULL and (mark := bytes_in(upload)):
-                size = int(fields[_TABLES["inodes"].index("size")])
-                if seq == ID_MAX or is_cut_short(mark, size):
-                    self.uploads[int(space), int(fields[0])] = Upload.unpack(mark)
+            if upload != NULL and (mark := bytes_in(upload)) and (seq == ID_MAX or is_partial(mark)):
+                self.uploads[int(space), int(fields[0])] = Upload.unpack(mark)
             table = name.removeprefix("meta.").removeprefix("past_")
             pairs = zip(_TABLES[table], fields, strict=True)
             row = [int(space), *(bytes_in(field) if each in _BINARY else int(field) for each, field in pairs)]
@@ -214,6 +213,24 @@ def files_with(dump: Dump, lacking: Mapping[int, Ranges]) -> tuple[int, list[str
             ):
                 key = int(space), int(ino)
                 is_present[key] = is_present.get(key, False) or table == "meta.extents"
+    return len(is_present), paths_of(dump, is_present)
+
+
+def partial_files(dump: Dump) -> list[tuple[int, int]]:
+    """The space and the inode of the first files that a device had uploaded only in part."""
+    rows = dump.rows({"meta.inodes": ("space", "ino", "nlink", "upload")})
+    return heapq.nsmallest(
+        NAMED_MAX,
+        (
+            (int(space), int(ino))
+            for _, (space, ino, nlink, mark) in rows
+            if mark != NULL and int(nlink) and is_partial(bytes_in(mark))
+        ),
+    )
+
+
+def paths_of(dump: Dump, is_present: Mapping[tuple[int, int], bool]) -> list[str]:
+    """The first of these inodes as ``SPACE:PATH``. Those that are not present are named as earlier versions."""
     labels = {space.id: space.label for space in spaces_in(dump)}
     named = []
     with closing(scratch_database("create table names (space, ino, is_past, parent, name)")) as database:
@@ -232,4 +249,4 @@ def files_with(dump: Dump, lacking: Mapping[int, Ranges]) -> tuple[int, list[str
                 path.insert(0, name)
             note = "" if is_present[key] else " (an earlier version)"
             named.append(f"{labels.get(key[0], key[0])}:/{os.fsdecode(b'/'.join(path))}{note}")
-    return len(is_present), sorted(named)
+    return sorted(named)

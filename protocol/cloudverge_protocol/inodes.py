@@ -37,10 +37,9 @@ class Upload(NamedTuple):
         return cls(session, size, is_usable, packed[_UPLOAD.size :].decode(errors="replace"))
 
 
-def is_cut_short(mark: bytes, size: int) -> bool:
-    """Whether an earlier state of a file lacks its end, and is of no use without it."""
-    upload = Upload.unpack(mark) if mark else None
-    return upload is not None and size < upload.size and not upload.is_usable
+def is_partial(mark: bytes) -> bool:
+    """Whether an earlier state has only a part of a save. Its size does not tell: an overwrite in place keeps that."""
+    return bool(mark) and not Upload.unpack(mark).is_usable
 
 
 class Inode(msgspec.Struct, frozen=True, array_like=True, gc=False):

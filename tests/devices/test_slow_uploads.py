@@ -80,12 +80,18 @@ def test_a_backup_does_not_wait_for_an_upload_and_its_export_names_the_file(make
     assert "is incomplete: the device" in done.stdout + done.stderr
 
 
-def test_an_export_names_a_file_whose_overwrite_in_place_has_arrived_in_part(make_cluster, tmp_path):
+@pytest.fixture
+def with_zeroes(make_cluster):
+    """A cluster of its own, and a mount with a stored file."""
     cluster = make_cluster(1, 1)
     cluster.up()
     mount = cluster.mount()
     (mount / "video").write_bytes(bytes(len(VIDEO)))
     mount.sync()
+    return cluster, mount
+
+
+def overwrite_in_part(cluster, mount):
     program("cv", "limit", "--path", mount.path, "upload=64K")
     with open(mount / "video", "r+b") as file:
         file.write(VIDEO)
@@ -96,6 +102,63 @@ def test_an_export_names_a_file_whose_overwrite_in_place_has_arrived_in_part(mak
         return len(versions) > 2
 
     wait_until(has_a_part, 60, "a part has arrived")
+
+
+def test_a_half_overwritten_file_in_a_snapshot_is_refused_and_replaces_nothing(with_zeroes):
+    cluster, mount = with_zeroes
+    other = cluster.mount(user=mount.user)
+    overwrite_in_part(cluster, mount)
+    made = try_program("cv", "snapshot", other.path, "early")
+    assert "1 of the files in this snapshot cannot be read" in made.stdout + made.stderr
+    finish_upload(mount.path)
+    with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+        (other / ".snapshots/early/video").read_bytes()
+    assert try_program("cv", "restore", other / "video", "--at", "early").returncode
+    assert (other / "video").read_bytes() == VIDEO
+
+
+def test_a_snapshot_has_the_earlier_version_if_no_byte_of_an_overwrite_has_arrived(with_zeroes):
+    cluster, mount = with_zeroes
+    other = cluster.mount(user=mount.user)
+    cluster.kill("chunkserver-1")
+    with open(mount / "video", "r+b") as file:
+        file.write(b"new")
+    wait_until(lambda: cluster.sql("select from meta.inodes where upload <> ''"), 30, "the close is known")
+    mount.kill()
+    cluster.up()
+    program("cv", "snapshot", other.path, "early")
+    assert (other / ".snapshots/early/video").read_bytes() == bytes(len(VIDEO))
+
+
+def test_an_offsite_backup_names_a_half_overwritten_file_and_keeps_its_whole_version(with_zeroes, tmp_path):
+    cluster, mount = with_zeroes
+    target, own = (tmp_path / "target", "--key-file", tmp_path / "key"), ("--dir", cluster.home)
+
+    def back_up():
+        """The daily backup can have the lock."""
+        tries = []
+        wait_until(
+            lambda: tries.append(try_program("cv", "offsite", "run", *own)) or not tries[-1].returncode
+        )
+        return tries[-1].stdout + tries[-1].stderr, json.loads(
+            program("cv", "offsite", "list", *target, "--json")
+        )
+
+    program("cv", "offsite", "set", *target, "--keep", "last=1,daily=0,weekly=0,monthly=0", *own)
+    back_up()
+    overwrite_in_part(cluster, mount)
+    said, rows = back_up()
+    assert ":/video is in this backup only in part" in said
+    assert [row["has_unfinished_uploads"] for row in rows] == [False, True]
+    program("cv", "export", *target, "--at", rows[0]["name"], "--to", tmp_path / "out")
+    assert next(tmp_path.glob("out/*/video")).read_bytes() == bytes(len(VIDEO))
+    finish_upload(mount.path)
+    assert [row["has_unfinished_uploads"] for row in back_up()[1]] == [False]
+
+
+def test_an_export_names_a_file_whose_overwrite_in_place_has_arrived_in_part(with_zeroes, tmp_path):
+    cluster, mount = with_zeroes
+    overwrite_in_part(cluster, mount)
     mount.kill()
     program("cv", "backup", "--dir", cluster.home, "--to", place := cluster.new_path("backups"))
     done = try_program(

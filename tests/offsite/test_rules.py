@@ -67,6 +67,14 @@ def test_incomplete_backups_never_push_out_the_last_complete_one():
     assert keeping.expired(heads, dict.fromkeys(keeping.DEFAULT, 0)) == heads[1:3]
 
 
+def test_the_last_backup_from_before_each_unfinished_upload_stays():
+    video, image = (1, 10), (1, 11)
+    uploads = [(), (), (video,), (video,), (video, image), (video, image)]
+    heads = [replace(head(day * DAY_S), partial_files=each) for day, each in enumerate(uploads)]
+    assert keeping.expired(heads, {"last": 1}) == [heads[0], heads[2], heads[4]]
+    assert keeping.expired([*heads, head(9 * DAY_S)], {"last": 1}) == heads
+
+
 def test_rules_that_are_not_named_stay():
     assert keeping.changed(keeping.DEFAULT, "Daily = 2, yearly=1") == keeping.DEFAULT | {
         "daily": 2,

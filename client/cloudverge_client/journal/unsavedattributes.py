@@ -25,6 +25,7 @@ class Pending:
         "keeps_contents",
         "mode",
         "mtime_ns",
+        "opened_ctime_ns",
         "opened_size",
         "size",
         "writers",
@@ -38,7 +39,8 @@ class Pending:
         self.growth = 0
         self.closed_size = 0  # when its last writer closed it
         self.opened_size = 0  # when its first writer opened it
-        self.is_overwritten = False  # any of those bytes
+        self.opened_ctime_ns = 0  # of its row then, if that was whole
+        self.is_overwritten = False  # any of the bytes that it had then
         self.is_log = False  # that writer had opened it with O_APPEND
         self.keeps_contents = False  # the dirty bytes are the stored ones (``defragment``)
         self.writers = 0  # writes that wait for room, and need this object also if the file becomes clean

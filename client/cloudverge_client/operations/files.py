@@ -154,7 +154,9 @@ class Files:
                 kept = without_setid(row.mode, self._handles.file(fh).keeps_setgid) if ctx.uid else None
                 await self._runner.change(self._attributes.truncate, ino, 0, kept)
             elif flags & os.O_ACCMODE:
-                self._handles.file(fh).opened_size = row.size
+                handle = self._handles.file(fh)
+                handle.opened_size = row.size
+                handle.opened_ctime_ns = 0 if ino in self._ledger.pendings or row.upload else row.ctime_ns
         except BaseException:
             await self.release(fh)
             raise
@@ -183,7 +185,7 @@ class Files:
         handle, ino = self._handles.find(fh), InodeId(self._handles.close_file(fh))
         written = handle.ino if handle and handle.writable else 0
         if handle and written in self._ledger.pendings and (ino or not self._handles.has_writer(written)):
-            self._shipper.closed(written, handle.opened_size, is_log=handle.append)
+            self._shipper.closed(written, handle.opened_size, handle.opened_ctime_ns, is_log=handle.append)
         if ino:
             self._appends.closed(ino)
             self._orphans.reap(ino)

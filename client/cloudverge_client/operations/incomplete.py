@@ -35,7 +35,7 @@ NAME_REPORTED_S: Final = 60.0
 
 
 class CutShort(Refused):
-    """An earlier state has only a part of a file."""
+    """An earlier state has only a part of a save."""
 
     def __init__(self, consequence: str) -> None:
         super().__init__(Code.DAMAGED, f"the upload of the file had not ended at that time, so {consequence}")

@@ -18,7 +18,7 @@ from cloudverge_metaserver.database.places import deleted_with_snapshots, places
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
 from cloudverge_protocol.ids import SpaceId
-from cloudverge_protocol.inodes import Upload, is_cut_short
+from cloudverge_protocol.inodes import Upload, is_partial
 from cloudverge_protocol.messages import Named, Retention, RetentionReply, Snapshot, SnapshotsReply
 from cloudverge_protocol.retention import DEFAULT, merged
 from cloudverge_protocol.rules.checks import check_name, shown
@@ -50,7 +50,7 @@ _ALL: Final = """
     where s.space = $1 order by s.made_at desc
 """
 _UPLOADING: Final = """
-    select ino, size, upload from meta.inodes where space + 0 = $1 and upload <> '' and nlink > 0 limit 5000
+    select ino, upload from meta.inodes where space + 0 = $1 and upload <> '' and nlink > 0 limit 5000
 """
 
 
@@ -130,7 +130,7 @@ class Snapshots:
 async def _unfinished(connection: Connection, message: Snapshot) -> str:
     """A warning if the new snapshot has files only in part. It is not refused: a sleeping device would stop all."""
     rows = await connection.fetch(_UPLOADING, message.space)
-    marks = {ino: mark for ino, size, mark in rows if is_cut_short(mark, size)}
+    marks = {ino: mark for ino, mark in rows if is_partial(mark)}
     files = await inside(connection, message.space, message.folder, marks)
     if not files:
         return ""

@@ -18,7 +18,7 @@ from cloudverge_metaserver.database.past import record_moment
 from cloudverge_metaserver.database.places import deleted_with_snapshots, places_of
 from cloudverge_metaserver.database.rows import INODE, KEPT_COLUMNS, Connection, inode_of
 from cloudverge_protocol.ids import InodeId, SpaceId
-from cloudverge_protocol.inodes import Dentry, Inode, Upload, is_cut_short
+from cloudverge_protocol.inodes import Dentry, Inode, Upload, is_partial
 from cloudverge_protocol.messages import (
     Folder,
     Load,
@@ -153,7 +153,7 @@ def inode_then(inode: Inode, number: int) -> Inode:
     parent = at_moment(inode.parent, number) if inode.parent else inode.parent
     if number and inode.upload:  # no device will complete an earlier state
         mark = Upload.unpack(inode.upload)._replace(session=0, device="").pack()
-        inode = replace(inode, upload=mark if is_cut_short(mark, inode.size) else b"")
+        inode = replace(inode, upload=mark if is_partial(mark) else b"")
     return replace(inode, ino=at_moment(inode.ino, number), parent=parent)
 
 

@@ -30,7 +30,7 @@ from cloudverge_metaserver.database.rows import (
 )
 from cloudverge_metaserver.namespace.past import inode_then
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
-from cloudverge_protocol.inodes import Inode, is_cut_short
+from cloudverge_protocol.inodes import Inode, is_partial
 from cloudverge_protocol.messages import Deleted, Trash, TrashReply, Version, Versions, VersionsReply
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.operations import Unlink, preserved_by
@@ -234,7 +234,7 @@ def _is_version(row: asyncpg.Record) -> bool:
     """A state in the middle of an upload is none."""
     if row["is_now"] or row["deleted"]:
         return True
-    return bool(row["number"]) and not is_cut_short(row["upload"], row["size"])
+    return bool(row["number"]) and not is_partial(row["upload"])
 
 
 def _newest(*lists: list[asyncpg.Record]) -> list[asyncpg.Record]:
