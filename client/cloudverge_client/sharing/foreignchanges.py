@@ -10,7 +10,7 @@ metaserver, but not stored. Only if a folder is too large to be known as a whole
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 import trio
@@ -25,9 +25,9 @@ from cloudverge_client.operations.context import NotFresh
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.runner import Runner
-from cloudverge_client.sharing.foreignevents import Event, Kind, Place, difference, events_between
+from cloudverge_client.sharing.foreignevents import Event, Kind, Place, State, difference, events_between
 from cloudverge_client.sharing.postponedwrites import PostponedWrites
-from cloudverge_protocol.errors import Refused
+from cloudverge_protocol.errors import CloudVergeError, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.touched import Touched
@@ -159,6 +159,21 @@ class ForeignChanges(Subscriber):
         if not watched:
             self._postponed.clear()
             return []
+        try:
+            events = await self._compare(watched, before, inodes, crowded)
+            told = self._postponed.sift(events, {ino: await self.inode(ino) for ino in due})
+        except CloudVergeError:
+            self._postponed.note(due)
+            raise
+        if self._notes != notes:  # an upload may have ended since its inode was read
+            self._postponed.note(event.inode.ino for event in events)
+            if not self._are_rows_old:
+                self.taken_in()
+        return told
+
+    async def _compare(
+        self, watched: set[int], before: State, inodes: Mapping[int, Inode], crowded: set[int]
+    ) -> list[Event]:
         elsewhere = [place for place in before if place.folder not in watched]
         known = [
             place for place in elsewhere[:ELSEWHERE_MAX] if self._ledger.rows.name(*place) is not UNKNOWN
@@ -172,12 +187,7 @@ class ForeignChanges(Subscriber):
         for folder in crowded & watched:
             if (inode := await self.inode(folder)) is not None:
                 events.append(Event(Kind.CHANGED, Place(folder, _ITSELF), inode))
-        told = self._postponed.sift(events, {ino: await self.inode(ino) for ino in due})
-        if self._notes != notes:  # an upload may have ended since its inode was read
-            self._postponed.note(event.inode.ino for event in events)
-            if not self._are_rows_old:
-                self.taken_in()
-        return told
+        return events
 
     def _forget(self, watched: set[int], *, is_all: bool) -> None:
         self._counts.clear()
