@@ -92,9 +92,12 @@ def with_zeroes(make_cluster):
 
 
 def overwrite_in_part(cluster, mount):
-    program("cv", "limit", "--path", mount.path, "upload=64K")
-    with open(mount / "video", "r+b") as file:
-        file.write(VIDEO)
+    """As a database does it: with an earlier fsync, and beside an idle descriptor that is closed last."""
+    with open(mount / "video", "r+b"), open(mount / "video", "r+b", buffering=0) as file:
+        file.write(VIDEO[:2])
+        mount.sync()
+        program("cv", "limit", "--path", mount.path, "upload=64K")
+        file.write(VIDEO[2:])
     versions = set()
 
     def has_a_part():
@@ -123,6 +126,9 @@ def test_a_snapshot_has_the_earlier_version_if_no_byte_of_an_overwrite_has_arriv
     cluster.kill("chunkserver-1")
     with open(mount / "video", "r+b") as file:
         file.write(b"new")
+        file.flush()
+        os.utime(file.fileno(), (1, 1))  # as rsync --inplace --times does
+        os.fchmod(file.fileno(), 0o600)
     wait_until(lambda: cluster.sql("select from meta.inodes where upload <> ''"), 30, "the close is known")
     mount.kill()
     cluster.up()

@@ -171,10 +171,10 @@ class Shipper:
         finally:
             self._busy.release()
 
-    def closed(self, ino: int, opened_size: int, opened_ctime_ns: int, *, is_log: bool) -> None:
+    def closed(self, ino: int, *, is_log: bool) -> None:
         """The last writer has closed a file with dirty bytes."""
         if self._marks is not None:
-            self._marks.closed(ino, opened_size, opened_ctime_ns, is_log=is_log)
+            self._marks.closed(ino, is_log=is_log)
             self._work.set()
 
     def _has_marks_due(self) -> bool:

@@ -21,12 +21,10 @@ class Pending:
         "ctime_ns",
         "growth",
         "is_log",
-        "is_overwritten",
+        "is_stored_whole",
         "keeps_contents",
         "mode",
         "mtime_ns",
-        "opened_ctime_ns",
-        "opened_size",
         "size",
         "writers",
     )
@@ -38,9 +36,8 @@ class Pending:
         self.mode: int | None = None
         self.growth = 0
         self.closed_size = 0  # when its last writer closed it
-        self.opened_size = 0  # when its first writer opened it
-        self.opened_ctime_ns = 0  # of its row then, if that was whole
-        self.is_overwritten = False  # any of the bytes that it had then
+        # The row still has the contents that its writer opened. None: the first write will tell.
+        self.is_stored_whole: bool | None = None
         self.is_log = False  # that writer had opened it with O_APPEND
         self.keeps_contents = False  # the dirty bytes are the stored ones (``defragment``)
         self.writers = 0  # writes that wait for room, and need this object also if the file becomes clean
@@ -59,7 +56,7 @@ class Pending:
             if op.mode is not None:
                 self.mode = None
         elif isinstance(op, Write | Truncate | PunchHole | CloneRange):
-            self.mtime_ns = None
+            self.mtime_ns, self.is_stored_whole = None, False
             if op.mode is not None:
                 self.mode = None
             if isinstance(op, CloneRange):
@@ -68,6 +65,7 @@ class Pending:
     def entered(self) -> None:
         """Times and mode are in the row now, through a Write or Truncate."""
         self.mtime_ns = self.ctime_ns = self.mode = None
+        self.is_stored_whole = False
 
     @property
     def is_set(self) -> bool:

@@ -34,12 +34,10 @@ class UploadMarks:
         for ino in self._ledger.pendings.keys() - self._open_for_writing():
             self._ledger.pendings[ino].closed_size = self._ledger.pendings[ino].size
 
-    def closed(self, ino: int, opened_size: int, opened_ctime_ns: int, *, is_log: bool) -> None:
+    def closed(self, ino: int, *, is_log: bool) -> None:
         """The last writer has closed a file with dirty bytes."""
         pending = self._ledger.pendings[ino]
         pending.closed_size, pending.is_log = pending.size, is_log
-        pending.opened_size = pending.opened_size or opened_size
-        pending.opened_ctime_ns = pending.opened_ctime_ns or opened_ctime_ns
         self._due.add(ino)
 
     def _growing(self) -> set[int]:
@@ -102,19 +100,18 @@ class UploadMarks:
     def _is_usable(self, ino: int, unsent: Sequence[Item]) -> bool:
         """See ``Upload``. The row includes the ``unsent`` writes, which the servers still lack after this batch."""
         pending = self._ledger.pendings.get(ino)
-        may_be = pending and (pending.opened_size or pending.opened_ctime_ns or pending.is_log)
-        row = self._ledger.entries.row(ino) if may_be else None
-        if pending is None or row is None:
+        if pending is None:
             return False
-        if pending.is_overwritten:  # its first part will change the ctime
-            return row.size > 0 and row.ctime_ns == pending.opened_ctime_ns
+        if pending.is_stored_whole and all(item.ino != ino for item in unsent):
+            return True
+        row = self._ledger.entries.row(ino) if pending.is_log else None
+        if row is None or self._ledger.writes.content.dirty_ranges(row.ino, 0, row.size):
+            return False  # a log that is overwritten, too, lacks more than its end
         ops = (entry_of(item).op for item in unsent if item.ino == ino)
         stored = min(
             [row.size, *(op.extents[0].offset for op in ops if isinstance(op, Write) and op.extents)]
         )
-        return 0 < stored == row.size == pending.opened_size or (
-            pending.is_log and pending.size - stored <= LOG_END_BYTES
-        )
+        return pending.size - stored <= LOG_END_BYTES
 
     def committed(self, stated: Sequence[Mark], items: Sequence[Item], seqs: Sequence[int]) -> None:
         """The reply to a batch. The servers skip entries that they have already, and the marks with them."""

@@ -153,10 +153,8 @@ class Files:
             if flags & os.O_TRUNC:
                 kept = without_setid(row.mode, self._handles.file(fh).keeps_setgid) if ctx.uid else None
                 await self._runner.change(self._attributes.truncate, ino, 0, kept)
-            elif flags & os.O_ACCMODE:
-                handle = self._handles.file(fh)
-                handle.opened_size = row.size
-                handle.opened_ctime_ns = 0 if ino in self._ledger.pendings or row.upload else row.ctime_ns
+            elif flags & os.O_ACCMODE and row.size and not (ino in self._ledger.pendings or row.upload):
+                self._handles.file(fh).opened_ctime_ns = row.ctime_ns
         except BaseException:
             await self.release(fh)
             raise
@@ -185,7 +183,7 @@ class Files:
         handle, ino = self._handles.find(fh), InodeId(self._handles.close_file(fh))
         written = handle.ino if handle and handle.writable else 0
         if handle and written in self._ledger.pendings and (ino or not self._handles.has_writer(written)):
-            self._shipper.closed(written, handle.opened_size, handle.opened_ctime_ns, is_log=handle.append)
+            self._shipper.closed(written, is_log=handle.append)
         if ino:
             self._appends.closed(ino)
             self._orphans.reap(ino)
@@ -377,8 +375,9 @@ class Files:
         if end > pending.size:
             self._ledger.writes.grow(pending, min(length, end - pending.size))
             pending.size = end
-        if end - length < (handle.opened_size or pending.opened_size):
-            handle.opened_size, pending.is_overwritten = 0, True
+        if pending.is_stored_whole is None:
+            row = self._ledger.entries.row(ino) if handle.opened_ctime_ns else None
+            pending.is_stored_whole = row is not None and row.ctime_ns == handle.opened_ctime_ns
         pending.touch(self._ledger.clock_ns())
         if handle.uid:
             self._clear_setid(handle, pending)

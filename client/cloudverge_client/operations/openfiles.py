@@ -54,7 +54,6 @@ class FileHandle:
         "locks_ranges",
         "mappable",
         "opened_ctime_ns",
-        "opened_size",
         "readable",
         "uid",
         "writable",
@@ -70,7 +69,7 @@ class FileHandle:
         self.keeps_setgid = keeps_setgid
         self.is_written = self.is_fenced = self.locks_ranges = self.is_wal_index = False
         self.failure: CloudVergeError | None = None
-        self.opened_size = self.opened_ctime_ns = 0
+        self.opened_ctime_ns = 0  # of a file that was opened for writing, and had no unfinished save then
         self.append = bool(flags & os.O_APPEND)
         self.append_turn: trio.Semaphore | None = None  # from the first append on
         self.direct = bool(flags & os.O_DIRECT)
