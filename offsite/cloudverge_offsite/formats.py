@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from cloudverge_protocol.ranges import Range, Ranges, common, merged, size_of, without
 
+PARTIAL_MAX: Final = 1000
 FORMAT: Final = 1
 OBJECT_BYTES: Final = 8 * 1024 * 1024  # of one object before encryption; a few are in memory at a time
 STORED_BYTES_MAX: Final = 65 * 1024 * 1024  # readers accept objects of 64 MiB
@@ -64,7 +65,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
     ``wrong_objects`` is never stored: it is what later heads say so about this one. ``disputed_backups`` and
     ``disputed_objects``: the same for objects that differ from another copy, if nothing tells which one is right.
     ``follows``: the backups without a number that existed before this one; None: all.
-    ``partial_files``: the space and the inode of files that a device had uploaded only in part.
+    ``partial_files``: the space and the inode of up to ``PARTIAL_MAX`` files that a device had uploaded only in part.
     """
 
     format: int

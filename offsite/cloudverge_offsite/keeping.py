@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import product
 from typing import Final
 
-from cloudverge_offsite.formats import Head, in_order
+from cloudverge_offsite.formats import PARTIAL_MAX, Head, in_order
 from cloudverge_protocol.errors import Code, Refused
 
 DEFAULT: Final = {"last": 3, "daily": 7, "weekly": 4, "monthly": 12, "yearly": 0}
@@ -68,8 +68,10 @@ def expired(heads: Sequence[Head], rules: Mapping[str, int]) -> list[Head]:
 def _with_whole_versions(newest_first: Sequence[Head]) -> Iterator[str]:
     """For each file that the newest backup has only in part, the last one from before that upload."""
     lacking = set(newest_first[0].partial_files if newest_first else ())
+    if len(lacking) >= PARTIAL_MAX:  # a full list can leave out any file
+        lacking.update(*(head.partial_files for head in newest_first))
     for head in newest_first[1:]:
-        if lacking.difference(head.partial_files):
+        if len(head.partial_files) < PARTIAL_MAX and lacking.difference(head.partial_files):
             yield head.name
             lacking.intersection_update(head.partial_files)
 

@@ -10,6 +10,7 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 from cloudverge_metaserver.database.rows import unpack_extents
+from cloudverge_offsite.formats import PARTIAL_MAX
 from cloudverge_offsite.tables import NULL, Dump, bytes_in, scratch_database, text_in
 from cloudverge_protocol.ids import ID_MAX, NAME_MAX, ROOT_INODE
 from cloudverge_protocol.inodes import Extent, Upload, is_partial
@@ -220,7 +221,7 @@ def partial_files(dump: Dump) -> list[tuple[int, int]]:
     """The space and the inode of the first files that a device had uploaded only in part."""
     rows = dump.rows({"meta.inodes": ("space", "ino", "nlink", "upload")})
     return heapq.nsmallest(
-        NAMED_MAX,
+        PARTIAL_MAX,
         (
             (int(space), int(ino))
             for _, (space, ino, nlink, mark) in rows

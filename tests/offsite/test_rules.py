@@ -75,6 +75,13 @@ def test_the_last_backup_from_before_each_unfinished_upload_stays():
     assert keeping.expired([*heads, head(9 * DAY_S)], {"last": 1}) == heads
 
 
+def test_a_backup_with_too_many_unfinished_uploads_to_list_never_replaces_the_one_before():
+    files = [(1, ino) for ino in range(1500)]
+    uploads = [(), tuple(files[:1000]), tuple(files[1000:])]
+    heads = [replace(head(day * DAY_S), partial_files=each) for day, each in enumerate(uploads)]
+    assert keeping.expired(heads, {"last": 1}) == [heads[1]]
+
+
 def test_rules_that_are_not_named_stay():
     assert keeping.changed(keeping.DEFAULT, "Daily = 2, yearly=1") == keeping.DEFAULT | {
         "daily": 2,
