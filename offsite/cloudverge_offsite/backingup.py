@@ -415,8 +415,8 @@ class Backup:
 def _upload_warnings(dump: Dump, partial: list[tuple[int, int]]) -> list[str]:
     """An upload does not make the run fail, because a sleeping device would then stop all backups."""
     return [
-        f"{path} is in this backup only in part, because a device is still uploading it: run cv sync there, and then "
-        "cv offsite run"
+        f"{path} is in this backup only in part, or mixed with old bytes, because a device is still uploading it: "
+        "run cv sync there, and then cv offsite run"
         for path in (paths_of(dump, dict.fromkeys(partial, True)) if partial else ())
     ]
 

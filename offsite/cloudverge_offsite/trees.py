@@ -67,7 +67,9 @@ class TreeWriter:
             return False
         if upload := self._namespace.uploads.get((node.space, node.ino)):
             self._fault(
-                name, f"is incomplete: the device {upload.device} was still uploading it at that time"
+                name,
+                f"is incomplete: the device {upload.device} was still uploading it at that time, so it can be cut "
+                "short, or mix old and new bytes. --at exports another backup",
             )
         with self._noting(name, "cannot be created"):
             if stat.S_ISDIR(node.mode):

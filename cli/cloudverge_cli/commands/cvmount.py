@@ -218,7 +218,10 @@ def _offline(config: MountConfig) -> str:
     record = mount_at(config.mountpoint)
     if record is None or not next(ask(Path(record.socket), "progress")).get("is_away"):
         return ""
-    return "The servers cannot be reached. Pinned and cached files work, and your changes are sent later.\n"
+    return (
+        "The servers cannot be reached, or cannot be used: cv status says why. Pinned and cached files work, and your "
+        "changes are sent later.\n"
+    )
 
 
 def _shares(config: MountConfig) -> str:

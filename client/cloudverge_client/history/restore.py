@@ -333,7 +333,7 @@ class Restoring:
                 raise CutShort("the present one stays")
         await self.put_file(row, job.parent, job.name)
         if row.upload:
-            self._parts.append((job, CutShort("only a part of it is back")))
+            self._parts.append((job, CutShort("only a part of it is back, or a mix of old and new bytes")))
 
     async def _remove_other_logs(self, job: Job, row: Inode, there: Inode | None) -> None:
         """sqlite would apply another log to the restored database. The history keeps it with its own one."""

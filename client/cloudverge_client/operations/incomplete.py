@@ -142,4 +142,8 @@ class IncompleteFiles(Subscriber):
 def lack_in_words(row: Inode, upload: Upload) -> str:
     """Which device has the rest of a file."""
     device = f"the device {upload.device}" if upload.device else "another device"
+    if row.size >= upload.size:
+        return (
+            f"{device} has not uploaded all of its changes; the servers may have a mix of old and new bytes"
+        )
     return f"{device} has not uploaded all of it; the servers have a part of {row.size} bytes"
