@@ -163,13 +163,16 @@ class ForeignChanges(Subscriber):
             events = await self._compare(watched, before, inodes, crowded)
             told = self._postponed.sift(events, {ino: await self.inode(ino) for ino in due})
         except CloudVergeError:
-            self._postponed.note(due)
+            self._look_again(due)
             raise
         if self._notes != notes:  # an upload may have ended since its inode was read
-            self._postponed.note(event.inode.ino for event in events)
-            if not self._are_rows_old:
-                self.taken_in()
+            self._look_again(event.inode.ino for event in events)
         return told
+
+    def _look_again(self, uploads: Iterable[int]) -> None:
+        self._postponed.note(uploads)
+        if not self._are_rows_old:
+            self.taken_in()
 
     async def _compare(
         self, watched: set[int], before: State, inodes: Mapping[int, Inode], crowded: set[int]
