@@ -75,11 +75,23 @@ def test_the_last_backup_from_before_each_unfinished_upload_stays():
     assert keeping.expired([*heads, head(9 * DAY_S)], {"last": 1}) == heads
 
 
-def test_a_backup_with_too_many_unfinished_uploads_to_list_never_replaces_the_one_before():
-    files = [(1, ino) for ino in range(1500)]
-    uploads = [(), tuple(files[:1000]), tuple(files[1000:])]
-    heads = [replace(head(day * DAY_S), partial_files=each) for day, each in enumerate(uploads)]
-    assert keeping.expired(heads, {"last": 1}) == [heads[1]]
+FULL = range(100, 1100)
+
+
+@pytest.mark.parametrize(
+    ("uploads", "expired"),
+    [
+        pytest.param([(), FULL, [2000]], [], id="a file after the end of the list"),
+        pytest.param([(), FULL, [5]], [0], id="a file before its beginning"),
+        pytest.param([(), (), FULL, FULL, FULL, FULL], [0, 2, 3], id="a device that stays away"),
+    ],
+)
+def test_a_full_list_of_unfinished_uploads_costs_no_whole_version(uploads, expired):
+    heads = [
+        replace(head(day * DAY_S), partial_files=tuple((1, ino) for ino in inos))
+        for day, inos in enumerate(uploads)
+    ]
+    assert keeping.expired(heads, {"last": 1}) == [heads[day] for day in expired]
 
 
 def test_rules_that_are_not_named_stay():
