@@ -436,6 +436,15 @@ async def ask_past(device, do, /, **request):
     return await PastRequests(device.space.vfs, device.space.meta).handlers[do](request)
 
 
+async def _snapshots_are_whole_until_a_part_arrives(device, earlier):
+    for name in map(str, range(20)):
+        await trio.sleep(3)
+        if "cannot be read" in str(await ask_past(device, "snapshot", path="", name=name)):
+            return
+        assert await device.read(f".snapshots/{name}/{THESIS}") == earlier
+    pytest.fail("no snapshot has warned of the upload")
+
+
 @case
 async def a_snapshot_has_the_whole_version_of_a_file_whose_new_end_has_not_begun_to_arrive(world):
     laptop, desktop, _ = await world.start()
@@ -455,8 +464,7 @@ async def a_snapshot_knows_that_a_file_is_half_overwritten_although_its_size_is_
     laptop.link.bytes_per_s = 100e3
     async with laptop.open(THESIS, os.O_WRONLY) as file:
         await file.write(VIDEO)
-    await trio.sleep(5)
-    assert "cannot be read" in str(await ask_past(desktop, "snapshot", path="", name="early"))
+    await _snapshots_are_whole_until_a_part_arrives(desktop, b"old" * 1_000_000)
 
 
 @case
@@ -721,8 +729,7 @@ async def a_snapshot_knows_that_a_file_is_half_overwritten_although_its_last_wri
         await file.write(VIDEO)
     async with laptop.open(THESIS, os.O_WRONLY | os.O_APPEND) as file:
         await file.write(b"x", len(VIDEO))
-    await trio.sleep(5)
-    assert "cannot be read" in str(await ask_past(desktop, "snapshot", path="", name="early"))
+    await _snapshots_are_whole_until_a_part_arrives(desktop, b"o" * len(VIDEO))
 
 
 @case
