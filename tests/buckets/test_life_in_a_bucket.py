@@ -183,7 +183,7 @@ def test_a_move_survives_kills_at_each_step_and_a_store_that_forgets_what_it_has
     site.store.delete(path)
     site.rules(0, 0)
     with site.line.holding(f"GET [^ ]*{path}.*range: bytes=40-") as reached:  # the check of the second upload
-        cluster.sql("update meta.objects set due_at = now() where chunk = $1", chunk)
+        cluster.sql("update meta.objects set due_at = meta.now() where chunk = $1", chunk)
         assert reached.wait(WITHIN_S)
         assert cluster.sql(on_disks, chunk)[0][0]
         cluster.kill("chunkserver-1")
@@ -261,7 +261,7 @@ def test_an_object_is_written_anew_without_deleted_files_while_it_is_read_and_go
 
     (reader := threading.Thread(target=read)).start()
     try:
-        cluster.sql("update meta.backups set keeps_until = now()")
+        cluster.sql("update meta.backups set keeps_until = meta.now()")
         site.until("select state = 3 and size_bytes < $2 from meta.objects where chunk = $1", chunk, 2 * MIB)
     finally:
         stop.set()
@@ -310,7 +310,9 @@ def test_a_backup_from_before_a_move_exports_and_restores_and_the_copy_changes_n
     trial.cv("bucket", "adopt", NAME, "--yes")
     trial.until("select state = 3 from meta.objects where chunk = $1", trial.chunks_of(new)[-1])
     check(trial)
-    assert copy.sql("select chunk from meta.objects where state = 6 and due_at > now() + interval '6 days'")
+    assert copy.sql(
+        "select chunk from meta.objects where state = 6 and due_at > meta.now() + interval '6 days'"
+    )
     wait_until(lambda: site.listed()["state"] == "read-only", WITHIN_S, "the first cluster only reads")
     site.assert_reads(later, {"later": b"only the first cluster knows this"})
     site.store.delete(f"chunks/{trial.chunks_of(new)[-1]:016x}")

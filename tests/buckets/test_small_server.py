@@ -90,7 +90,7 @@ def test_full_disks_refuse_writers_and_keep_what_backups_need_until_chunks_may_l
         return len(site.files) * FILE_BYTES > 2 * DISK_BYTES
 
     wait_until(has_all, 2 * WITHIN_S, "twice the size of a disk is stored")
-    assert site.cluster.sql("select from meta.backups where name = 'daily' and keeps_until > now()")
+    assert site.cluster.sql("select from meta.backups where name = 'daily' and keeps_until > meta.now()")
     mount.umount()
     site.assert_reads(mount, site.files).umount()
 

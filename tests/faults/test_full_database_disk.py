@@ -124,7 +124,9 @@ def test_holds_are_listed_and_that_of_a_new_history_gives_way_to_a_rename_that_w
     mount.umount()
     program("cv", "new-history", "--dir", small.home, within_s=180)
     small.up()
-    small.sql("insert into meta.backups (name, keeps_until) values ('failed', now() + interval '6 hours')")
+    small.sql(
+        "insert into meta.backups (name, keeps_until) values ('failed', meta.now() + interval '6 hours')"
+    )
     listed = cv(small, "backups").stdout
     for hold in ("restore or cv new-history", "failed  backup that is running or", "lost-changes", "trash"):
         assert hold in listed

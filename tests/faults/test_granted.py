@@ -118,7 +118,7 @@ def test_a_guest_whose_session_ends_though_it_was_renewed_keeps_all_changes(clus
                 cluster.sql,
                 """with ended as (delete from meta.leases l using meta.sessions s where l.session = s.session
                     and s.space = $1 and s.grant_id <> 0 returning l.incarnation)
-                    update meta.incarnations set fenced_at = now() where incarnation in (select * from ended)
+                    update meta.incarnations set fenced_at = meta.now() where incarnation in (select * from ended)
                     returning 1""",
                 ann.space,
             )

@@ -36,7 +36,8 @@ def time_between() -> str:
 def record_always(cluster: Cluster, mount: Mount) -> None:
     """Record a moment with every commit in this space, and keep deleted files whatever their age."""
     cluster.sql(
-        "update meta.spaces set moment_every_s = 0, moment_due = now(), revision = revision + 1 where space = $1",
+        "update meta.spaces set moment_every_s = 0, moment_due = meta.now(), revision = revision + 1"
+        " where space = $1",
         space_of(mount),
     )
 

@@ -84,7 +84,7 @@ def in_trash(mount, path=""):
 def stop_recording(cluster, mount):
     mount.sync()
     cluster.sql(
-        "update meta.spaces set moment_every_s = 3600, moment_due = now() + interval '1 hour',"
+        "update meta.spaces set moment_every_s = 3600, moment_due = meta.now() + interval '1 hour',"
         " revision = revision + 1 where space = $1",
         space_of(mount),
     )

@@ -56,7 +56,7 @@ def test_a_change_sends_little_more_than_itself(site, mount):
     (site.cluster.home / "offsite" / "catalog.sqlite3").write_bytes(b"no database" * 1000)
     assert site.run()["sent_bytes"] < MIB / 2
     expect_equal(site.export(mount.user), tree_of(mount.path), "the export")
-    assert not site.cluster.sql("select from meta.backups where keeps_until > now() + interval '1 min'")
+    assert not site.cluster.sql("select from meta.backups where keeps_until > meta.now() + interval '1 min'")
 
 
 def test_a_wrong_key_or_none_opens_nothing(site, tmp_path):

@@ -35,8 +35,8 @@ def admin(boss, *words):
 def let_the_days_pass(cluster, name):
     """Only for this user, because other tests share the cluster."""
     own = "select id from auth.users where name = $1"
-    cluster.sql(f"update auth.spaces set purge_from = now() where owner_id = ({own})", name)
-    cluster.sql("update auth.users set purge_from = now() where name = $1", name)
+    cluster.sql(f"update auth.spaces set purge_from = auth.cluster_time() where owner_id = ({own})", name)
+    cluster.sql("update auth.users set purge_from = auth.cluster_time() where name = $1", name)
 
 
 def add_member(boss, team, name):

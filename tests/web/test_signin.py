@@ -314,7 +314,7 @@ def test_who_leaves_a_group_loses_its_space_everywhere_and_keeps_unsent_work(sit
     site.cluster.kill("chunkserver-1")
     (mount / "unsent").write_text("the only copy")
     site.provider.set_user("7", "staff", name="Eve")
-    site.cluster.sql("update auth.sso_accounts set due_at = now()")  # the hour has passed
+    site.cluster.sql("update auth.sso_accounts set due_at = auth.cluster_time()")  # the hour has passed
     wait_until(lambda: "is kept in" in mount.status(), 120, "the mount has lost the space", 1)
     site.cluster.up()
     with pytest.raises(PermissionError):
