@@ -116,13 +116,33 @@ def test_a_closed_file_is_told_as_written_when_its_bytes_have_arrived(cluster, w
     check_told_after_the_upload(watch, slow, slow.path, other.path, name, mode)
 
 
-def test_a_guest_hears_of_the_end_of_the_upload_of_a_new_file(cluster, watch):
+@pytest.mark.parametrize(("name", "mode"), [("new", "wb"), ("file", "r+b")])
+def test_a_guest_hears_of_the_end_of_an_upload(cluster, watch, name, mode):
     ann, bob = Sharer(cluster, "ann"), Sharer(cluster, "bob")
     slow = ann.mount(*SLOW)
     (slow / "given").mkdir()
+    (slow / "given/file").write_text("first")
     guest = bob.mount("--grant", ann.give(slow, "given", bob, rw=True))
-    assert os.listdir(guest.path) == []
-    check_told_after_the_upload(watch, slow, slow / "given", guest.path, "new", "wb")
+    assert os.listdir(guest.path) == ["file"]
+    check_told_after_the_upload(watch, slow, slow / "given", guest.path, name, mode)
+
+
+@pytest.mark.parametrize("rw", [True, False])
+def test_a_guest_hears_once_of_changes_in_place_also_after_a_move(cluster, watch, rw):
+    ann, bob = Sharer(cluster, "ann"), Sharer(cluster, "bob")
+    owner = ann.mount()
+    there = owner / "given"
+    (there / "sub").mkdir(parents=True)
+    (there / "file").write_text("first")
+    here = bob.mount("--grant", ann.give(owner, "given", bob, rw=rw)).path
+    assert (os.listdir(here / "sub"), (here / "file").read_text()) == ([], "first")
+    watcher = watch(here, here / "sub")
+    skip_earlier_changes(watcher, there)
+    assert heard_of(watcher, lambda: overwrite(there / "file", "later"), *SAVED) == SAVED
+    assert heard_of(watcher, lambda: (there / "file").chmod(0o600)) == [("ATTRIB", "file")]
+    heard_of(watcher, lambda: (there / "file").rename(there / "sub/file"), ("MOVED_TO", "file"))
+    assert (here / "sub/file").read_text() == "later"
+    assert heard_of(watcher, lambda: overwrite(there / "sub/file", "final"), *SAVED) == SAVED
 
 
 def test_a_file_that_another_device_saves_by_a_rename_is_told_as_such(folders, watch):

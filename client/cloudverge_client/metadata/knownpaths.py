@@ -18,13 +18,14 @@ DEPTH_MAX: Final = 256
 class KnownPaths:
     """The number of an inode replaces a name that is not stored or not valid."""
 
-    def __init__(self, rows: Rows, inos: Iterable[InodeId]) -> None:
+    def __init__(self, rows: Rows, inos: Iterable[InodeId], levels: int = DEPTH_MAX) -> None:
+        """``levels``: 1 finds only the names of ``inos``, not those of the folders above them."""
         self._names: dict[int, Dentry] = {}
         for changes in (rows.being_written, rows.changes):
             for names in changes.names.values():
                 self._names |= {int(entry.ino): entry for entry in names.values() if entry is not None}
         level = set[int](inos)
-        for _ in range(DEPTH_MAX):
+        for _ in range(levels):
             level.discard(ROOT_INODE)
             if not level:
                 break

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.metadata.cache import UNKNOWN
+from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.context import NotFresh
@@ -28,7 +29,7 @@ from cloudverge_client.operations.runner import Runner
 from cloudverge_client.sharing.foreignevents import Event, Kind, Place, State, difference, events_between
 from cloudverge_client.sharing.postponedwrites import PostponedWrites
 from cloudverge_protocol.errors import CloudVergeError, Refused
-from cloudverge_protocol.ids import ROOT_INODE
+from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.touched import Touched
 
@@ -137,6 +138,7 @@ class ForeignChanges(Subscriber):
         folders = {place.folder for place in self._names}
         if not watched.isdisjoint(folders) and not folders <= watched:
             return False
+        self._find_folders(may_search=False)
         inodes = self._inodes.values()
         return not watched.isdisjoint((*folders, *self._crowded, *(inode.ino for inode in inodes))) or any(
             inode.parent in watched for inode in inodes
@@ -153,6 +155,7 @@ class ForeignChanges(Subscriber):
                 await self.arrived()
         if self._are_rows_old:
             return []
+        self._find_folders(may_search=bool(watched))
         before, inodes, crowded = self._names, self._inodes, self._crowded
         due, notes = self._postponed.take_due(), self._notes
         self._forget(watched, is_all=is_all)
@@ -228,7 +231,7 @@ class ForeignChanges(Subscriber):
         """The event of an inode that kept its name."""
         now = await self.inode(was.ino)
         kind = None if now is None else difference(was, now)
-        place = None if kind is None else await self._place(was.ino)
+        place = None if kind is None else await self._place(was.ino, was.parent)
         return [] if now is None or kind is None or place is None else [Event(kind, place, now)]
 
     async def inode(self, ino: int) -> Inode | None:
@@ -278,8 +281,33 @@ class ForeignChanges(Subscriber):
             folder = place.folder
         return way[::-1]
 
-    async def _place(self, ino: int) -> Place | None:
-        """The name of a folder, or of a file in its home folder."""
+    def _find_folders(self, *, may_search: bool) -> None:
+        """A guest is not told the folder of a file. So its changed files get the folders in which it has seen them.
+
+        A search reads all stored names.
+        """
+        rows = self._ledger.rows
+        lacking = [was.ino for was in self._inodes.values() if not was.parent]
+        places = {ino: self._places[ino] for ino in lacking if self._is_still_at(ino)}
+        if may_search and len(places) < len(lacking):
+            known = KnownPaths(rows, [ino for ino in lacking if ino not in places], levels=1)
+            entries = (known.entry(ino) for ino in lacking if ino not in places)
+            places |= {entry.ino: Place(entry.parent, entry.name) for entry in entries if entry is not None}
+        self._remember(places)
+        for ino, place in places.items():
+            self._inodes[ino] = replace(self._inodes[ino], parent=InodeId(place.folder))
+
+    def _is_still_at(self, ino: int) -> bool:
+        entry = self._ledger.rows.name(*self._places[ino]) if ino in self._places else None
+        return type(entry) is Dentry and entry.ino == ino
+
+    def _remember(self, places: Mapping[InodeId, Place]) -> None:
+        if len(self._places) > FOLDERS_MAX:
+            self._places.clear()
+        self._places.update(places.items())
+
+    async def _place(self, ino: int, home: int = 0) -> Place | None:
+        """The name of a folder, or of a file in its home folder. ``home``: where to look if the row does not say."""
         if ino == ROOT_INODE:
             return Place(ino, _ITSELF)
         found = self._places.get(ino)
@@ -288,14 +316,14 @@ class ForeignChanges(Subscriber):
             if inode is not None and inode.ino == ino:
                 return found
         inode = await self.inode(ino)
+        if inode is None or not (folder := inode.parent or home):
+            return None
         try:
-            found = None if inode is None else await self._runner.retry(self._search, inode.parent, ino)
+            found = await self._runner.retry(self._search, folder, ino)
         except Refused:  # the folder is gone, or another device does not let it be read
             return None
         if found is not None:
-            if len(self._places) > FOLDERS_MAX:
-                self._places.clear()
-            self._places[ino] = found
+            self._remember({inode.ino: found})
         return found
 
     def _search(self, folder: int, ino: int) -> Place | None:
