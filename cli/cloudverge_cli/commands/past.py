@@ -84,15 +84,20 @@ def history(path: AnyPath, as_json: AsJson = False) -> None:
         "SIZE": lambda row: size_in_words(row["size"]),
         "WHO": lambda row: row["user"],
         "DEVICE": lambda row: row["device"],
-        "": lambda row: (
-            "current"
-            if row["is_current"]
-            else f"deleted {_deletion(row['deleted_at'])}"
-            if row["deleted_at"]
-            else ""
-        ),
+        "": _remark,
     }
     show(versions, columns, as_json=as_json, none=f"no version of {clean(str(path))} is kept")
+
+
+def _remark(version: dict[str, Any]) -> str:
+    is_incomplete = version.get("is_incomplete")  # the mount of an earlier release does not tell
+    if version["is_current"]:
+        return "current, still being uploaded" if is_incomplete else "current"
+    if not version["deleted_at"]:
+        return ""
+    return f"deleted {_deletion(version['deleted_at'])}" + (
+        ", before its upload ended" if is_incomplete else ""
+    )
 
 
 def restore(

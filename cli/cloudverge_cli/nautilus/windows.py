@@ -104,7 +104,7 @@ class VersionsWindow:
         row = Gtk.Box(spacing=12, **MARGINS)
         row.append(words)
         if version["is_current"]:
-            row.append(Gtk.Label(label="Current"))
+            row.append(Gtk.Label(label="Being uploaded" if version.get("is_incomplete") else "Current"))
         else:
             button = Gtk.Button(label="Restore", valign=Gtk.Align.CENTER)
             button.connect("clicked", lambda _: self._restore(version))

@@ -45,7 +45,7 @@ from cloudverge_client.space.requests import (
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, ProtocolFault, Refused, make_error
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
-from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.inodes import Inode, is_partial
 from cloudverge_protocol.messages import ChangedBy, Moment, Purge, Retention, Snapshot, Trash
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.rules.checks import check_name
@@ -176,6 +176,7 @@ class PastRequests:
                     "device": version.device,
                     "deleted_at": version.ended_s or None,
                     "is_current": not moment_of(version.inode.ino),
+                    "is_incomplete": is_partial(version.inode.upload),
                 }
                 for version in versions
             ]

@@ -99,6 +99,7 @@ class VersionItem(Item):
 
     deleted_at: float | None
     is_current: bool
+    is_incomplete: bool  # the servers have only a part of this save
 
 
 class TrashItem(Item):

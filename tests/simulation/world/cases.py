@@ -468,6 +468,26 @@ async def a_snapshot_knows_that_a_file_is_half_overwritten_although_its_size_is_
 
 
 @case
+async def the_history_says_which_version_the_servers_have_only_in_part(world):
+    async def incomplete():
+        return [
+            each["is_incomplete"] for each in (await ask_past(desktop, "history", path=THESIS))["versions"]
+        ]
+
+    laptop, desktop, _ = await world.start()
+    await laptop.write(THESIS, b"old" * 1_000_000, syncs=True)
+    await ask_past(desktop, "snapshot", path="", name="before")
+    laptop.link.bytes_per_s = 100e3
+    async with laptop.open(THESIS, os.O_WRONLY) as file:
+        await file.write(VIDEO)
+    await _snapshots_are_whole_until_a_part_arrives(desktop, b"old" * 1_000_000)
+    assert (await incomplete())[:2] == [True, False]
+    laptop.link.bytes_per_s = 100e6
+    assert await desktop.read(THESIS) == VIDEO
+    assert not any(await incomplete())
+
+
+@case
 async def a_restore_of_a_database_is_taken_back_with_the_log_that_it_has_removed(world):
     laptop, *_ = await world.start()
     await laptop.write("videos/db", b"1" * 4096)

@@ -51,6 +51,7 @@ async def versions_of(files: Files, path: Path) -> list[dict[str, Any]]:
             "size": size_in_words(each["size"]),
             "by": " on ".join(part for part in (each["user"], each["device"]) if part),
             "is_current": each["is_current"],
+            "is_incomplete": each["is_incomplete"],
         }
         for each in found
     ]
