@@ -6,6 +6,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -143,6 +144,47 @@ def test_a_guest_hears_once_of_changes_in_place_also_after_a_move(cluster, watch
     heard_of(watcher, lambda: (there / "file").rename(there / "sub/file"), ("MOVED_TO", "file"))
     assert (here / "sub/file").read_text() == "later"
     assert heard_of(watcher, lambda: overwrite(there / "sub/file", "final"), *SAVED) == SAVED
+
+
+@pytest.fixture
+def given(cluster):
+    """The mount of an owner, and that of a guest in its folder "given"."""
+    ann, bob = Sharer(cluster, "ann"), Sharer(cluster, "bob")
+    owner = ann.mount()
+    for name in ("a", "b"):
+        (owner / "given" / name).mkdir(parents=True)
+    return owner, bob.mount("--grant", ann.give(owner, "given", bob, rw=True))
+
+
+def test_a_guest_hears_of_a_change_under_the_hard_link_that_it_watches(given):
+    owner, guest = given
+    (owner / "given/a/file").write_text("first")
+    os.link(owner / "given/a/file", owner / "given/b/file")
+    owner.sync()
+    for folder in ("a", "b"):
+        assert os.listdir(guest / folder) == ["file"]
+    for folder in ("a", "b"):
+        with contextlib.closing(Watcher(guest / folder)) as watcher:
+            skip_earlier_changes(watcher, owner / "given" / folder)
+            assert heard_of(watcher, partial(overwrite, owner / "given/a/file", folder), *SAVED) == SAVED
+
+
+def test_a_guest_hears_of_what_is_moved_in_from_outside(given, watch):
+    def move(name, place):
+        return heard_of(watcher, lambda: (owner / name).rename(owner / "given" / place))
+
+    owner, guest = given
+    (owner / "folder").mkdir()
+    for name in ("file", "other", "given/stays"):
+        (owner / name).write_text("text")
+    owner.sync()
+    assert (len(os.listdir(guest.path)), os.listdir(guest / "a")) == (3, [])
+    watcher = watch(guest.path, guest / "a")
+    skip_earlier_changes(watcher, owner / "given")
+    told = move("file", "file")
+    assert (told[0], told[-1], {name for _, name in told}) == (("CREATE", "file"), SAVED[-1], {"file"})
+    assert move("folder", "a/folder") == [("CREATE", "folder")]
+    assert move("other", "stays")[-1] == ("MOVED_TO", "stays")
 
 
 def test_a_file_that_another_device_saves_by_a_rename_is_told_as_such(folders, watch):

@@ -26,6 +26,9 @@ class Subscriber:
     def note(self, touched: Touched) -> None:
         """Others have changed these rows. The old ones are still there."""
 
+    def missed(self, known: Touched) -> None:
+        """The metaserver cannot tell what others have changed. ``known`` has all rows, and ``note`` follows."""
+
     def taken_in(self) -> None:
         """The rows are as new as all noted changes."""
 
@@ -72,6 +75,10 @@ class Subscribers:
     def note(self, touched: Touched) -> None:
         for each in self._all:
             each.note(touched)
+
+    def missed(self, known: Touched) -> None:
+        for each in self._all:
+            each.missed(known)
 
     def taken_in(self) -> None:
         for each in self._all:

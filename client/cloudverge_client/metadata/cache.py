@@ -252,6 +252,12 @@ class Rows:
             return older or newer or {}
         return {**older, **newer}
 
+    def names_in(self, folders: Collection[int], inos: Collection[int]) -> list[Dentry]:
+        """The known names of these inodes in these folders."""
+        changed = (entry for folder in folders for entry in self.changed_names(folder).values())
+        stored = (self.name(*place) for place in self.replica.names_in(folders, inos))
+        return [entry for entry in (*stored, *changed) if type(entry) is Dentry and entry.ino in inos]
+
     def stored_among(self, parent: int, names: list[bytes], named: Collection[int]) -> set[bytes]:
         """The part of ``names`` that SQLite knows in this folder, which is about to get names.
 

@@ -186,6 +186,14 @@ class Replica:
         )
         return {row[0]: Dentry(row[1], row[2], InodeId(row[0]), row[4], row[3]) for row in rows}
 
+    def names_in(self, folders: Iterable[int], inos: Iterable[int]) -> list[tuple[int, bytes]]:
+        """The folder and the name of these inodes in these folders. It reads no other folder."""
+        return self._select(
+            "select parent, name from dentry where parent in (select value from json_each(?))"
+            " and ino in (select value from json_each(?))",
+            (json.dumps(list(folders)), json.dumps(list(inos))),
+        ).fetchall()
+
     def all_names_of(self, inos: Iterable[int]) -> list[tuple[int, int, bytes]]:
         """The same for all their names: inode, folder and name."""
         return self._select(

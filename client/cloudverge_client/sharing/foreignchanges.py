@@ -10,7 +10,7 @@ metaserver, but not stored. Only if a folder is too large to be known as a whole
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 import trio
@@ -27,6 +27,7 @@ from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.sharing.foreignevents import Event, Kind, Place, State, difference, events_between
+from cloudverge_client.sharing.formerlistings import FormerListing, former_listings
 from cloudverge_client.sharing.postponedwrites import PostponedWrites
 from cloudverge_protocol.errors import CloudVergeError, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
@@ -57,6 +58,7 @@ class ForeignChanges(Subscriber):
         self._inodes: dict[int, Inode] = {}
         self._counts: Counter[int] = Counter()  # changes by folder
         self._crowded: set[int] = set()
+        self._listings: dict[int, FormerListing] = {}  # of the folders whose new names are not known
         self._places: dict[int, Place] = {}  # where folders and watched files were found last
         self._late: set[Place | int] = (
             set()
@@ -73,10 +75,7 @@ class ForeignChanges(Subscriber):
         if len(touched.inodes) + len(touched.names) > TOUCHED_MAX:
             return self._postponed.clear()
         self._postponed.note(touched.inodes)
-        self._notes += 1
-        self._are_rows_old = True
-        if self._is_ready.is_set():
-            self._is_ready = trio.Event()
+        self._await_new_rows()
         rows = self._ledger.rows
         known = rows.known_among(touched.inodes)
         for key in touched.names:
@@ -92,10 +91,27 @@ class ForeignChanges(Subscriber):
         self._late.update(Place(*key) for key in touched.names if key in self._names)
         self._late.update(known & self._inodes.keys(), known & self._crowded)
 
+    def missed(self, known: Touched) -> None:
+        """Any known row may have changed, and folders may have new names."""
+        if len(known.inodes) + len(known.names) > TOUCHED_MAX:
+            return
+        self._await_new_rows()
+        nodes = filter(None, map(self._ledger.rows.node, known.inodes))
+        folders = [node.row for node in nodes if node.row is not None and node.row.is_dir]
+        listed = {each.ino for each in folders if self._loader.is_listed(each.ino)}
+        self._listings = former_listings(folders, listed, known.names) | self._listings
+        self._late.update(self._listings)
+
+    def _await_new_rows(self) -> None:
+        self._notes += 1
+        self._are_rows_old = True
+        if self._is_ready.is_set():
+            self._is_ready = trio.Event()
+
     def taken_in(self) -> None:
         """The rows are as new as the noted changes."""
         self._are_rows_old = False
-        if self._names or self._inodes or self._crowded or self._postponed.is_due:
+        if self._names or self._inodes or self._crowded or self._listings or self._postponed.is_due:
             self._is_ready.set()
 
     async def arrived(self) -> None:
@@ -138,11 +154,11 @@ class ForeignChanges(Subscriber):
         folders = {place.folder for place in self._names}
         if not watched.isdisjoint(folders) and not folders <= watched:
             return False
-        self._find_folders(may_search=False)
+        self._find_folders(watched, may_search=False)
         inodes = self._inodes.values()
-        return not watched.isdisjoint((*folders, *self._crowded, *(inode.ino for inode in inodes))) or any(
-            inode.parent in watched for inode in inodes
-        )
+        return not watched.isdisjoint(
+            (*folders, *self._crowded, *self._listings, *(inode.ino for inode in inodes))
+        ) or any(inode.parent in watched for inode in inodes)
 
     async def events(self, watched: set[int], *, is_all: bool) -> list[Event]:
         """What has happened to watched files, and in watched folders. Raises CloudVergeError.
@@ -155,15 +171,17 @@ class ForeignChanges(Subscriber):
                 await self.arrived()
         if self._are_rows_old:
             return []
-        self._find_folders(may_search=bool(watched))
+        self._find_folders(watched, may_search=bool(watched))
         before, inodes, crowded = self._names, self._inodes, self._crowded
+        listings = {folder: self._listings[folder] for folder in watched & self._listings.keys()}
         due, notes = self._postponed.take_due(), self._notes
         self._forget(watched, is_all=is_all)
         if not watched:
             self._postponed.clear()
             return []
         try:
-            events = await self._compare(watched, before, inodes, crowded)
+            new, unknown = await self._new_names(listings)
+            events = await self._compare(watched, {**dict.fromkeys(new), **before}, inodes, crowded | unknown)
             told = self._postponed.sift(events, {ino: await self.inode(ino) for ino in due})
         except CloudVergeError:
             self._look_again(due)
@@ -176,6 +194,23 @@ class ForeignChanges(Subscriber):
         self._postponed.note(uploads)
         if not self._are_rows_old:
             self.taken_in()
+
+    async def _new_names(self, listings: Mapping[int, FormerListing]) -> tuple[list[Place], set[int]]:
+        """Also returns the changed folders whose new names cannot be told one by one.
+
+        It lists unchanged folders, too, so that their next new names can be told.
+        """
+        new, unknown = list[Place](), set[int]()
+        for folder, former in listings.items():
+            try:
+                names = await self._runner.retry(self._names_in, folder)
+            except Refused:  # the folder is gone, or another device does not let it be read
+                continue
+            if former.names is not None and len(added := names - former.names) <= PER_FOLDER_MAX:
+                new += (Place(folder, name) for name in sorted(added))
+            elif (now := await self.inode(folder)) is not None and now.mtime_ns != former.mtime_ns:
+                unknown.add(folder)
+        return new, unknown
 
     async def _compare(
         self, watched: set[int], before: State, inodes: Mapping[int, Inode], crowded: set[int]
@@ -202,12 +237,16 @@ class ForeignChanges(Subscriber):
             self._names = {place: was for place, was in self._names.items() if place in self._late}
             self._inodes = {ino: was for ino, was in self._inodes.items() if ino in self._late}
             self._crowded = self._crowded & self._late
+            self._listings = {
+                folder: self._listings[folder] for folder in self._listings if folder in self._late
+            }
         self._late.clear()
         self._names = {place: was for place, was in self._names.items() if place.folder not in watched}
         self._inodes = {
             ino: was for ino, was in self._inodes.items() if watched.isdisjoint((ino, was.parent))
         }
         self._crowded = self._crowded - watched
+        self._listings = {folder: self._listings[folder] for folder in self._listings.keys() - watched}
         self.taken_in()
 
     async def _now(self, places: Collection[Place]) -> dict[Place, Inode | None]:
@@ -281,18 +320,17 @@ class ForeignChanges(Subscriber):
             folder = place.folder
         return way[::-1]
 
-    def _find_folders(self, *, may_search: bool) -> None:
-        """A guest is not told the folder of a file. So its changed files get the folders in which it has seen them.
-
-        A search reads all stored names.
-        """
-        rows = self._ledger.rows
-        lacking = [was.ino for was in self._inodes.values() if not was.parent]
+    def _find_folders(self, watched: set[int], *, may_search: bool) -> None:
+        """A guest is not told the folder of a file. So each changed file gets a watched one in which it was seen."""
+        rows, lacking = self._ledger.rows, {was.ino for was in self._inodes.values() if not was.parent}
         places = {ino: self._places[ino] for ino in lacking if self._is_still_at(ino)}
-        if may_search and len(places) < len(lacking):
-            known = KnownPaths(rows, [ino for ino in lacking if ino not in places], levels=1)
-            entries = (known.entry(ino) for ino in lacking if ino not in places)
-            places |= {entry.ino: Place(entry.parent, entry.name) for entry in entries if entry is not None}
+        places = {ino: place for ino, place in places.items() if not watched.isdisjoint((ino, place.folder))}
+        if may_search and (lacking := lacking - places.keys()):
+            entries = rows.names_in(watched, lacking)
+            if itself := lacking.difference(entry.ino for entry in entries) & watched:
+                known = KnownPaths(rows, itself, levels=1)  # this reads all stored names
+                entries += filter(None, map(known.entry, itself))
+            places |= {entry.ino: Place(entry.parent, entry.name) for entry in entries}
         self._remember(places)
         for ino, place in places.items():
             self._inodes[ino] = replace(self._inodes[ino], parent=InodeId(place.folder))
@@ -327,19 +365,23 @@ class ForeignChanges(Subscriber):
         return found
 
     def _search(self, folder: int, ino: int) -> Place | None:
+        return next((Place(folder, name) for name, number in self._listing(folder) if number == ino), None)
+
+    def _names_in(self, folder: int) -> set[bytes]:
+        return {name for name, _ in self._listing(folder)}
+
+    def _listing(self, folder: int) -> Iterator[tuple[bytes, int]]:
+        """The first names of a folder, with their inodes. Raises NotLoaded."""
         after = 0
         if not self._loader.is_listed(folder):
             self._guard.check_readable(folder)
             self._view.row(folder)
             raise NotLoaded(folder=folder)
         for _ in range(SEARCHED_MAX // PAGE):
-            page = self._ledger.rows.page(folder, after, PAGE)
-            for after, name, number, *_ in page:  # noqa: B007
-                if number == ino:
-                    return Place(folder, name)
-            if not page:
+            if not (page := self._ledger.rows.page(folder, after, PAGE)):
                 break
-        return None
+            yield from ((name, number) for _, name, number, *_ in page)
+            after = page[-1][0]
 
 
 def _numbers(event: Event) -> Iterable[int]:

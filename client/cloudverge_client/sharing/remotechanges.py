@@ -339,6 +339,7 @@ class RemoteChanges(Subscriber):
             self._catch_up.note_committed(others)
         await self._writer.write()
         others.touched = Touched(*self._ledger.rows.everything())
+        self._ledger.subscribers.missed(others.touched)
         return others
 
     def _meets_own(self, touched: Touched) -> bool:
