@@ -33,9 +33,9 @@ from cloudverge_offsite.checking import read_back
 from cloudverge_offsite.clusterreader import ClusterReader
 from cloudverge_offsite.config import Config, shares_a_disk, stored_key
 from cloudverge_offsite.confirming import confirm, doubtful_pieces, usable_pieces
-from cloudverge_offsite.formats import Head, Piece, Stored, cover
+from cloudverge_offsite.formats import PARTIAL_MAX, Head, Piece, Stored, cover
 from cloudverge_offsite.identities import has_no_digest
-from cloudverge_offsite.namespace import files_with, partial_files, paths_of
+from cloudverge_offsite.namespace import NAMED_MAX, files_with, partial_files, paths_of
 from cloudverge_offsite.needs import Need, Needs
 from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.pruning import Pruning
@@ -414,11 +414,20 @@ class Backup:
 
 def _upload_warnings(dump: Dump, partial: list[tuple[int, int]]) -> list[str]:
     """An upload does not make the run fail, because a sleeping device would then stop all backups."""
-    return [
+    named = partial[:NAMED_MAX]
+    warnings = [
         f"{path} is in this backup only in part, or mixed with old bytes, because a device is still uploading it: "
         "run cv sync there, and then cv offsite run"
-        for path in (paths_of(dump, dict.fromkeys(partial, True)) if partial else ())
+        for path in (paths_of(dump, dict.fromkeys(named, True)) if named else ())
     ]
+    if len(partial) >= PARTIAL_MAX:
+        warnings.append(
+            f"at least {PARTIAL_MAX} files are still being uploaded, so no older complete backup is deleted: "
+            "run cv sync on the devices that have them"
+        )
+    elif len(partial) > NAMED_MAX:
+        warnings.append(f"{len(partial) - NAMED_MAX} more files are in this backup only in part")
+    return warnings
 
 
 async def _several_times_at_once(work: Callable[[], Coroutine[None, None, None]]) -> None:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from cloudverge_protocol.ranges import Range, Ranges, common, merged, size_of, without
 
-PARTIAL_MAX: Final = 1000
+PARTIAL_MAX: Final = 50_000  # about 1 MB in a head
 FORMAT: Final = 1
 OBJECT_BYTES: Final = 8 * 1024 * 1024  # of one object before encryption; a few are in memory at a time
 STORED_BYTES_MAX: Final = 65 * 1024 * 1024  # readers accept objects of 64 MiB
@@ -93,6 +93,11 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
     def is_complete(self) -> bool:
         """Whether it has all contents."""
         return not (self.lacking_bytes or self.wrong_objects or self.disputed_objects)
+
+    @property
+    def is_partial_list_cut(self) -> bool:
+        """Whether it may have further files in part, after those in ``partial_files``."""
+        return len(self.partial_files) >= PARTIAL_MAX
 
 
 class Writer(msgspec.Struct, frozen=True):

@@ -13,15 +13,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import product
 from typing import Final
 
-from cloudverge_offsite.formats import PARTIAL_MAX, Head, in_order
+from cloudverge_offsite.formats import Head, in_order
 from cloudverge_protocol.errors import Code, Refused
-from cloudverge_protocol.ids import ID_MAX
 
 DEFAULT: Final = {"last": 3, "daily": 7, "weekly": 4, "monthly": 12, "yearly": 0}
 _PERIODS: Final = {"daily": "%F", "weekly": "%G-%V", "monthly": "%Y-%m", "yearly": "%Y"}
 DAY_S: Final = 24 * 3600.0
 OFF_AT_MOST_S: Final = 3 * DAY_S  # a longer time without the cluster's clock may be a leap
-_UNLISTED: Final = (ID_MAX, ID_MAX)  # stands for the files that a full list leaves out
 _RULE: Final = re.compile(rf"({'|'.join(DEFAULT)})\s*=\s*([0-9]{{1,5}})")
 
 
@@ -70,19 +68,17 @@ def expired(heads: Sequence[Head], rules: Mapping[str, int]) -> list[Head]:
 def _with_whole_versions(newest_first: Sequence[Head]) -> Iterator[str]:
     """For each file that the newest backup has only in part, the last one from before that upload.
 
-    A full list says nothing of the files after its last one. For them, the newest such backup stays, too.
+    A list that was cut says nothing of the files after its end. So nothing is deleted while the newest one is cut.
     """
-    lacking, doubted = set(newest_first[0].partial_files if newest_first else ()), set[tuple[int, int]]()
-    if len(lacking) >= PARTIAL_MAX:
-        lacking.update([_UNLISTED], *(head.partial_files for head in newest_first))
+    lacking = set(newest_first[0].partial_files if newest_first else ())
     for head in newest_first[1:]:
-        last = max(head.partial_files) if len(head.partial_files) >= PARTIAL_MAX else _UNLISTED
-        unlisted = lacking.difference(head.partial_files)
-        whole = {each for each in unlisted if each <= last}
-        if whole or not unlisted <= doubted:
+        if not lacking:
+            return
+        if newest_first[0].is_partial_list_cut or head.is_partial_list_cut:
             yield head.name
-        lacking -= whole
-        doubted |= unlisted
+        elif not lacking.issubset(head.partial_files):
+            yield head.name
+            lacking.intersection_update(head.partial_files)
 
 
 def _period_of(head: Head, rule: str, *, is_counted: bool) -> str:

@@ -13,7 +13,7 @@ from cloudverge_offsite import keeping, targets
 from cloudverge_offsite.config import read_key
 from cloudverge_offsite.filling import choose
 from cloudverge_offsite.flags import chosen_head
-from cloudverge_offsite.formats import Head, Piece, cover, head_name
+from cloudverge_offsite.formats import PARTIAL_MAX, Head, Piece, cover, head_name
 from cloudverge_offsite.vault import Damaged, RecoveryKey, Vault
 from cloudverge_protocol import ranges
 from cloudverge_protocol.errors import Refused
@@ -75,23 +75,26 @@ def test_the_last_backup_from_before_each_unfinished_upload_stays():
     assert keeping.expired([*heads, head(9 * DAY_S)], {"last": 1}) == heads
 
 
-FULL = range(100, 1100)
+def kept_days(uploads):
+    """The backups that are left if each day's run deletes what has expired."""
+    heads = []
+    for day, inos in enumerate(uploads):
+        heads.append(replace(head(day * DAY_S), partial_files=tuple((1, ino) for ino in inos)))
+        expired = {each.name for each in keeping.expired(heads, {"last": 1})}
+        heads = [each for each in heads if each.name not in expired]
+    return [round((each.taken_at_s - head(0).taken_at_s) / DAY_S) for each in heads]
 
 
-@pytest.mark.parametrize(
-    ("uploads", "expired"),
-    [
-        pytest.param([(), FULL, [2000]], [], id="a file after the end of the list"),
-        pytest.param([(), FULL, [5]], [0], id="a file before its beginning"),
-        pytest.param([(), (), FULL, FULL, FULL, FULL], [0, 2, 3], id="a device that stays away"),
-    ],
-)
-def test_a_full_list_of_unfinished_uploads_costs_no_whole_version(uploads, expired):
-    heads = [
-        replace(head(day * DAY_S), partial_files=tuple((1, ino) for ino in inos))
-        for day, inos in enumerate(uploads)
-    ]
-    assert keeping.expired(heads, {"last": 1}) == [heads[day] for day in expired]
+def test_thousands_of_unfinished_uploads_cost_no_other_file_its_whole_version():
+    many = range(5000)
+    assert kept_days([(), many, many, *[[*many, 9000]] * 3]) == [0, 2, 5]
+
+
+def test_a_list_of_unfinished_uploads_that_was_cut_costs_no_whole_version():
+    cut, beyond = range(PARTIAL_MAX), [PARTIAL_MAX + 1]
+    assert kept_days([(), (), cut, cut, cut]) == [1, 2, 3, 4]
+    assert kept_days([(), (), cut, cut, beyond]) == [1, 2, 3, 4]
+    assert kept_days([(), (), cut, cut, ()]) == [4]
 
 
 def test_rules_that_are_not_named_stay():
