@@ -95,6 +95,7 @@ class VersionsWindow:
     def _row(self, version: dict[str, Any]) -> object:
         who = readable(" on ".join(filter(None, (version["user"], version["device"]))))
         size = GLib.format_size(version["size"])
+        size += ", only partly uploaded" if version.get("is_incomplete") else ""
         details = Gtk.Label(label=f"{size}, {who}" if who else size, xalign=0)
         details.set_ellipsize(Pango.EllipsizeMode.END)
         details.add_css_class("dim-label")
@@ -104,7 +105,7 @@ class VersionsWindow:
         row = Gtk.Box(spacing=12, **MARGINS)
         row.append(words)
         if version["is_current"]:
-            row.append(Gtk.Label(label="Being uploaded" if version.get("is_incomplete") else "Current"))
+            row.append(Gtk.Label(label="Current"))
         else:
             button = Gtk.Button(label="Restore", valign=Gtk.Align.CENTER)
             button.connect("clicked", lambda _: self._restore(version))

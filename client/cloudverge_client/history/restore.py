@@ -123,6 +123,11 @@ class Restoring:
         self._cut: set[Place] = set()  # files that lack their end, or whose log does
         self._parts: list[tuple[Job, CloudVergeError]] = []  # files that are back without their end
 
+    @property
+    def whole(self) -> int:
+        """``count`` without the files of which only a part is back."""
+        return self.count - len(self._parts)
+
     def note(self, parent: int, name: bytes) -> None:
         """This name is about to change."""
         if not self._changed:

@@ -342,11 +342,16 @@ class PastRequests:
             more = f" and {len(left) - LEFT_MAX} more" if len(left) > LEFT_MAX else ""
             is_cut = isinstance(left[-1][1], CutShort)
             advice = (
-                "cv history lists the other versions" if is_cut else "Remove the cause, then run it again"
+                "cv history lists the other versions, and cv restore --at TIME brings one back"
+                if is_cut
+                else "Remove the cause, then run it again"
+            )
+            back = (
+                "1 file or folder is" if restoring.whole == 1 else f"{restoring.whole} files and folders are"
             )
             raise make_error(
                 left[-1][1].code,
-                f"the {what} is incomplete: {left[-1][1].message}. {restoring.count} files and folders are back,"
+                f"the {what} is incomplete: {left[-1][1].message}. {back} back,"
                 f" {len(left)} {'are' if left[1:] else 'is'} left: {paths}{more}. {advice}",
             )
 

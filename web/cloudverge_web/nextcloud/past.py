@@ -123,7 +123,7 @@ def by_second(versions: Sequence[VersionItem]) -> dict[int, VersionItem]:
     found, second = {}, 0
     for each in reversed(versions):
         second = max(second + 1, int(each["at"]))
-        if not each["is_current"]:
+        if not each["is_current"] and not each["is_incomplete"]:  # the apps cannot mark a part of a file
             found[second] = each
     return dict(reversed(found.items()))
 
