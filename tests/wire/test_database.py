@@ -42,6 +42,13 @@ async def open_one(database, anyio_backend):
         await close_pool(pool, grace_s=0.1)
 
 
+async def test_a_connection_returns_to_the_pool_without_a_further_request(open_one):
+    used, other = await open_one(), await open_one()
+    pid = await used.fetchval("select pg_backend_pid()")
+    last = await other.fetchval("select query from pg_stat_activity where pid = $1", pid)
+    assert last == "select pg_backend_pid()"
+
+
 async def test_the_pool_works_again_after_a_crash_of_the_database(postgres, open_one):
     pool = await open_one()
     async with transaction(pool) as acquired:

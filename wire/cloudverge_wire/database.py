@@ -108,6 +108,10 @@ def database_errors() -> Iterator[None]:
         raise Unavailable(Code.UNAVAILABLE, "the database does not answer: try again shortly") from error
 
 
+async def needs_no_reset(connection: object) -> None:
+    """For pools whose users end each transaction and change no settings. asyncpg's reset is one more request."""
+
+
 async def open_pool(
     dsn: str,
     *,
@@ -130,6 +134,7 @@ async def open_pool(
         command_timeout=COMMAND_WITHIN_S,
         server_settings=settings,
         connect=connect,
+        reset=needs_no_reset,
     )
     await pool
     while True:

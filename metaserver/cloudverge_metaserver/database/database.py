@@ -27,7 +27,7 @@ from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import SpaceId, UserId
 from cloudverge_wire.clusterclock import ClockKeeper
-from cloudverge_wire.database import connect
+from cloudverge_wire.database import connect, needs_no_reset
 
 _log = structlog.get_logger()
 
@@ -72,10 +72,6 @@ _ABSENT: Final = (
     asyncpg.TargetServerAttributeNotMatched,
 )
 _BUSY: Final = (asyncpg.QueryCanceledError, asyncpg.LockNotAvailableError, asyncpg.TransactionRollbackError)
-
-
-async def _leave_as_it_is(connection: object) -> None:
-    """Connections need no reset: every transaction is ended, and no settings are changed."""
 
 
 async def _roll_back(connection: Connection) -> None:
@@ -130,7 +126,7 @@ class Database:
                 max_cached_statement_lifetime=0,
                 max_cacheable_statement_size=64 * 1024,
                 server_settings=self._settings,
-                reset=_leave_as_it_is,
+                reset=needs_no_reset,
                 connect=connect,
                 init=self._check,
             )
