@@ -56,10 +56,13 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if os.enviro
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--quick", action="store_true", help="only tests without a server: two minutes at most")
     parser.addoption("--slow", action="store_true", help="the tests that a run without options leaves out")
+    parser.addoption("--all", action="store_true", help="the usual and the slow tests in one run")
     parser.addoption("--soak", action="store_true", help="the long forms of tests: many hours")
 
 
 def _wanted_tiers(config: pytest.Config) -> set[str]:
+    if config.getoption("all"):
+        return {"quick", "usual", "slow", *(["soak"] if config.getoption("soak") else [])}
     if chosen := {tier for tier in ("quick", "slow", "soak") if config.getoption(tier)}:
         return chosen
     if "soak" in config.option.markexpr:

@@ -5,8 +5,8 @@ usual   ./dev test                            real clusters, mounts and a browse
 slow    ./dev test --slow                     all others, with a short form of each soak test
 soak    ./dev soak                            the long forms
 
-CI runs the first three. The names below are beginnings of test ids, after ``tests/``. A new test is quick or usual,
-unless it is in such a place, or has the mark ``slow`` or ``soak``.
+CI runs the first three with ./dev test --all. The names below are beginnings of test ids, after ``tests/``. A new test
+is quick or usual, unless it is in such a place, or has the mark ``slow`` or ``soak``.
 """
 
 ALL = ("quick", "usual", "slow", "soak")
