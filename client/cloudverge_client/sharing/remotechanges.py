@@ -42,7 +42,7 @@ from cloudverge_client.sharing.conflictcopies import WRITTEN_MEANWHILE, Conflict
 from cloudverge_client.sharing.reconciling import NoPlan, Reconciling
 from cloudverge_client.waiting import RetryPolicy, Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused, Unavailable
-from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.ids import RESTORE_JUMP, ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Dentry
 from cloudverge_protocol.messages import Change
 from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
@@ -332,11 +332,16 @@ class RemoteChanges(Subscriber):
                 await self.forget_past()
             return found
         _log.warning("the oplog does not contain all changes by others: reading everything again")
+        latest = (await self._loader.look((ROOT_INODE,), ())).seq
         others, self._has_all_names = Others(self._ledger.rights.seq_now, is_complete=False), False
         if self._ledger.cover.is_doubtful or self._handles.is_exposed or not self._leases.is_valid():
             await self._catch_up.compare(others, self._ledger, self._ledger.seq)
         else:
             self._catch_up.note_committed(others)
+            # From the seq of the last renewal, each look would find the same gap again. But a restore of the servers
+            # must stay a gap, until the session has been opened anew.
+            if others.seq < latest < others.seq + RESTORE_JUMP:
+                others.seq = latest
         await self._writer.write()
         others.touched = Touched(*self._ledger.rows.everything())
         self._ledger.subscribers.missed(others.touched)

@@ -386,6 +386,23 @@ async def a_guest_works_beside_the_upload_of_another_guest(world):
 
 
 @case
+async def a_guest_reads_everything_again_once_for_each_move_from_outside(world):
+    laptop, *_ = await world.start()
+    guest, names = await world.add_device("guest", "videos"), [f"moved-{number}" for number in range(4)]
+    for name in names:
+        await laptop.write(f"documents/{name}", name.encode(), syncs=True)
+    rows = guest.space.vfs.ledger.rows
+    with patch.object(rows, "everything", wraps=rows.everything) as everything:
+        for name in names:
+            await laptop.rename(f"documents/{name}", f"videos/{name}")
+            await guest.write(f"videos/own-{name}", b"own")
+            assert await guest.read(f"videos/{name}") == name.encode()
+    assert everything.call_count <= 2 * len(names)  # before and after it stops its own commits
+    await guest.sync()
+    assert [await laptop.read(f"videos/own-{name}") for name in names] == [b"own"] * len(names)
+
+
+@case
 async def a_guest_asks_once_for_a_folder_and_a_new_name_beside_an_upload(world):
     _, guest = await _uploading(world, guests=("desktop",))
     await guest.mkdir("videos/first")
