@@ -187,6 +187,27 @@ def test_a_guest_hears_of_what_is_moved_in_from_outside(given, watch):
     assert move("other", "stays")[-1] == ("MOVED_TO", "stays")
 
 
+def test_a_guest_hears_of_a_write_that_arrives_together_with_a_move_from_outside(given, watch):
+    def change():
+        os.kill(guest.pid, signal.SIGSTOP)
+        try:
+            overwrite(owner / "given/file", "later")
+            (owner / "other").rename(owner / "given/other")
+            owner.sync()
+        finally:
+            os.kill(guest.pid, signal.SIGCONT)
+
+    owner, guest = given
+    for name in ("given/file", "other"):
+        (owner / name).write_text("first")
+    owner.sync()
+    assert sorted(os.listdir(guest.path)) == ["a", "b", "file"]
+    watcher = watch(guest.path)
+    skip_earlier_changes(watcher, owner / "given")
+    told = heard_of(watcher, change, ("CREATE", "other"), *SAVED)
+    assert [each for each in told if each[1] == "file"] == SAVED
+
+
 def test_a_file_that_another_device_saves_by_a_rename_is_told_as_such(folders, watch):
     there, here = folders
 

@@ -5,12 +5,13 @@ else waits for this class. It remembers how each name was before the first chang
 one, and the memory that it needs is limited: of a folder with more changes than ``PER_FOLDER_MAX``, only this fact is
 remembered.
 
-``events`` compares this with the present state. It needs no lease: rows that are not known are read from the
-metaserver, but not stored. Only if a folder is too large to be known as a whole, it is listed like by a program.
+``events`` compares this with the present state. Rows that are not known are read from the metaserver, but not stored,
+which needs no lease. Only to find a file's name, or names that were ``missed``, it lists a folder like a program.
 """
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -26,13 +27,22 @@ from cloudverge_client.operations.context import NotFresh
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.runner import Runner
-from cloudverge_client.sharing.foreignevents import Event, Kind, Place, State, difference, events_between
-from cloudverge_client.sharing.formerlistings import FormerListing, former_listings
+from cloudverge_client.sharing.foreignevents import (
+    Event,
+    Kind,
+    Place,
+    State,
+    changes_in_place,
+    difference,
+    events_between,
+)
+from cloudverge_client.sharing.formerlistings import FormerListing, FormerListings
 from cloudverge_client.sharing.postponedwrites import PostponedWrites
 from cloudverge_protocol.errors import CloudVergeError, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
-from cloudverge_protocol.touched import Touched
+from cloudverge_protocol.operations import Operation
+from cloudverge_protocol.touched import Touched, names_met
 
 TOUCHED_MAX: Final = 50_000  # rows; more are a long absence, after which programs are told nothing
 PER_FOLDER_MAX: Final = 500
@@ -58,7 +68,7 @@ class ForeignChanges(Subscriber):
         self._inodes: dict[int, Inode] = {}
         self._counts: Counter[int] = Counter()  # changes by folder
         self._crowded: set[int] = set()
-        self._listings: dict[int, FormerListing] = {}  # of the folders whose new names are not known
+        self._listings = FormerListings()
         self._places: dict[int, Place] = {}  # where folders and watched files were found last
         self._late: set[Place | int] = (
             set()
@@ -97,10 +107,16 @@ class ForeignChanges(Subscriber):
             return
         self._await_new_rows()
         nodes = filter(None, map(self._ledger.rows.node, known.inodes))
-        folders = [node.row for node in nodes if node.row is not None and node.row.is_dir]
-        listed = {each.ino for each in folders if self._loader.is_listed(each.ino)}
-        self._listings = former_listings(folders, listed, known.names) | self._listings
-        self._late.update(self._listings)
+        for row in (node.row for node in nodes if node.row is not None and node.row.is_dir):
+            is_whole = self._loader.is_listed(row.ino) and row.entries < SEARCHED_MAX
+            names = frozenset(self._names_in(row.ino)) if is_whole else None
+            self._listings.folders.setdefault(row.ino, FormerListing(row.mtime_ns, names))
+        self._late.update(self._listings.folders)
+
+    def accepted(self, op: Operation) -> None:
+        """This device has changed names or attributes."""
+        if self._listings.folders:
+            self._listings.note_own(names_met(op))
 
     def _await_new_rows(self) -> None:
         self._notes += 1
@@ -111,7 +127,7 @@ class ForeignChanges(Subscriber):
     def taken_in(self) -> None:
         """The rows are as new as the noted changes."""
         self._are_rows_old = False
-        if self._names or self._inodes or self._crowded or self._listings or self._postponed.is_due:
+        if self._names or self._inodes or self._crowded or self._listings.folders or self._postponed.is_due:
             self._is_ready.set()
 
     async def arrived(self) -> None:
@@ -157,7 +173,7 @@ class ForeignChanges(Subscriber):
         self._find_folders(watched, may_search=False)
         inodes = self._inodes.values()
         return not watched.isdisjoint(
-            (*folders, *self._crowded, *self._listings, *(inode.ino for inode in inodes))
+            (*folders, *self._crowded, *self._listings.folders, *(inode.ino for inode in inodes))
         ) or any(inode.parent in watched for inode in inodes)
 
     async def events(self, watched: set[int], *, is_all: bool) -> list[Event]:
@@ -173,17 +189,17 @@ class ForeignChanges(Subscriber):
             return []
         self._find_folders(watched, may_search=bool(watched))
         before, inodes, crowded = self._names, self._inodes, self._crowded
-        listings = {folder: self._listings[folder] for folder in watched & self._listings.keys()}
         due, notes = self._postponed.take_due(), self._notes
         self._forget(watched, is_all=is_all)
         if not watched:
             self._postponed.clear()
             return []
         try:
-            new, unknown = await self._new_names(listings)
-            events = await self._compare(watched, {**dict.fromkeys(new), **before}, inodes, crowded | unknown)
+            new, unknown = await self._new_names(watched)
+            events = await self._compare(watched, {**before, **dict.fromkeys(new)}, inodes, crowded | unknown)
             told = self._postponed.sift(events, {ino: await self.inode(ino) for ino in due})
         except CloudVergeError:
+            self._listings.keep_only(self._listings.folders.keys() - watched)
             self._look_again(due)
             raise
         if self._notes != notes:  # an upload may have ended since its inode was read
@@ -195,21 +211,22 @@ class ForeignChanges(Subscriber):
         if not self._are_rows_old:
             self.taken_in()
 
-    async def _new_names(self, listings: Mapping[int, FormerListing]) -> tuple[list[Place], set[int]]:
-        """Also returns the changed folders whose new names cannot be told one by one.
+    async def _new_names(self, watched: set[int]) -> tuple[list[Place], set[int]]:
+        """Those that were missed. Also returns the changed folders whose new names cannot be told one by one.
 
         It lists unchanged folders, too, so that their next new names can be told.
         """
-        new, unknown = list[Place](), set[int]()
-        for folder, former in listings.items():
-            try:
-                names = await self._runner.retry(self._names_in, folder)
-            except Refused:  # the folder is gone, or another device does not let it be read
-                continue
-            if former.names is not None and len(added := names - former.names) <= PER_FOLDER_MAX:
-                new += (Place(folder, name) for name in sorted(added))
-            elif (now := await self.inode(folder)) is not None and now.mtime_ns != former.mtime_ns:
-                unknown.add(folder)
+        listings, new, unknown = self._listings, list[Place](), set[int]()
+        for folder in sorted(watched & listings.folders.keys()):
+            with suppress(Refused):  # the folder is gone, or another device does not let it be read
+                added = listings.new_in(folder, await self._runner.retry(self._names_in, folder))
+                if added is not None and len(added) <= PER_FOLDER_MAX:
+                    told_next = {place for place, was in self._names.items() if was is None}
+                    new += (place for place in added if place not in told_next)
+                elif self._view.row(folder).mtime_ns != listings.folders[folder].mtime_ns:
+                    unknown.add(folder)
+            del listings.folders[folder]
+        listings.keep_only(listings.folders)  # forgets the own names in these folders
         return new, unknown
 
     async def _compare(
@@ -220,7 +237,8 @@ class ForeignChanges(Subscriber):
             place for place in elsewhere[:ELSEWHERE_MAX] if self._ledger.rows.name(*place) is not UNKNOWN
         ]
         now = await self._now([*(before.keys() - {*elsewhere}), *known])
-        events = [event for event in events_between(before, now) if not watched.isdisjoint(_numbers(event))]
+        found = (*events_between(before, now), *changes_in_place(before, now))
+        events = [event for event in found if not watched.isdisjoint(_numbers(event))]
         named = {inode.ino for state in (before, now) for inode in state.values() if inode is not None}
         for ino, was in inodes.items():
             if ino not in named and not watched.isdisjoint((ino, was.parent)):
@@ -233,20 +251,19 @@ class ForeignChanges(Subscriber):
     def _forget(self, watched: set[int], *, is_all: bool) -> None:
         self._counts.clear()
         self._is_ready = trio.Event()
+        by_name = {was.ino for place, was in self._names.items() if was and place.folder in watched}
+        self._inodes = {ino: was for ino, was in self._inodes.items() if was.parent or ino not in by_name}
         if is_all:
             self._names = {place: was for place, was in self._names.items() if place in self._late}
             self._inodes = {ino: was for ino, was in self._inodes.items() if ino in self._late}
             self._crowded = self._crowded & self._late
-            self._listings = {
-                folder: self._listings[folder] for folder in self._listings if folder in self._late
-            }
+            self._listings.keep_only(self._late | watched)
         self._late.clear()
         self._names = {place: was for place, was in self._names.items() if place.folder not in watched}
         self._inodes = {
             ino: was for ino, was in self._inodes.items() if watched.isdisjoint((ino, was.parent))
         }
         self._crowded = self._crowded - watched
-        self._listings = {folder: self._listings[folder] for folder in self._listings.keys() - watched}
         self.taken_in()
 
     async def _now(self, places: Collection[Place]) -> dict[Place, Inode | None]:

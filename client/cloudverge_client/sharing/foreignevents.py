@@ -68,6 +68,14 @@ def events_between(before: State, now: State) -> list[Event]:
     return events
 
 
+def changes_in_place(before: State, now: State) -> Iterable[Event]:
+    """What has happened to the inodes that still have these names."""
+    for place, inode in now.items():
+        was = before.get(place)
+        if was and inode and was.ino == inode.ino and was.ctime_ns and (kind := difference(was, inode)):
+            yield Event(kind, place, inode)
+
+
 def difference(was: Inode, now: Inode) -> Kind | None:
     """What has happened to an inode that kept its name."""
     if was.is_file and (was.size, was.mtime_ns) != (now.size, now.mtime_ns):

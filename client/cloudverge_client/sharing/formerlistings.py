@@ -3,11 +3,12 @@
 That happens to a guest whenever something is moved into its folder from outside.
 """
 
-from collections import defaultdict
 from collections.abc import Collection, Iterable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from cloudverge_protocol.inodes import Inode
+from cloudverge_client.sharing.foreignevents import Place
+
+OWN_MAX: Final = 10_000  # further names of this device may be told a second time
 
 
 class FormerListing(NamedTuple):
@@ -17,15 +18,26 @@ class FormerListing(NamedTuple):
     names: frozenset[bytes] | None
 
 
-def former_listings(
-    folders: Iterable[Inode], listed: Collection[int], names: Iterable[tuple[int, bytes]]
-) -> dict[int, FormerListing]:
-    """``listed``: the folders of which ``names`` has all."""
-    by_folder = defaultdict[int, set[bytes]](set)
-    for folder, name in names:
-        if folder in listed:
-            by_folder[folder].add(name)
-    return {
-        each.ino: FormerListing(each.mtime_ns, frozenset(by_folder[each.ino]) if each.ino in listed else None)
-        for each in folders
-    }
+class FormerListings:
+    """The folders as they were, until their new names have been told or nobody turns out to watch them."""
+
+    def __init__(self) -> None:
+        self.folders: dict[int, FormerListing] = {}
+        self._own: set[Place] = set()
+
+    def note_own(self, names: Iterable[tuple[int, bytes]]) -> None:
+        """The kernel has told of these changes, because a program on this device has made them."""
+        if len(self._own) < OWN_MAX:
+            self._own.update(Place(*each) for each in names if each[0] in self.folders)
+
+    def new_in(self, folder: int, names: set[bytes]) -> list[Place] | None:
+        """Those of the present ``names`` that other devices have added; None if that is not known."""
+        former = self.folders[folder].names
+        if former is None:
+            return None
+        return sorted({Place(folder, name) for name in names - former} - self._own)
+
+    def keep_only(self, folders: Collection[object]) -> None:
+        """Forget all other folders."""
+        self.folders = {folder: each for folder, each in self.folders.items() if folder in folders}
+        self._own = {place for place in self._own if place.folder in self.folders}

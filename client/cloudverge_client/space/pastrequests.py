@@ -346,13 +346,14 @@ class PastRequests:
                 if is_cut
                 else "Remove the cause, then run it again"
             )
-            back = (
-                "1 file or folder is" if restoring.whole == 1 else f"{restoring.whole} files and folders are"
+            whole = restoring.whole
+            back = {0: "", 1: "1 file or folder is back, "}.get(
+                whole, f"{whole} files and folders are back, "
             )
             raise make_error(
                 left[-1][1].code,
-                f"the {what} is incomplete: {left[-1][1].message}. {back} back,"
-                f" {len(left)} {'are' if left[1:] else 'is'} left: {paths}{more}. {advice}",
+                f"the {what} is incomplete: {left[-1][1].message}. {back}"
+                f"{len(left)} {'are' if left[1:] else 'is'} left: {paths}{more}. {advice}",
             )
 
     async def _is_folder(self, restoring: Restoring, path: tuple[bytes, ...], is_needed: bool) -> bool:
