@@ -438,7 +438,12 @@ class Leases(SoleUse):
 
     async def _answer_all(self) -> None:
         while await self._work_arrived.until(lambda: self._recalls):
-            await self._holder.answer(self._recalls.popleft())
+            # To stop reading takes no round trip, so it does not wait behind the recalls that do. But its answer
+            # relies on the whole space having been returned.
+            quick = (each for each in self._recalls if each.kind == STOP_READING and not self.has_all)
+            recall = next(quick, self._recalls[0])
+            self._recalls.remove(recall)
+            await self._holder.answer(recall)
 
     async def _begin(self) -> None:
         """Get rights before a program needs them, because the servers may be away then."""

@@ -148,11 +148,14 @@ async def test_a_program_reads_a_folder_that_another_device_changes_all_the_time
         nursery.cancel_scope.cancel()
 
 
-async def test_recalls_are_answered_in_their_order(mounts, clock) -> None:
+@pytest.mark.parametrize(("stop_reading", "order"), [((), [2, 3, 4, 5]), ((4, 5), [4, 5, 2, 3])])
+async def test_recalls_are_answered_in_their_order_but_those_to_stop_reading_first(
+    mounts, clock, stop_reading, order
+) -> None:
     """A later answer relies on what the mount has returned before."""
     await mounts.start()
     meta, answered = BusyMetaserver(), list[int]()
-    recalls = tuple(Recall(number, 1, (7,)) for number in (4, 2, 5, 3))
+    recalls = tuple(Recall(number, 3 if number in stop_reading else 1, (7,)) for number in (4, 2, 5, 3))
     told = [EventsReply(1, 0, recalls)]
 
     async def events(request: Events) -> EventsReply:
@@ -172,7 +175,7 @@ async def test_recalls_are_answered_in_their_order(mounts, clock) -> None:
     leases.begin(holder)
     with trio.move_on_after(2):
         await leases.run()
-    assert answered == [2, 3, 4, 5]
+    assert answered == order
 
 
 async def test_a_guest_returns_a_file_that_it_had_to_keep_before(mounts, clock) -> None:
