@@ -193,7 +193,8 @@ class RemoteChanges(Subscriber):
         async with self._shipper.paused():  # no operation may be on its way while they are changed
             others = await self._read_oplog()
             if not others.is_complete:
-                self._acknowledged = others.seq  # the oplog says nothing about the time before
+                # The oplog says nothing about the time before. A later batch may have lost its reply.
+                self._acknowledged = min(others.seq, self._ledger.rights.seq_now)
             others.written |= self._in_use
             others.touched.inodes.update(self._in_use)
             is_rebuilt = await self._reconcile(others)
@@ -333,6 +334,7 @@ class RemoteChanges(Subscriber):
             return found
         _log.warning("the oplog does not contain all changes by others: reading everything again")
         latest = (await self._loader.look((ROOT_INODE,), ())).seq
+        self._loader.generation += 1  # replies that are under way may be older
         others, self._has_all_names = Others(self._ledger.rights.seq_now, is_complete=False), False
         if self._ledger.cover.is_doubtful or self._handles.is_exposed or not self._leases.is_valid():
             await self._catch_up.compare(others, self._ledger, self._ledger.seq)
