@@ -70,6 +70,9 @@ class LeaseHolder(Protocol):
     async def answer(self, recall: Recall) -> None:
         """Return when the recall is answered."""
 
+    def is_quick(self, recall: Recall) -> bool:
+        """Whether the answer concerns nothing that the mount holds. It then needs no commit, and no earlier answer."""
+
     async def restore_locks(self) -> None:
         """Tell the metaserver of all locks, if a new term needs that."""
 
@@ -438,12 +441,11 @@ class Leases(SoleUse):
 
     async def _answer_all(self) -> None:
         while await self._work_arrived.until(lambda: self._recalls):
-            # To stop reading takes no round trip, so it does not wait behind the recalls that do. But its answer
-            # relies on the whole space having been returned.
-            quick = (each for each in self._recalls if each.kind == STOP_READING and not self.has_all)
-            recall = next(quick, self._recalls[0])
-            self._recalls.remove(recall)
-            await self._holder.answer(recall)
+            oldest, *later = self._recalls
+            for recall in (*later, oldest):  # only those that are waiting now can overtake the oldest
+                if recall is oldest or self._holder.is_quick(recall):
+                    self._recalls.remove(recall)
+                    await self._holder.answer(recall)
 
     async def _begin(self) -> None:
         """Get rights before a program needs them, because the servers may be away then."""

@@ -191,7 +191,7 @@ class Recalls:
         """Another mount is about to change units without a lease.
 
         One of them can be a file in a folder that this mount holds, and may have changed. From now on, such a file is a
-        unit of its own here, too.
+        unit of its own here, too. Or this mount has just kept it with its folder, not knowing of the claim.
         """
         leases, asked = self._leases, set[int](recall.units)
         await self._ledger.cover.prepared(PREPARE_S)
@@ -201,18 +201,28 @@ class Recalls:
                 if await self._try(self._shipper.barrier) and are_entries:
                     self._committed_moves = moves
         await self._appends.finish(asked.__contains__)
-        held = leases.known.may_change
-        ours = {
-            ino
-            for ino in asked
-            if any(unit != ino and held(InodeId(unit)) for unit in self._guard.unit_known(ino))
-        }
+        ours = set(filter(self._may_have_changed, asked))
         leases.give_back(recall, (), ())
+        ours -= leases.known.held.keys()  # their grant is newer than this recall
         if ours and not self._ledger.cover.is_doubtful:
             with self._ledger.cover.committing():
                 await self._store_all(Leaving(ours))
         await self._forget(asked)
         leases.confirm(recall)
+
+    def _may_have_changed(self, ino: int) -> bool:
+        """Whether this mount holds an inode or its folder."""
+        units = {ino, *self._guard.unit_known(ino)} if ino < NAME_UNITS else ()
+        return any(self._leases.known.may_change(InodeId(unit)) for unit in units)
+
+    def is_quick(self, recall: Recall) -> bool:
+        """See ``LeaseHolder``."""
+        if recall.kind != STOP_READING or WHOLE_SPACE in recall.units or self._leases.has_all:
+            return False
+        is_held = any(
+            self._may_have_changed(unit) or unit in self._leases.known.held for unit in recall.units
+        )
+        return not is_held and self._guard.folder_moves <= self._committed_moves
 
     async def _store_all(self, leaving: Leaving) -> None:
         """Commit all changes of units that no operation can change any more."""
@@ -275,7 +285,11 @@ class Recalls:
     def _writers(self, leaving: Leaving, asked: set[int], *, lets_read: bool) -> set[int]:
         """The files that programs are writing, and whose folder is returned, except those that are asked for."""
         written = self._handles.written() - (set() if lets_read else asked)
-        return {ino for ino in written if any(unit in leaving for unit in self._guard.unit_known(ino))}
+        return {ino for ino in written if self._meets((ino,), leaving) and self._holds(ino)}
+
+    def _holds(self, ino: int) -> bool:
+        """An open file may belong to another mount by now, although this one still holds its folder."""
+        return all(self._leases.known.may_change(InodeId(unit)) for unit in self._guard.unit_known(ino))
 
     # --- committing --------------------------------------------------------------------------------------
 

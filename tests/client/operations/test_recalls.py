@@ -148,14 +148,14 @@ async def test_a_program_reads_a_folder_that_another_device_changes_all_the_time
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("stop_reading", "order"), [((), [2, 3, 4, 5]), ((4, 5), [4, 5, 2, 3])])
-async def test_recalls_are_answered_in_their_order_but_those_to_stop_reading_first(
-    mounts, clock, stop_reading, order
+@pytest.mark.parametrize(("quick", "order"), [((), [2, 3, 4, 5]), ((4, 5), [4, 5, 2, 3])])
+async def test_recalls_are_answered_in_their_order_but_the_quick_ones_first(
+    mounts, clock, quick, order
 ) -> None:
     """A later answer relies on what the mount has returned before."""
     await mounts.start()
     meta, answered = BusyMetaserver(), list[int]()
-    recalls = tuple(Recall(number, 3 if number in stop_reading else 1, (7,)) for number in (4, 2, 5, 3))
+    recalls = tuple(Recall(number, 1, (7,)) for number in (4, 2, 5, 3))
     told = [EventsReply(1, 0, recalls)]
 
     async def events(request: Events) -> EventsReply:
@@ -171,11 +171,25 @@ async def test_recalls_are_answered_in_their_order_but_those_to_stop_reading_fir
 
     meta.events = events
     holder = SimpleNamespace(answer=answer, restore_locks=trio.lowlevel.checkpoint, opened=tuple)
+    holder.is_quick = lambda recall: recall.number in quick
     leases = Leases(Standing(mounts.rights), meta)
     leases.begin(holder)
     with trio.move_on_after(2):
         await leases.run()
     assert answered == order
+
+
+async def test_only_a_claim_of_something_that_the_mount_does_not_hold_is_answered_quickly(
+    mounts, clock
+) -> None:
+    vfs = await mounts.start()
+    mine, other = [(await vfs.mkdir(1, name, 0o755, ROOT)).ino for name in (b"mine", b"other")]
+    file = (await mounts.file(mine, b"file", b"text")).ino
+    vfs, leases = await shared(mounts, BusyMetaserver())
+    leases.known.granted_to_change(mine, 1)
+    quick = [unit for unit in (WHOLE_SPACE, mine, file, other) if vfs.recalls.is_quick(Recall(2, 3, (unit,)))]
+    assert quick == [other]
+    assert not vfs.recalls.is_quick(Recall(2, GIVE_UP, (other,)))
 
 
 async def test_a_guest_returns_a_file_that_it_had_to_keep_before(mounts, clock) -> None:
