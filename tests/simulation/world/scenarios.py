@@ -2,6 +2,7 @@
 
 import trio
 
+from tests.simulation.world.openfiles import open_files
 from tests.simulation.world.oracle import Violation
 from tests.simulation.world.programs import CLAIMS, THESIS
 from tests.simulation.world.turns import turns
@@ -128,5 +129,16 @@ async def pins(world):
 
 SCENARIOS = {
     each.__name__: each
-    for each in (slow_upload, guests, restarts, crossing_leases, failover, travel, turns, slow_download, pins)
+    for each in (
+        slow_upload,
+        guests,
+        restarts,
+        crossing_leases,
+        failover,
+        travel,
+        turns,
+        slow_download,
+        pins,
+        open_files,
+    )
 }
