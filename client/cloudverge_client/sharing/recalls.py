@@ -191,7 +191,7 @@ class Recalls:
         """Another mount is about to change units without a lease.
 
         One of them can be a file in a folder that this mount holds, and may have changed. From now on, such a file is a
-        unit of its own here, too. Or this mount has just kept it with its folder, not knowing of the claim.
+        unit of its own here, too.
         """
         leases, asked = self._leases, set[int](recall.units)
         await self._ledger.cover.prepared(PREPARE_S)
@@ -201,9 +201,8 @@ class Recalls:
                 if await self._try(self._shipper.barrier) and are_entries:
                     self._committed_moves = moves
         await self._appends.finish(asked.__contains__)
-        ours = set(filter(self._may_have_changed, asked))
+        ours = {ino for ino in asked if ino not in leases.known.held and self._may_have_changed(ino)}
         leases.give_back(recall, (), ())
-        ours -= leases.known.held.keys()  # their grant is newer than this recall
         if ours and not self._ledger.cover.is_doubtful:
             with self._ledger.cover.committing():
                 await self._store_all(Leaving(ours))

@@ -221,7 +221,11 @@ class Leasing:
                 self.check_waiting(leases, identity, message)
                 grant = leases.try_parts(me, request, parts, folders)
             elif not (once or must_rest):
-                grant = leases.try_acquire(me, request, wanted)
+                folders = {}
+                if leases.needs_folders(me, wanted.change):
+                    folders = await self._folders_of(identity.space, wanted.change)
+                    self.check_waiting(leases, identity, message)
+                grant = leases.try_files(me, request, wanted, folders)
             if overdue and not wanted.change and not leases.delays_readers(wanted.read, me):
                 once |= waited_s >= message.wait_s or not leases.has_responsive_holder(wanted.read, me, since)
             if grant is None and (once or waited_s >= message.wait_s):

@@ -159,15 +159,36 @@ class SpaceLeases:
 
         A file or a name is claimed only after others have returned its folder, because they may have to keep it.
         """
-        above = (folder for file, folder in folders.items() if not self._has(me, file))
-        theirs = frozenset(each for each in above if self.rules.lease_of(each) and not self._has(me, each))
-        if theirs and self.try_acquire(me, request, Wanted(frozenset(), theirs)) is None:
+        if not self._recall_folders(
+            me, request, (each for file, each in folders.items() if not self._has(me, file))
+        ):
             return None
         inodes = frozenset(unit for unit in parts if unit < NAME_UNITS)
         has_inodes = all(self._has(me, unit) for unit in inodes)
         if not has_inodes and self.try_acquire(me, request, Wanted(inodes, frozenset())) is None:
             return None
         return self.try_acquire(me, request, Wanted(parts, frozenset()))
+
+    def try_files(
+        self, me: SessionId, request: int, wanted: Wanted, folders: Mapping[InodeId, InodeId]
+    ) -> Grant | None:
+        """``try_acquire`` for a member, with the ``folders`` of the files among its units.
+
+        The holder of a folder may have changed each file in it that has no lease. It can keep such a file when it
+        returns the folder, but not when the file is claimed.
+        """
+        above = (folder for file, folder in folders.items() if self.rules.lease_of(file) is None)
+        return self.try_acquire(me, request, wanted) if self._recall_folders(me, request, above) else None
+
+    def needs_folders(self, me: SessionId, units: Collection[InodeId]) -> bool:
+        """Whether one of these units may be a file without a lease, in a folder that another mount holds."""
+        is_claim = any(0 < unit < NAME_UNITS and self.rules.lease_of(unit) is None for unit in units)
+        return is_claim and any(lease.session != me for lease in self.rules.leases.values())
+
+    def _recall_folders(self, me: SessionId, request: int, folders: Iterable[InodeId]) -> bool:
+        """Returns True once no other mount holds one of them."""
+        theirs = frozenset(each for each in folders if self.rules.lease_of(each) and not self._has(me, each))
+        return not theirs or self.try_acquire(me, request, Wanted(frozenset(), theirs)) is not None
 
     def needs_parts(self, me: SessionId) -> bool:
         """Whether this guest would have to wait for an upload to get the whole space.

@@ -1,8 +1,7 @@
 """Single cases about order and time. Each is a scenario, named as a sentence."""
 
 import os
-from contextlib import AsyncExitStack, contextmanager
-from functools import partial
+from contextlib import contextmanager
 from unittest.mock import patch
 
 import pytest
@@ -401,54 +400,6 @@ async def a_guest_reads_everything_again_once_for_each_move_from_outside(world):
     assert everything.call_count <= 2 * len(names)  # before and after it stops its own commits
     await guest.sync()
     assert [await laptop.read(f"videos/own-{name}") for name in names] == [b"own"] * len(names)
-
-
-async def _claim_a_file_beside_the_recall_of_its_folder(world, is_claim_first):
-    """The laptop takes the log for a unit of its own, while the guest has it in a folder that it holds."""
-    laptop, desktop, _ = await world.start()
-    for folder in ("videos/a", "videos/b"):
-        await laptop.mkdir(folder)
-    await laptop.sync()
-    guest, log = await world.add_device("guest", "videos"), "videos/a/log"
-    a, b = [(await laptop.stat(f"videos/{name}")).ino for name in "ab"]
-    async with AsyncExitStack() as files:
-        async with guest.open(log, os.O_WRONLY | os.O_CREAT) as file:
-            await file.write(b"1111")
-            ours = await files.enter_async_context(laptop.open(log, os.O_RDWR))
-        await guest.sync()
-        await desktop.read(log)
-        ino = (await desktop.stat(log)).ino
-        theirs = await files.enter_async_context(guest.open(log, os.O_RDWR))
-        await guest.write("videos/b/x", b"x")
-        other = await files.enter_async_context(guest.open("videos/b/y", os.O_WRONLY | os.O_CREAT))
-        await other.write(b"y")
-        await theirs.write(b"2222", 4)
-        await laptop.listdir("documents")
-        await theirs.write(b"3333", 8)
-        await other.write(b"y", 1)
-        guest.link.delay_s = 0.02
-        calls = [partial(laptop.call, "listdir", a, 0, 100), partial(ours.write, b"LL")]
-        async with trio.open_nursery() as nursery:
-            for call in (partial(laptop.call, "listdir", b, 0, 100), *calls[:: -1 if is_claim_first else 1]):
-                nursery.start_soon(call)
-                await trio.sleep(0.001)
-        await ours.write(b"AAAA", 12)
-        assert [each.space.vfs.leases.may_change(ino) for each in (laptop, guest)] == [True, False]
-        assert await ours.read() == b"LL1122223333AAAA"
-        await theirs.write(b"G", 2)
-    for device in (guest, laptop):
-        await device.sync()
-    assert await desktop.read(log) == b"LLG122223333AAAA"
-
-
-@case
-async def a_guest_does_not_keep_a_file_with_its_folder_after_another_device_has_claimed_it(world):
-    await _claim_a_file_beside_the_recall_of_its_folder(world, is_claim_first=True)
-
-
-@case
-async def a_file_that_was_kept_with_its_folder_is_committed_for_the_device_that_has_claimed_it(world):
-    await _claim_a_file_beside_the_recall_of_its_folder(world, is_claim_first=False)
 
 
 @case

@@ -1,0 +1,126 @@
+"""The laptop claims a file that a guest has changed, at the moment when it also recalls the folder of that file."""
+
+import os
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
+
+import trio
+
+from tests.simulation.world.cases import VIDEO
+from tests.simulation.world.clock import now
+
+LOG, LARGE = "videos/a/log", VIDEO[:1_000_000]
+CASES = {}
+
+
+def case(function):
+    CASES[function.__name__] = function
+    return function
+
+
+@asynccontextmanager
+async def _shared_log(world):
+    """The laptop has the log open, and takes it for a unit of its own. For the guest, it is a part of its folder."""
+    laptop, desktop, _ = await world.start()
+    for folder in ("videos/a", "videos/b"):
+        await laptop.mkdir(folder)
+    await laptop.sync()
+    guest = await world.add_device("guest", "videos")
+    async with AsyncExitStack() as files:
+        async with guest.open(LOG, os.O_WRONLY | os.O_CREAT) as file:
+            await file.write(b"1111")
+            ours = await files.enter_async_context(laptop.open(LOG, os.O_RDWR))
+        await guest.sync()
+        await desktop.read(LOG)
+        yield laptop, desktop, guest, ours
+
+
+async def _listing(device, path):
+    """A call that needs no lookup before it."""
+    return partial(device.call, "listdir", (await device.stat(path)).ino, 0, 100)
+
+
+async def _start_in_turn(nursery, *calls):
+    for call in calls:
+        nursery.start_soon(call)
+        await trio.sleep(0.001)
+
+
+async def _write_small_records(world, is_claim_first):
+    async with _shared_log(world) as (laptop, desktop, guest, ours):
+        ino = (await desktop.stat(LOG)).ino
+        list_a, list_b = [await _listing(laptop, f"videos/{name}") for name in "ab"]
+        async with guest.open(LOG, os.O_RDWR) as theirs, AsyncExitStack() as files:
+            await guest.write("videos/b/x", b"x")
+            other = await files.enter_async_context(guest.open("videos/b/y", os.O_WRONLY | os.O_CREAT))
+            await other.write(b"y")
+            await theirs.write(b"2222", 4)
+            await laptop.listdir("documents")
+            await theirs.write(b"3333", 8)
+            await other.write(b"y", 1)
+            guest.link.delay_s = 0.02
+            calls = [list_a, partial(ours.write, b"LL")]
+            async with trio.open_nursery() as nursery:
+                await _start_in_turn(nursery, list_b, *calls[:: -1 if is_claim_first else 1])
+            await ours.write(b"AAAA", 12)
+            assert [each.space.vfs.leases.may_change(ino) for each in (laptop, guest)] == [True, False]
+            assert await ours.read() == b"LL1122223333AAAA"
+            await theirs.write(b"G", 2)
+    for device in (guest, laptop):
+        await device.sync()
+    assert await desktop.read(LOG) == b"LLG122223333AAAA"
+
+
+@case
+async def a_guest_does_not_keep_a_file_with_its_folder_after_another_device_has_claimed_it(world):
+    await _write_small_records(world, is_claim_first=True)
+
+
+@case
+async def a_file_is_committed_for_a_device_that_claims_it_just_after_the_recall_of_its_folder(world):
+    await _write_small_records(world, is_claim_first=False)
+
+
+@asynccontextmanager
+async def _claimed_during_its_upload(world, bytes_per_s, new_name=""):
+    """The block runs five seconds after the claim."""
+
+    async def claim():
+        with suppress(OSError):  # EBUSY, if the upload takes too long
+            await ours.write(b"11")
+
+    async with _shared_log(world) as (laptop, desktop, guest, ours), trio.open_nursery() as nursery:
+        list_a, guest.link.bytes_per_s = await _listing(laptop, "videos/a"), bytes_per_s
+        async with guest.open(LOG, os.O_RDWR) as theirs:
+            await theirs.write(LARGE, 4)
+        await laptop.listdir("documents")
+        if new_name:
+            await guest.rename(LOG, new_name)
+        await _start_in_turn(nursery, claim, list_a)
+        await trio.sleep(5)
+        yield desktop, guest
+
+
+@case
+async def the_claim_of_a_file_that_is_being_uploaded_delays_no_other_folder(world):
+    async with _claimed_during_its_upload(world, 30e3) as (desktop, _):
+        began = now()
+        await desktop.write("videos/b/small", b"small", syncs=True)
+        assert now() - began < 10
+
+
+@case
+async def a_pending_rename_completes_although_its_file_is_claimed(world):
+    async with _claimed_during_its_upload(world, 100e3, f"{LOG}.1") as (desktop, guest):
+        await guest.sync()
+    assert await desktop.listdir("videos/a") == ["log.1"]
+    assert await desktop.read(f"{LOG}.1") == b"1111" + LARGE
+
+
+@case
+async def a_claimed_file_stays_with_its_uploader_through_a_restart_of_the_metaserver(world):
+    async with _claimed_during_its_upload(world, 30e3) as (desktop, guest):
+        await world.restart_metaserver()
+        await guest.sync()
+    assert await desktop.listdir("videos/a") == ["log"]
+    assert await desktop.read(LOG) == b"1111" + LARGE
