@@ -91,11 +91,14 @@ class Leasing:
         The mount of a granted folder may say this of any inode, and files move. So only those in its folder count now.
         """
         leases = self._spaces.get(space)
-        if leases is None or len(leases.members) < 2:
+        if leases is not None and len(leases.members) < 2 and not leases.undeclared - {batch.session}:
             return {}
         ops = [entry.op for entry in batch.entries]
         inos = {op.ino for op in ops if isinstance(op, Rmdir | Unlink)}
-        inos |= {op.target for op in ops if isinstance(op, Rename)}
+        inos |= {op.target for op in ops if isinstance(op, Rename) and op.target}
+        if not inos or (leases := leases or await self._begin_if_shared(space)) is None:
+            return {}
+        await leases.others_declared(batch.session)
         found = {ino: openers for ino in inos if (openers := leases.openers(ino, batch.session))}
         roots = {
             session: leases.members[session].root for openers in found.values() for session, _ in openers
@@ -363,6 +366,12 @@ class Leasing:
         return Member(
             identity.user, identity.grant, *ref[1:], device, identity.root, identity.membership_epoch
         )
+
+    async def _begin_if_shared(self, space: SpaceId) -> SpaceLeases | None:
+        """After a restart, a batch can come before all requests about leases."""
+        async with self._database.connection() as connection:
+            sessions = await connection.fetch(_SHARING, space)
+        return await self._begin(space) if len(sessions) > 1 else None
 
     async def _begin(self, space: SpaceId) -> SpaceLeases:
         """Begin a term of this space."""

@@ -338,6 +338,11 @@ class SpaceLeases:
         found = (m.device for session, m in self.members.items() if session != me and m.heard_s >= oldest_s)
         return tuple(sorted(found))
 
+    async def others_declared(self, me: SessionId) -> None:
+        """Wait until ``openers`` knows of all other mounts, or until the missing ones count as silent."""
+        while self.undeclared - {me} and (left_s := self._began_s + RECEIPT_S - time.monotonic()) > 0:
+            await self.news(left_s)
+
     def openers(self, ino: InodeId, me: SessionId) -> Openers:
         """The other sessions that have this inode open."""
         members = self.members.items()

@@ -21,13 +21,15 @@ class Device:
         self.told, self.known = -1, 0
         self.numbers = itertools.count(1)
 
-    async def events(self, wait_s=SOON_S, held=(), reads=False):
+    async def events(self, wait_s=SOON_S, held=(), reads=False, opened=()):
         """The next news. The first call also learns the term."""
-        message = Events(*self.mount.mine, self.term, self.version, self.seq, self.told, held, reads, wait_s)
+        message = Events(
+            *self.mount.mine, self.term, self.version, self.seq, self.told, held, reads, wait_s, opened=opened
+        )
         reply = await self.world.leasing.events(self.who, message)
         if reply.term != self.term:
             self.term, self.version = reply.term, 0
-            return await self.events(wait_s, held, reads)
+            return await self.events(wait_s, held, reads, opened)
         self.seq, self.told = reply.seq, len(reply.others)
         self.version = max([self.version, *(recall.number for recall in reply.recalls)])
         return reply
