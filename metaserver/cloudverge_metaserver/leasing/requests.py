@@ -48,6 +48,7 @@ from cloudverge_wire.limits import Turns
 Asking = Events | Acquire | Release | Lock | Locks
 
 REQUESTS_MAX: Final = 64  # of one session that wait
+FOLDER_READS_MAX: Final = 5
 SPACES_MAX: Final = 10_000  # in memory; the one used longest ago is forgotten, which begins a new term for it
 
 _TERM: Final = "update meta.spaces set home_epoch = home_epoch + 1 where space = $1 returning home_epoch, seq"
@@ -91,12 +92,12 @@ class Leasing:
         The mount of a granted folder may say this of any inode, and files move. So only those in its folder count now.
         """
         leases = self._spaces.get(space)
-        if leases is not None and len(leases.members) < 2 and not leases.undeclared - {batch.session}:
+        if leases is not None and (leases.members.keys() | leases.undeclared) <= {batch.session}:
             return {}
         ops = [entry.op for entry in batch.entries]
         inos = {op.ino for op in ops if isinstance(op, Rmdir | Unlink)}
         inos |= {op.target for op in ops if isinstance(op, Rename) and op.target}
-        if not inos or (leases := leases or await self._begin_if_shared(space)) is None:
+        if not inos or (leases := leases or await self._begin_if_shared(space, batch.session)) is None:
             return {}
         await leases.others_declared(batch.session)
         found = {ino: openers for ino in inos if (openers := leases.openers(ino, batch.session))}
@@ -220,13 +221,13 @@ class Leasing:
             must_rest = self._fencing.patience.is_used_up((identity.space, identity.user, identity.grant))
             once = not wanted.change and (must_rest or leases.is_kept(wanted.read, me, since))
             if parts and not must_rest and leases.needs_parts(me):
-                folders = await self._folders_of(identity.space, parts)
+                folders = await self._folders_of(identity.space, leases, parts)
                 self.check_waiting(leases, identity, message)
                 grant = leases.try_parts(me, request, parts, folders)
             elif not (once or must_rest):
                 folders = {}
                 if leases.needs_folders(me, wanted.change):
-                    folders = await self._folders_of(identity.space, wanted.change)
+                    folders = await self._folders_of(identity.space, leases, wanted.change)
                     self.check_waiting(leases, identity, message)
                 grant = leases.try_files(me, request, wanted, folders)
             if overdue and not wanted.change and not leases.delays_readers(wanted.read, me):
@@ -241,9 +242,16 @@ class Leasing:
         self.meter.granted(time.monotonic() - began_s)
         return await self._reply(identity, leases, message, grant)
 
-    async def _folders_of(self, space: SpaceId, units: Collection[InodeId]) -> dict[InodeId, InodeId]:
+    async def _folders_of(
+        self, space: SpaceId, leases: SpaceLeases, units: Collection[InodeId]
+    ) -> dict[InodeId, InodeId]:
+        """The folders of the files among these units. A commit during the query may have moved one."""
+        inodes = [unit for unit in units if 0 < unit < NAME_UNITS]
         async with self._database.connection() as connection:
-            rows = await connection.fetch(_FOLDERS, space, [unit for unit in units if 0 < unit < NAME_UNITS])
+            for _ in range(FOLDER_READS_MAX):
+                seq, rows = leases.seq, await connection.fetch(_FOLDERS, space, inodes)
+                if seq == leases.seq:
+                    break
         return {row["ino"]: row["parent"] for row in rows if row["parent"] and not stat.S_ISDIR(row["mode"])}
 
     async def release(self, identity: Identity, message: Release) -> Empty:
@@ -367,11 +375,11 @@ class Leasing:
             identity.user, identity.grant, *ref[1:], device, identity.root, identity.membership_epoch
         )
 
-    async def _begin_if_shared(self, space: SpaceId) -> SpaceLeases | None:
+    async def _begin_if_shared(self, space: SpaceId, me: SessionId) -> SpaceLeases | None:
         """After a restart, a batch can come before all requests about leases."""
         async with self._database.connection() as connection:
             sessions = await connection.fetch(_SHARING, space)
-        return await self._begin(space) if len(sessions) > 1 else None
+        return await self._begin(space) if any(each["session"] != me for each in sessions) else None
 
     async def _begin(self, space: SpaceId) -> SpaceLeases:
         """Begin a term of this space."""

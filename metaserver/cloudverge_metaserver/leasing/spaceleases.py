@@ -174,15 +174,15 @@ class SpaceLeases:
     ) -> Grant | None:
         """``try_acquire`` for a member, with the ``folders`` of the files among its units.
 
-        The holder of a folder may have changed each file in it that has no lease. It can keep such a file when it
-        returns the folder, but not when the file is claimed.
+        The holder of a folder, or of the whole space, may have changed each file in it that has no lease of its own.
+        It commits or keeps such a file when it returns the folder, but not when it is asked for the file.
         """
-        above = (folder for file, folder in folders.items() if self.rules.lease_of(file) is None)
+        above = (folder for file, folder in folders.items() if file not in self.rules.leases)
         return self.try_acquire(me, request, wanted) if self._recall_folders(me, request, above) else None
 
     def needs_folders(self, me: SessionId, units: Collection[InodeId]) -> bool:
-        """Whether one of these units may be a file without a lease, in a folder that another mount holds."""
-        is_claim = any(0 < unit < NAME_UNITS and self.rules.lease_of(unit) is None for unit in units)
+        """Whether one of these units may be a file without its own lease, in a folder that another mount holds."""
+        is_claim = any(0 < unit < NAME_UNITS and unit not in self.rules.leases for unit in units)
         return is_claim and any(lease.session != me for lease in self.rules.leases.values())
 
     def _recall_folders(self, me: SessionId, request: int, folders: Iterable[InodeId]) -> bool:

@@ -213,21 +213,23 @@ async def test_after_a_restart_the_holder_declares_its_lease_before_anyone_gets_
     assert (await waiting).change
 
 
-@pytest.mark.parametrize("is_silent", [False, True])
+@pytest.mark.parametrize("report", ["before", "after", "never"])
 async def test_after_a_restart_a_deletion_waits_a_moment_to_hear_who_has_the_file_open(
-    world, device, monkeypatch, is_silent
+    world, device, monkeypatch, report
 ):
-    monkeypatch.setattr(spaceleases, "RECEIPT_S", 0.1 if is_silent else 60.0)
+    monkeypatch.setattr(spaceleases, "RECEIPT_S", 0.1 if report == "never" else 60.0)
     ann, bob = await device(), await device()
     file = ann.mount.create(1, b"a")
     await ann.commit(file)
     world.leasing = lone_leasing(world.database, 10.0)
+    if report == "before":
+        await bob.events(NOW_S, opened=(file.ino,))
     deleting = asyncio.ensure_future(ann.commit(Unlink(1, b"a", file.ino, False, NOW_NS)))
-    if not is_silent:
+    if report == "after":
         await bob.events(NOW_S, opened=(file.ino,))
     await deleting
     kept = await world.value("select count(*) from meta.inodes where ino = $1", file.ino)
-    assert kept == (0 if is_silent else 1)
+    assert kept == (0 if report == "never" else 1)
 
 
 async def test_a_closed_session_delays_no_one(world, device):

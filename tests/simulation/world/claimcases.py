@@ -1,4 +1,4 @@
-"""The laptop claims a file that a guest has changed, at the moment when it also recalls the folder of that file."""
+"""The laptop asks for a file that another device has changed under the lease of its folder, or of the whole space."""
 
 import os
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -124,3 +124,28 @@ async def a_claimed_file_stays_with_its_uploader_through_a_restart_of_the_metase
         await guest.sync()
     assert await desktop.listdir("videos/a") == ["log"]
     assert await desktop.read(LOG) == b"1111" + LARGE
+
+
+@case
+async def a_member_with_the_whole_space_commits_a_file_that_another_one_asks_for(world):
+    laptop, desktop, tablet = await world.start()
+    await laptop.mkdir("videos/a")
+    await laptop.write(LOG, b"1111", syncs=True)
+    guest = await world.add_device("guest", "videos")
+    async with laptop.open(LOG, os.O_RDWR) as ours, desktop.open(LOG, os.O_RDWR) as theirs:
+        await theirs.write(b"2222", 4)
+        await laptop.listdir("videos/a")  # the desktop keeps the log
+        await ours.write(b"L", 0)
+        await theirs.write(b"D", 1)  # from now on, the laptop takes the log for a unit
+        await desktop.sync()
+        await guest.write("videos/x", b"x", syncs=True)  # all others stop reading
+        await guest.space.vfs.recalls.rest()
+        await desktop.listdir("documents")
+        assert desktop.space.vfs.leases.has_all
+        await theirs.write(b"3333", 8)
+        await ours.write(b"AAAA", 12)
+        assert await ours.read() == b"LD1122223333AAAA"
+        await ours.write(b"BB", 8)
+    for device in (laptop, desktop):
+        await device.sync()
+    assert await tablet.read(LOG) == b"LD112222BB33AAAA"
