@@ -158,7 +158,9 @@ class Recalls:
         await self._use_turn()
         if self.kernel is not None:
             await self.kernel.shorten(self._known)
-        used = set() if WHOLE_SPACE in asked else self._used() - asked
+        # A file without a lease of its own here is committed only with its folder.
+        above = {unit for ino in asked - leases.known.held.keys() for unit in self._guard.unit_known(ino)}
+        used = set() if WHOLE_SPACE in asked else self._used() - asked - above
         unused = set[int](leases.known.held) - used - {WHOLE_SPACE}
         leaving = Leaving(used, is_all=True) if leases.has_all else Leaving(asked | unused)
         kept: set[int] | None = None

@@ -192,6 +192,22 @@ async def test_only_a_claim_of_something_that_the_mount_does_not_hold_is_answere
     assert not vfs.recalls.is_quick(Recall(2, GIVE_UP, (other,)))
 
 
+@pytest.mark.parametrize("has_all", [False, True])
+async def test_a_recalled_file_that_counts_as_a_part_of_its_folder_is_committed(
+    mounts, clock, has_all
+) -> None:
+    """The mount can have released the file's own lease while this recall was waiting."""
+    vfs, meta = await mounts.start(), BusyMetaserver()
+    folder = (await vfs.mkdir(1, b"folder", 0o755, ROOT)).ino
+    vfs, leases = await shared(mounts, meta)
+    leases.known.granted_to_change(WHOLE_SPACE if has_all else folder, 1)
+    file = (await mounts.file(folder, b"file", b"text")).ino
+    assert file in vfs.ledger.pendings
+    await vfs.recalls.answer(Recall(2, GIVE_UP, (file,)))
+    assert file not in vfs.ledger.pendings
+    assert (len(vfs.ledger.outbox), leases.may_change(file)) == (0, False)
+
+
 async def test_a_guest_returns_a_file_that_it_had_to_keep_before(mounts, clock) -> None:
     vfs, meta = await mounts.start(), BusyMetaserver()
     file = (await mounts.file(1, b"file", b"text")).ino
