@@ -608,7 +608,7 @@ async def a_restore_that_meets_an_upload_leaves_no_temporary_file(world):
     await ask_past(desktop, "snapshot", path="", name="early")
     laptop.link.bytes_per_s = 100e3
     await laptop.write(THESIS, VIDEO)
-    with pytest.raises(CloudVergeError, match="0 files and folders are back"):
+    with pytest.raises(CloudVergeError, match=r"later\. 1 is left"):
         await ask_past(desktop, "restore", path=THESIS, name="early")
     assert await desktop.listdir("pinned") == ["thesis"]
 
