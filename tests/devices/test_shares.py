@@ -183,8 +183,8 @@ def test_revoking_one_share_leaves_the_others_working(family):
     assert os.listdir(family.links) == [family.team.name]
     (family.team / "plan").write_text("second")
     (family.path / "own").write_text("own")
-    family.cv("sync", family.path)
     wait_until(lambda: os.listdir(family.sibling) == [family.team.name], 30, "the mountpoints are gone")
+    family.cv("sync", family.path)  # until then, it reports the shares whose right has ended
 
     _, again = family.give("again")
     family.ann.give(family.anns, "photos", family.bob)
