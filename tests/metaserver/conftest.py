@@ -122,7 +122,7 @@ class Mount:
 
     async def send(self, entries: Iterable[Entry], receipts: Iterable[Receipt] = ()) -> BatchReply:
         batch = Batch(*self.mine, tuple(receipts), tuple(entries))
-        opened = await self.world.leasing.open_elsewhere(self.who.space, batch)
+        opened = await self.world.leasing.open_elsewhere(self.who, batch)
         return await commit_batch(self.world.database, self.world.kept, self.who, batch, opened)
 
     async def do(self, *ops: Operation, receipts: Iterable[Receipt] = ()) -> BatchReply:

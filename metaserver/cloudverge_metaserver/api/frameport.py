@@ -148,7 +148,7 @@ class FrameRoutes:
         first, then = (self._saves.of(caller), turn) if is_small(batch) else (turn, nullcontext())
         with self._leasing.committing(identity, batch):  # also while it waits for its turn
             async with first:
-                opened = await self._leasing.open_elsewhere(identity.space, batch)
+                opened = await self._leasing.open_elsewhere(identity, batch)
                 reply = await commit_batch(self._database, self._kept, identity, batch, opened, then)
                 self._committed(identity.space, reply.seq)
                 self._leasing.committed(identity, batch, reply)

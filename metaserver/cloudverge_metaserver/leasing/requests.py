@@ -86,18 +86,19 @@ class Leasing:
 
     # --- commits -------------------------------------------------------------------------------------------
 
-    async def open_elsewhere(self, space: SpaceId, batch: Batch) -> OpenElsewhere:
+    async def open_elsewhere(self, identity: Identity, batch: Batch) -> OpenElsewhere:
         """The inodes that may lose a name in this batch and that other sessions have open, with these sessions.
 
         The mount of a granted folder may say this of any inode, and files move. So only those in its folder count now.
         """
+        space = identity.space
         leases = self._spaces.get(space)
         if leases is not None and (leases.members.keys() | leases.undeclared) <= {batch.session}:
             return {}
         ops = [entry.op for entry in batch.entries]
         inos = {op.ino for op in ops if isinstance(op, Rmdir | Unlink)}
         inos |= {op.target for op in ops if isinstance(op, Rename) and op.target}
-        if not inos or (leases := leases or await self._begin_if_shared(space, batch.session)) is None:
+        if not inos or (leases := leases or await self._begin_if_shared(identity, batch)) is None:
             return {}
         await leases.others_declared(batch.session)
         found = {ino: openers for ino in inos if (openers := leases.openers(ino, batch.session))}
@@ -375,11 +376,16 @@ class Leasing:
             identity.user, identity.grant, *ref[1:], device, identity.root, identity.membership_epoch
         )
 
-    async def _begin_if_shared(self, space: SpaceId, me: SessionId) -> SpaceLeases | None:
-        """After a restart, a batch can come before all requests about leases."""
+    async def _begin_if_shared(self, identity: Identity, batch: Batch) -> SpaceLeases | None:
+        """After a restart, a batch can come before all requests about leases. An ended session begins no term."""
+        space, ref = identity.space, (batch.session, batch.incarnation, batch.lease_epoch)
         async with self._database.connection() as connection:
             sessions = await connection.fetch(_SHARING, space)
-        return await self._begin(space) if any(each["session"] != me for each in sessions) else None
+            if all(each["session"] == batch.session for each in sessions):
+                return None
+            if await connection.fetchval(_MEMBER, space, *ref, identity.user, identity.grant) is None:
+                return None
+        return await self._begin(space)
 
     async def _begin(self, space: SpaceId) -> SpaceLeases:
         """Begin a term of this space."""

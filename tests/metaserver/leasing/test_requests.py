@@ -326,7 +326,7 @@ async def test_a_guest_cannot_keep_a_deleted_file_that_is_not_in_the_shared_fold
         (Unlink(shared.ino, b"inner", inner.ino, False, 1), 1),
     ):
         batch = Batch(*ann.mount.mine, (), ann.mount.entries((op,)))
-        found = await world.leasing.open_elsewhere(1, batch)
+        found = await world.leasing.open_elsewhere(ann.who, batch)
         assert sum(map(len, found.values())) == openers
 
 
