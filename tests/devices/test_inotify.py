@@ -6,6 +6,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -206,6 +207,38 @@ def test_a_guest_hears_of_a_write_that_arrives_together_with_a_move_from_outside
     skip_earlier_changes(watcher, owner / "given")
     told = heard_of(watcher, change, ("CREATE", "other"), *SAVED)
     assert [each for each in told if each[1] == "file"] == SAVED
+
+
+def test_a_guest_hears_once_of_its_own_changes_while_files_are_moved_in(given, watch):
+    def move_in():
+        for name in names:
+            (owner / name).rename(owner / "given" / name)
+            wait_until((guest / name).exists)
+
+    def change():
+        with ThreadPoolExecutor(1) as pool:
+            moving = pool.submit(move_in)
+            while not moving.done():
+                own = guest / f"own{len(made)}"
+                made.append(own.name)
+                own.write_text("own")
+                overwrite(own, "later")
+                own.chmod(0o600)
+            moving.result()
+
+    owner, guest = given
+    names = [f"moved{number}" for number in range(12)]
+    made = []
+    for name in names:
+        (owner / name).touch()
+    owner.sync()
+    assert sorted(os.listdir(guest.path)) == ["a", "b"]
+    watcher = watch(guest.path)
+    skip_earlier_changes(watcher, owner / "given")
+    told = heard_of(watcher, change, *(("CREATE", name) for name in names))
+    once = ["CREATE", "MODIFY", "CLOSE_WRITE", "MODIFY", "CLOSE_WRITE", "ATTRIB"]
+    by_file = {own: [kind for kind, name in told if name == own] for own in made}
+    assert {own: kinds for own, kinds in by_file.items() if kinds != once} == {}
 
 
 def test_a_file_that_another_device_saves_by_a_rename_is_told_as_such(folders, watch):

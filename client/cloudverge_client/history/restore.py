@@ -146,7 +146,7 @@ class Restoring:
 
     def _announce(self, touched: Touched) -> None:
         if self._manner.is_announced:
-            self._ledger.subscribers.note(touched)
+            self._ledger.subscribers.announce(touched)
 
     def finish(self) -> None:
         """Make the kernel forget what has changed."""

@@ -26,6 +26,10 @@ class Subscriber:
     def note(self, touched: Touched) -> None:
         """Others have changed these rows. The old ones are still there."""
 
+    def announce(self, touched: Touched) -> None:
+        """A restore on this device is about to change these rows, without the kernel. It counts as another device."""
+        self.note(touched)
+
     def missed(self, known: Touched) -> None:
         """The metaserver cannot tell what others have changed. ``known`` has all rows, and ``note`` follows."""
 
@@ -75,6 +79,10 @@ class Subscribers:
     def note(self, touched: Touched) -> None:
         for each in self._all:
             each.note(touched)
+
+    def announce(self, touched: Touched) -> None:
+        for each in self._all:
+            each.announce(touched)
 
     def missed(self, known: Touched) -> None:
         for each in self._all:

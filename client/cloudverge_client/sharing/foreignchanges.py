@@ -37,12 +37,13 @@ from cloudverge_client.sharing.foreignevents import (
     events_between,
 )
 from cloudverge_client.sharing.formerlistings import FormerListing, FormerListings
+from cloudverge_client.sharing.ownchanges import WRITTEN, OwnChanges, attributes_set_by
 from cloudverge_client.sharing.postponedwrites import PostponedWrites
 from cloudverge_protocol.errors import CloudVergeError, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
-from cloudverge_protocol.operations import Operation
-from cloudverge_protocol.touched import Touched, names_met
+from cloudverge_protocol.operations import CloneRange, Operation
+from cloudverge_protocol.touched import Touched, inodes_met, names_met
 
 TOUCHED_MAX: Final = 50_000  # rows; more are a long absence, after which programs are told nothing
 PER_FOLDER_MAX: Final = 500
@@ -66,6 +67,9 @@ class ForeignChanges(Subscriber):
         self._loader = loader
         self._names: dict[Place, Inode | None] = {}
         self._inodes: dict[int, Inode] = {}
+        self._compared: tuple[dict[Place, Inode | None], dict[int, Inode]] = {}, {}  # while ``events`` runs
+        self._own = OwnChanges()
+        self._has_restored = False  # the former state awaits operations of this device that must be told
         self._counts: Counter[int] = Counter()  # changes by folder
         self._crowded: set[int] = set()
         self._listings = FormerListings()
@@ -86,6 +90,7 @@ class ForeignChanges(Subscriber):
             return self._postponed.clear()
         self._postponed.note(touched.inodes)
         self._await_new_rows()
+        self._skip_own_changes()
         rows = self._ledger.rows
         known = rows.known_among(touched.inodes)
         for key in touched.names:
@@ -100,6 +105,11 @@ class ForeignChanges(Subscriber):
                 self._inodes[ino] = self._view.shown(node.row)
         self._late.update(Place(*key) for key in touched.names if key in self._names)
         self._late.update(known & self._inodes.keys(), known & self._crowded)
+
+    def announce(self, touched: Touched) -> None:
+        """See ``Subscriber``."""
+        self.note(touched)
+        self._has_restored = True
 
     def missed(self, known: Touched) -> None:
         """Any known row may have changed, and folders may have new names."""
@@ -117,6 +127,36 @@ class ForeignChanges(Subscriber):
         """This device has changed names or attributes."""
         if self._listings.folders:
             self._listings.note_own(names_met(op))
+        if self._has_former_state():
+            self._own.note_names(names_met(op))
+            self._note_own((op.dst,) if isinstance(op, CloneRange) else inodes_met(op), attributes_set_by(op))
+
+    def written(self, ino: int) -> None:
+        """See ``Subscriber``."""
+        if self._has_former_state():
+            self._note_own((ino,), WRITTEN)
+
+    def _has_former_state(self) -> bool:
+        return bool(self._names or self._inodes or any(self._compared))
+
+    def _note_own(self, inos: Iterable[int], attributes: Collection[str]) -> None:
+        for inode in filter(None, map(self._known, inos)):
+            self._own.note_inode(inode, attributes)
+
+    def _skip_own_changes(self) -> None:
+        """No subscriber hears of a write before it is durable, so those that are still in memory are added here."""
+        if not self._has_former_state():
+            self._has_restored = False
+        elif not self._has_restored:
+            pendings = self._ledger.pendings
+            self._note_own((ino for ino, each in pendings.items() if each.mtime_ns is not None), WRITTEN)
+            self._own.apply_to(self._names, self._inodes)
+            self._own.apply_to(*self._compared)
+        self._own.clear()
+
+    def _known(self, ino: int) -> Inode | None:
+        node = self._ledger.rows.node(ino)
+        return None if node is None or node.row is None else self._with_mark(node.row)
 
     def _await_new_rows(self) -> None:
         self._notes += 1
@@ -194,14 +234,17 @@ class ForeignChanges(Subscriber):
         if not watched:
             self._postponed.clear()
             return []
+        self._compared = before, inodes
         try:
-            new, unknown = await self._new_names(watched)
-            events = await self._compare(watched, {**before, **dict.fromkeys(new)}, inodes, crowded | unknown)
+            unknown = await self._add_new_names(watched, before)
+            events = await self._compare(watched, before, inodes, crowded | unknown)
             told = self._postponed.sift(events, {ino: await self.inode(ino) for ino in due})
         except CloudVergeError:
             self._listings.keep_only(self._listings.folders.keys() - watched)
             self._look_again(due)
             raise
+        finally:
+            self._compared = {}, {}
         if self._notes != notes:  # an upload may have ended since its inode was read
             self._look_again(event.inode.ino for event in events)
         return told
@@ -211,27 +254,32 @@ class ForeignChanges(Subscriber):
         if not self._are_rows_old:
             self.taken_in()
 
-    async def _new_names(self, watched: set[int]) -> tuple[list[Place], set[int]]:
-        """Those that were missed. Also returns the changed folders whose new names cannot be told one by one.
+    async def _add_new_names(self, watched: set[int], before: dict[Place, Inode | None]) -> set[int]:
+        """Add those that were missed to ``before``. Returns the changed folders whose new names cannot be told one by one.
 
         It lists unchanged folders, too, so that their next new names can be told.
         """
-        listings, new, unknown = self._listings, list[Place](), set[int]()
+        listings, unknown = self._listings, set[int]()
         for folder in sorted(watched & listings.folders.keys()):
             with suppress(Refused):  # the folder is gone, or another device does not let it be read
                 added = listings.new_in(folder, await self._runner.retry(self._names_in, folder))
                 if added is not None and len(added) <= PER_FOLDER_MAX:
                     told_next = {place for place, was in self._names.items() if was is None}
-                    new += (place for place in added if place not in told_next)
+                    before |= dict.fromkeys(place for place in added if place not in told_next)
                 elif self._view.row(folder).mtime_ns != listings.folders[folder].mtime_ns:
                     unknown.add(folder)
             del listings.folders[folder]
         listings.keep_only(listings.folders)  # forgets the own names in these folders
-        return new, unknown
+        return unknown
 
     async def _compare(
         self, watched: set[int], before: State, inodes: Mapping[int, Inode], crowded: set[int]
     ) -> list[Event]:
+        self._skip_own_changes()
+        before = dict(
+            before
+        )  # known rows are read at this moment, so later changes of this device must not count
+        changed = [was for ino, was in inodes.items() if not (it := self._known(ino)) or difference(was, it)]
         elsewhere = [place for place in before if place.folder not in watched]
         known = [
             place for place in elsewhere[:ELSEWHERE_MAX] if self._ledger.rows.name(*place) is not UNKNOWN
@@ -240,8 +288,8 @@ class ForeignChanges(Subscriber):
         found = (*events_between(before, now), *changes_in_place(before, now))
         events = [event for event in found if not watched.isdisjoint(_numbers(event))]
         named = {inode.ino for state in (before, now) for inode in state.values() if inode is not None}
-        for ino, was in inodes.items():
-            if ino not in named and not watched.isdisjoint((ino, was.parent)):
+        for was in changed:
+            if was.ino not in named and not watched.isdisjoint((was.ino, was.parent)):
                 events += await self._changed(was)
         for folder in crowded & watched:
             if (inode := await self.inode(folder)) is not None:

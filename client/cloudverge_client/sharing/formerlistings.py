@@ -4,11 +4,10 @@ That happens to a guest whenever something is moved into its folder from outside
 """
 
 from collections.abc import Collection, Iterable
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from cloudverge_client.sharing.foreignevents import Place
-
-OWN_MAX: Final = 10_000  # further names of this device may be told a second time
+from cloudverge_client.sharing.ownchanges import OWN_MAX
 
 
 class FormerListing(NamedTuple):
