@@ -131,7 +131,10 @@ class Recalls:
                 if rests and kept == set():
                     await self._leases.rest(lambda: self._forget((WHOLE_SPACE,)))
                 elif kept is not None and not rests:
-                    await self._leases.release(leaving.units - kept)
+                    # Only the answer to a recall can keep a file or a name without its folder.
+                    needed = kept.union(*map(self._guard.unit_known, kept))
+                    needed.update(*map(self.lent.units_met, self._waiting(leaving)))
+                    await self._leases.release(leaving.units - needed)
             finally:
                 self._leases.resume()
 

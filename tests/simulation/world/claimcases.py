@@ -6,6 +6,7 @@ from functools import partial
 
 import trio
 
+from cloudverge_client.sharing.recalls import HELD_MAX, RECENT
 from tests.simulation.world.cases import VIDEO
 from tests.simulation.world.clock import now
 
@@ -149,3 +150,30 @@ async def a_member_with_the_whole_space_commits_a_file_that_another_one_asks_for
     for device in (laptop, desktop):
         await device.sync()
     assert await tablet.read(LOG) == b"LD112222BB33AAAA"
+
+
+@case
+async def a_mount_with_many_folders_does_not_return_one_in_which_it_is_uploading(world):
+    laptop, desktop, tablet = await world.start()
+    for folder in ("videos/a", "videos/tree"):
+        await laptop.mkdir(folder)
+    await laptop.write(LOG, b"1111", syncs=True)
+    async with desktop.open(LOG, os.O_RDWR) as theirs:
+        await desktop.listdir("videos/a")
+        for number in range(HELD_MAX - 10):
+            await laptop.mkdir(f"videos/tree/{number}")
+        await laptop.sync()
+        laptop.link.bytes_per_s = 100e3
+        async with laptop.open(LOG, os.O_RDWR) as ours:
+            await ours.write(LARGE)
+        for number in range(RECENT):
+            await laptop.write(f"videos/tree/0/{number}", LARGE[:3000])
+        for number in range(20):
+            await laptop.mkdir(f"videos/tree/1/{number}")
+        await trio.sleep(6)
+        await theirs.write(b"DDDD", len(LARGE) - 4)
+        await theirs.fsync()
+    for device in (desktop, laptop):
+        await device.sync()
+    data = await tablet.read(LOG)
+    assert (len(data), data[-4:], data[:-4] == LARGE[:-4]) == (len(LARGE), b"DDDD", True), data[-4:]
