@@ -182,6 +182,8 @@ class Recalls:
             kept |= leaving.units
         if leases.has_all:
             await self.locks.report()
+        if not self._ledger.cover.is_doubtful:  # a file may have moved to a folder that was not committed
+            kept |= {ino for ino in asked if self._stays(ino, leaving)}
         held = leases.give_back(recall, unused - kept, kept)
         if recall.kind != LET_READ:
             await self._forget(asked - kept)
@@ -294,6 +296,10 @@ class Recalls:
     def _holds(self, ino: int) -> bool:
         """An open file may belong to another mount by now, although this one still holds its folder."""
         return all(self._leases.known.may_change(InodeId(unit)) for unit in self._guard.unit_known(ino))
+
+    def _stays(self, ino: int, leaving: Leaving) -> bool:
+        """Whether programs can go on changing this inode while these units are returned."""
+        return bool(self._guard.unit_known(ino)) and self._holds(ino) and not self._meets((ino,), leaving)
 
     # --- committing --------------------------------------------------------------------------------------
 

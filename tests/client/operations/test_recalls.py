@@ -2,6 +2,7 @@
 
 import itertools
 import math
+import os
 from types import SimpleNamespace
 
 import pytest
@@ -206,6 +207,29 @@ async def test_a_recalled_file_that_counts_as_a_part_of_its_folder_is_committed(
     await vfs.recalls.answer(Recall(2, GIVE_UP, (file,)))
     assert file not in vfs.ledger.pendings
     assert (len(vfs.ledger.outbox), leases.may_change(file)) == (0, False)
+
+
+async def test_a_recalled_file_that_moves_to_another_folder_during_the_answer_is_kept(mounts, clock) -> None:
+    vfs, meta = await mounts.start(), BusyMetaserver()
+    old, new = [(await vfs.mkdir(1, name, 0o755, ROOT)).ino for name in (b"old", b"new")]
+    file = (await mounts.file(old, b"file", b"text")).ino
+    vfs, leases = await shared(mounts, meta)
+    mounts.rights.confined = False
+    for folder in (old, new):
+        leases.known.granted_to_change(folder, 1)
+    await mounts.file(new, b"other", b"text")
+    fh = (await vfs.open(file, os.O_RDWR, ROOT)).fh
+    await vfs.mkdir(old, b"uncommitted", 0o755, ROOT)
+    await vfs.lookup(old, b"file")
+    mounts.meta.delay_s = 0.2
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(vfs.recalls.answer, Recall(2, GIVE_UP, (file,)))
+        await trio.sleep(0.1)
+        await vfs.rename(old, b"file", new, b"file", 0)
+        await vfs.write(fh, 0, b"more")
+    assert file in vfs.ledger.pendings
+    assert file in leases.known.held
+    assert file in meta.released[-1].kept
 
 
 async def test_a_guest_returns_a_file_that_it_had_to_keep_before(mounts, clock) -> None:
