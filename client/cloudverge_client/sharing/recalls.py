@@ -123,7 +123,10 @@ class Recalls:
 
     async def _return(self, leaving: Leaving, *, rests: bool = False) -> None:
         """Return units without a recall."""
+        ledger = self._ledger
         async with self._turn:
+            if ledger.cover.is_doubtful and (len(ledger.outbox) or len(ledger.holding) or ledger.pendings):
+                return  # the commit would wait for leases, and no grant counts until it ends
             try:
                 kept = await self._commit(leaving, {WHOLE_SPACE} if rests else set())
                 if leaving.is_all:

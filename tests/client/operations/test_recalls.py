@@ -262,3 +262,31 @@ async def test_a_folder_is_returned_although_its_changes_wait_for_a_file_in_anot
     assert wanted in meta.released[-1].units
     assert wanted not in meta.released[-1].kept
     assert mounts.server.rows.dentry(wanted, b"moved")
+
+
+async def test_a_mount_with_many_folders_can_get_the_leases_for_its_offline_changes(
+    mounts, clock, monkeypatch
+) -> None:
+    """No grant counts while units are returned, and nothing is committed without that grant."""
+    vfs, meta = await mounts.start(), BusyMetaserver()
+    folder, unused = [(await vfs.mkdir(1, name, 0o755, ROOT)).ino for name in (b"folder", b"unused")]
+
+    async def acquire(request: Acquire):
+        await trio.sleep(3)
+        return AcquireReply(request.term, change=tuple((unit, 9) for unit in request.change), version=9)
+
+    meta.acquire = acquire
+    monkeypatch.setattr("cloudverge_client.sharing.recalls.HELD_MAX", 0)
+    vfs, leases = await shared(mounts, meta)
+    leases.begin_term(1)
+    leases.known.granted_to_change(unused, 1)
+    leases.known.granted_to_change(folder, 1)
+    await vfs.mkdir(folder, b"uncommitted", 0o755, ROOT)
+    leases.known.released([folder])
+    vfs.ledger.cover.lose()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(vfs.recalls.run)
+        with trio.move_on_after(600):
+            await vfs.shipper.barrier()
+        assert (vfs.ledger.cover.is_doubtful, len(vfs.ledger.outbox)) == (False, 0)
+        nursery.cancel_scope.cancel()
