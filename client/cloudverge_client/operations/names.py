@@ -149,6 +149,8 @@ class Names:
         self, parent: int, name: bytes, mode: int, ctx: Caller, rdev: int = 0, target: bytes = b""
     ) -> Inode:
         """Create an inode of any type, without a name if ``name`` is empty."""
+        if stat.S_ISDIR(mode):
+            await self._leases.room()
         return await self._runner.change(self._make, parent, name, mode, ctx, rdev, target)
 
     def _make(self, parent: int, name: bytes, mode: int, ctx: Caller, rdev: int, target: bytes) -> Inode:

@@ -87,6 +87,8 @@ class Runner:
                 with self._ledger.cover.preparing() if was_granted else nullcontext():
                     await self._ask(self._loader.load, missing)
             except NotHeld as missing:
+                if missing.change and not changed:
+                    await self._leases.room()
                 changed.update(
                     missing.change
                 )  # one at a time, two mounts would take them from each other for ever

@@ -29,6 +29,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, U
 from cloudverge_protocol.ids import ROOT_INODE, InodeId, Seq
 from cloudverge_protocol.messages import (
     LEASE_WAIT_S,
+    UNITS_MAX,
     WHOLE_SPACE,
     Acquire,
     AcquireReply,
@@ -46,6 +47,7 @@ RETRY: Final = RetryPolicy(0.5)
 REPORT_RETRY: Final = RetryPolicy(0.1)
 NEW_LOCK_S: Final = 60.0
 LOOKUP_WAIT_S: Final = 1.0  # until a guest hears whether a name is pending
+CROWDED: Final = UNITS_MAX * 9 // 10  # held units, from which further ones wait
 LET_READ: Final = 1  # kinds of a recall: the mount may go on reading,
 GIVE_UP: Final = 2  # it may not,
 STOP_READING: Final = 3  # or it had no lease anyway
@@ -118,6 +120,7 @@ class Leases(SoleUse):
         self._newest = 0  # version of leases that the metaserver has told
         self._under_way: dict[tuple[frozenset[int], frozenset[int]], _Request] = {}
         self._request_ended = Signal()
+        self._answer_ended = Signal()
         self._recalls = deque[Recall]()  # that wait for their turn; the metaserver bounds them
         self._has_paused_grant = False
         self._work_arrived = Signal()
@@ -167,6 +170,16 @@ class Leases(SoleUse):
         if self.known.may_read(InodeId(unit)):
             return now < self.session.valid_until
         return unit in self.committed or WHOLE_SPACE in self.committed
+
+    async def room(self) -> None:
+        """See ``SoleUse``. A message holds ``UNITS_MAX``, and a folder stays held until its files are uploaded."""
+        if self._is_crowded():
+            with self.session.contact.limited(0):
+                await self._answer_ended.until(lambda: not self._is_crowded(), PATIENCE_S)
+
+    def _is_crowded(self) -> bool:
+        """A recall of the whole space can leave more kept files than the limit. Waiting does not help then."""
+        return CROWDED <= len(self.known.held) <= UNITS_MAX
 
     def made(self, folder: int) -> None:
         """See ``SoleUse``."""
@@ -332,6 +345,7 @@ class Leases(SoleUse):
             self._pause.set()
             self._pause = None
         self._leaving, self._has_paused_grant = Leaving(set()), False
+        self._answer_ended.notify()
         self._update()
 
     def give_back(self, recall: Recall, unused: Units, kept: Units) -> Units:

@@ -65,5 +65,8 @@ class SoleUse:
     async def release(self, units: Units) -> None:
         """Return units that this mount does not use, and tell the metaserver which files are open here."""
 
+    async def room(self) -> None:
+        """The mount is about to hold a further unit. Suspends only if it holds very many, and for a limited time."""
+
     def made(self, folder: int) -> None:
         """This mount has created a folder."""

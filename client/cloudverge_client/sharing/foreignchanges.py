@@ -149,7 +149,9 @@ class ForeignChanges(Subscriber):
             self._has_restored = False
         elif not self._has_restored:
             pendings = self._ledger.pendings
-            self._note_own((ino for ino, each in pendings.items() if each.mtime_ns is not None), WRITTEN)
+            named = (was.ino for names in (self._names, self._compared[0]) for was in names.values() if was)
+            dirty = pendings.keys() & {*named, *self._inodes, *self._compared[1]} if pendings else ()
+            self._note_own((ino for ino in dirty if pendings[ino].mtime_ns is not None), WRITTEN)
             self._own.apply_to(self._names, self._inodes)
             self._own.apply_to(*self._compared)
         self._own.clear()
@@ -255,7 +257,7 @@ class ForeignChanges(Subscriber):
             self.taken_in()
 
     async def _add_new_names(self, watched: set[int], before: dict[Place, Inode | None]) -> set[int]:
-        """Add those that were missed to ``before``. Returns the changed folders whose new names cannot be told one by one.
+        """Add those that were missed to ``before``. Returns the changed folders whose new names are not known.
 
         It lists unchanged folders, too, so that their next new names can be told.
         """

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from cloudverge_client.servers.leases import Leases
+from cloudverge_client.servers.leases import PATIENCE_S, Leases
 from cloudverge_client.space.startup import Sharing
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.messages import (
@@ -290,3 +290,27 @@ async def test_a_mount_with_many_folders_can_get_the_leases_for_its_offline_chan
             await vfs.shipper.barrier()
         assert (vfs.ledger.cover.is_doubtful, len(vfs.ledger.outbox)) == (False, 0)
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("is_returned", [True, False])
+async def test_a_new_folder_waits_for_a_limited_time_while_the_mount_holds_too_many(
+    mounts, clock, monkeypatch, is_returned
+) -> None:
+    vfs = await mounts.start()
+    folder, unused = [(await vfs.mkdir(1, name, 0o755, ROOT)).ino for name in (b"folder", b"unused")]
+    monkeypatch.setattr("cloudverge_client.servers.leases.CROWDED", 2)
+    vfs, leases = await shared(mounts, BusyMetaserver())
+    mounts.rights.confined = False
+    for unit in (folder, unused):
+        leases.known.granted_to_change(unit, 1)
+    began = trio.current_time()
+    await mounts.file(folder, b"file", b"needs no further lease")
+    assert trio.current_time() - began < 1
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(vfs.mkdir, folder, b"new", 0o755, ROOT)
+        await trio.sleep(5)
+        assert len(leases.known.held) == 2
+        if is_returned:
+            await vfs.recalls.answer(Recall(2, GIVE_UP, (unused,)))
+    assert (trio.current_time() - began < PATIENCE_S) == is_returned
+    assert (await vfs.lookup(folder, b"new")).ino in leases.known.held
