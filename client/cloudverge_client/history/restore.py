@@ -528,6 +528,7 @@ class Restoring:
 
     async def make_folder(self, source: int, parent: int, name: bytes) -> InodeId:
         """Bring back a folder without its contents."""
+        await self._leases.room()
         self.note(parent, name)
         folder = await self._make(source, parent, name)
         self._new_folders.add(folder)
