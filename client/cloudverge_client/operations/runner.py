@@ -87,7 +87,7 @@ class Runner:
                 with self._ledger.cover.preparing() if was_granted else nullcontext():
                     await self._ask(self._loader.load, missing)
             except NotHeld as missing:
-                if missing.change and not changed:
+                if not changed and not all(self._leases.known.may_change(InodeId(u)) for u in missing.change):
                     await self._leases.room()
                 changed.update(
                     missing.change

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from cloudverge_client.servers.leases import PATIENCE_S, Leases
+from cloudverge_client.servers.soleuse import Leaving
 from cloudverge_client.space.startup import Sharing
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.messages import (
@@ -314,3 +315,19 @@ async def test_a_new_folder_waits_for_a_limited_time_while_the_mount_holds_too_m
             await vfs.recalls.answer(Recall(2, GIVE_UP, (unused,)))
     assert (trio.current_time() - began < PATIENCE_S) == is_returned
     assert (await vfs.lookup(folder, b"new")).ino in leases.known.held
+
+
+async def test_a_change_in_a_held_folder_does_not_wait_for_room(mounts, clock, monkeypatch) -> None:
+    """A mount with many folders tries to return them all the time, and holds back changes in them meanwhile."""
+    vfs = await mounts.start()
+    folder = (await vfs.mkdir(1, b"folder", 0o755, ROOT)).ino
+    monkeypatch.setattr("cloudverge_client.servers.leases.CROWDED", 1)
+    vfs, leases = await shared(mounts, BusyMetaserver())
+    mounts.rights.confined = False
+    leases.known.granted_to_change(folder, 1)
+    leases.pause(Leaving({folder}))
+    with trio.fail_after(PATIENCE_S / 2):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(mounts.file, folder, b"file", b"needs no further lease")
+            await trio.sleep(1)
+            leases.resume()
