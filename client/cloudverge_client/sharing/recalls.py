@@ -37,7 +37,7 @@ from cloudverge_client.sharing.sharedlocks import SharedLocks
 from cloudverge_client.waiting import RetryPolicy, Rounds
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
-from cloudverge_protocol.messages import WHOLE_SPACE, Change, Recall
+from cloudverge_protocol.messages import UNITS_MAX, WHOLE_SPACE, Change, Recall
 from cloudverge_protocol.messages.leases import NAME_UNITS
 
 COMMIT_WITHIN_S: Final = 1.0  # or the mount keeps what is not committed
@@ -49,6 +49,7 @@ RECONCILE_S: Final = 3.0  # the same for a lent folder, which takes more round t
 REST_AFTER_S: Final = 60.0  # without a request, if other devices use the space
 LOOK_EVERY_S: Final = 1.0
 HELD_MAX: Final = 4000  # units; with more, the mount returns those that it does not use
+KEPT_MAX: Final = UNITS_MAX * 8 // 10  # with more files, the mount keeps their folders instead
 RECENT: Final = 200  # entries whose folders count as used
 UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
 
@@ -172,6 +173,10 @@ class Recalls:
         kept: set[int] | None = None
         if not self._ledger.cover.is_doubtful:
             kept = await self._commit(leaving, asked, lets_read=recall.kind == LET_READ)
+        if kept is not None and len(kept | used) > KEPT_MAX:
+            # A folder covers its files. Those that were asked for are units of their own from now on.
+            kept = (kept & asked).union(*(self._guard.unit_known(unit) or {unit} for unit in kept))
+            kept = kept if len(kept | used) < UNITS_MAX else None
         if self._ledger.cover.is_doubtful:  # perhaps only since then
             kept = set()
         if kept is None:

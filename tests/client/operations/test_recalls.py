@@ -331,3 +331,22 @@ async def test_a_change_in_a_held_folder_does_not_wait_for_room(mounts, clock, m
             nursery.start_soon(mounts.file, folder, b"file", b"needs no further lease")
             await trio.sleep(1)
             leases.resume()
+
+
+@pytest.mark.parametrize("has_all", [True, False])
+async def test_a_mount_keeps_the_folder_of_more_unsent_files_than_a_message_can_name(
+    mounts, clock, monkeypatch, has_all
+) -> None:
+    vfs, meta = await mounts.start(), BusyMetaserver()
+    folder, other = [(await vfs.mkdir(1, name, 0o755, ROOT)).ino for name in (b"folder", b"other")]
+    monkeypatch.setattr("cloudverge_client.sharing.recalls.KEPT_MAX", 3, raising=False)
+    vfs, leases = await shared(mounts, meta)
+    mounts.rights.confined = False
+    for unit in (WHOLE_SPACE,) if has_all else (folder, other):
+        leases.known.granted_to_change(unit, 1)
+    monkeypatch.setattr(vfs.ledger.writes.content, "upload", lambda *_, **__: trio.sleep_forever())
+    for number in range(4):
+        await mounts.file(folder, b"%d" % number, b"unsent")
+    assert len(vfs.ledger.pendings) == 4
+    await vfs.recalls.answer(Recall(2, GIVE_UP, (folder, other)))
+    assert (meta.released[-1].kept, set(leases.known.held)) == ((folder,), {folder})
