@@ -173,10 +173,8 @@ class Recalls:
         kept: set[int] | None = None
         if not self._ledger.cover.is_doubtful:
             kept = await self._commit(leaving, asked, lets_read=recall.kind == LET_READ)
-        if kept is not None and len(kept | used) > KEPT_MAX:
-            # A folder covers its files. Those that were asked for are units of their own from now on.
-            kept = (kept & asked).union(*(self._guard.unit_known(unit) or {unit} for unit in kept))
-            kept = kept if len(kept | used) < UNITS_MAX else None
+        if kept is not None and len(kept | used) >= UNITS_MAX:
+            kept = None
         if self._ledger.cover.is_doubtful:  # perhaps only since then
             kept = set()
         if kept is None:
@@ -331,7 +329,12 @@ class Recalls:
             self._leases.pause(leaving)
             with trio.move_on_after(COMMIT_WITHIN_S):
                 await store(leaving, kept, self._slow_files())
-            kept |= self._dirty(leaving).union(*map(self.lent.lend, self._waiting(leaving)))
+            awaited = set[int]().union(*map(self.lent.lend, self._waiting(leaving)))
+            kept |= self._dirty(leaving) | awaited
+            if len(kept) > KEPT_MAX:
+                # A folder covers its files, except those that were asked for, or whose move to it is not committed.
+                folders = (self._guard.unit_known(unit) or {unit} for unit in kept - awaited)
+                kept = awaited.union(kept & asked, *folders)
             if await self._try(self._shipper.send_marks):
                 return kept
         return None

@@ -3,6 +3,7 @@
 import os
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
+from unittest.mock import patch
 
 import trio
 
@@ -176,4 +177,29 @@ async def a_mount_with_many_folders_does_not_return_one_in_which_it_is_uploading
     for device in (desktop, laptop):
         await device.sync()
     data = await tablet.read(LOG)
+    assert (len(data), data[-4:], data[:-4] == LARGE[:-4]) == (len(LARGE), b"DDDD", True), data[-4:]
+
+
+@case
+async def a_mount_with_many_unsent_files_keeps_one_that_it_is_moving_to_another_folder(world):
+    laptop, desktop, tablet = await world.start()
+    for folder in ("videos/a", "videos/b"):
+        await laptop.mkdir(folder)
+    await laptop.write(LOG, b"1111", syncs=True)
+    with patch("cloudverge_client.sharing.recalls.KEPT_MAX", 2):
+        async with desktop.open(LOG, os.O_RDWR) as theirs:
+            await desktop.listdir("videos/a")
+            laptop.link.bytes_per_s = 100e3
+            async with laptop.open(LOG, os.O_RDWR) as ours:
+                await ours.write(LARGE)
+            await laptop.rename(LOG, "videos/b/log")
+            for number in range(4):
+                await laptop.write(f"videos/b/{number}", LARGE[number:200_000])
+            await desktop.write("videos/a/note", b"note", syncs=True)
+            await theirs.write(b"DDDD", len(LARGE) - 4)
+            await theirs.fsync()
+        for device in (desktop, laptop):
+            await device.sync()
+    assert await tablet.listdir("videos/b") == ["0", "1", "2", "3", "log"]
+    data = await tablet.read("videos/b/log")
     assert (len(data), data[-4:], data[:-4] == LARGE[:-4]) == (len(LARGE), b"DDDD", True), data[-4:]
