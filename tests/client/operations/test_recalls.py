@@ -339,12 +339,16 @@ async def test_a_mount_keeps_the_folder_of_more_unsent_files_than_a_message_can_
 ) -> None:
     vfs, meta = await mounts.start(), BusyMetaserver()
     folder, other = [(await vfs.mkdir(1, name, 0o755, ROOT)).ino for name in (b"folder", b"other")]
-    monkeypatch.setattr("cloudverge_client.sharing.recalls.KEPT_MAX", 3, raising=False)
+    monkeypatch.setattr("cloudverge_client.sharing.recalls.KEPT_MAX", 3)
     vfs, leases = await shared(mounts, meta)
     mounts.rights.confined = False
     for unit in (WHOLE_SPACE,) if has_all else (folder, other):
         leases.known.granted_to_change(unit, 1)
-    monkeypatch.setattr(vfs.ledger.writes.content, "upload", lambda *_, **__: trio.sleep_forever())
+
+    async def upload(*_, **__):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(vfs.ledger.writes.content, "upload", upload)
     for number in range(4):
         await mounts.file(folder, b"%d" % number, b"unsent")
     assert len(vfs.ledger.pendings) == 4
