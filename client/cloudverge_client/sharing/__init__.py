@@ -4,5 +4,5 @@ Reading order:
 
 - recalls, lentfolders, remotechanges, sharedlocks, securing;
 - conflicts: reconciling, mergefacts, conflictcopies, successors, kernelfiles;
-- for programs that watch files: foreignevents, postponedwrites, formerlistings, foreignchanges.
+- for programs that watch files: foreignevents, postponedwrites, ownchanges, formerlistings, foreignchanges.
 """
