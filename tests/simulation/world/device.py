@@ -196,6 +196,9 @@ class Device:
     async def rename(self, path, to, *, replaces=True):
         await self.call("rename", *await self._place(path), *await self._place(to), int(not replaces))
 
+    async def link_file(self, path, to):
+        await self.call("link", await self._inode(path), *await self._place(to))
+
     async def stat(self, path):
         return (await self._on_path(path, "getattr"))[1]
 
@@ -228,9 +231,12 @@ class File:
 
     async def read(self):
         data = b""
-        while more := await self._call("read", self._fh, len(data), MIB):
+        while more := await self.read_at(len(data), MIB):
             data += more
         return data
+
+    async def read_at(self, offset, size):
+        return await self._call("read", self._fh, offset, size)
 
     async def write(self, data, offset=0):
         for start in range(0, len(data), MIB):

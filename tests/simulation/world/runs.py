@@ -22,7 +22,16 @@ from cloudverge_client.servers.connection import Connection
 from cloudverge_client.space.memory import YOUNG_OBJECTS
 from cloudverge_wire.peer import Peer
 from tests.fixtures.postgres import PostgresServer, find_binaries
-from tests.simulation.world import cases, claimcases, clock, database, databasecases, device, pincases
+from tests.simulation.world import (
+    cases,
+    claimcases,
+    clock,
+    database,
+    databasecases,
+    device,
+    leasecheck,
+    pincases,
+)
 from tests.simulation.world.oracle import Violation
 from tests.simulation.world.scenarios import SCENARIOS
 from tests.simulation.world.world import World
@@ -126,6 +135,7 @@ def _run(scenario, seed, folder, opened, trace):
         structlog.configure([structlog.processors.format_exc_info, trace.log])
         logging.getLogger().addHandler(trace)
         clock.hash_by_age(Held, DirtyFile, _Attempt, Connection, Peer)
+        leasecheck.install(lambda text: end(Violation("no lease", text)))
         clock.run(seed, main)
     except BaseException as error:
         end(error)

@@ -2,7 +2,7 @@
 
 import trio
 
-from tests.simulation.world.openfiles import open_files
+from tests.simulation.world.openfiles import moving_files, open_files
 from tests.simulation.world.oracle import Violation
 from tests.simulation.world.programs import CLAIMS, THESIS
 from tests.simulation.world.turns import turns
@@ -140,5 +140,6 @@ SCENARIOS = {
         slow_download,
         pins,
         open_files,
+        moving_files,
     )
 }
