@@ -19,6 +19,8 @@ def test_a_pin_names_a_file_that_another_device_uploads_and_waits_for_it(cluster
 
 def test_commands_say_that_the_process_of_a_mount_has_ended(cluster):
     mount = cluster.mount()
+    mount.path.stat()  # the kernel keeps this answer, so the folder seems to exist, but to be unreadable
     mount.kill()
-    for verb in ("status", "sync", "history"):
-        assert "run cvmount again" in try_program("cv", verb, mount.path).stderr
+    verbs = ("status", "sync", "history", "trash", "restore", "conflicts", "pin", "unpin", "evict")
+    for verb in (*verbs, "limit --path", "snapshots", "thumbnails"):
+        assert "run cvmount again" in try_program("cv", *verb.split(), mount.path).stderr, verb

@@ -19,7 +19,7 @@ def _yours(mountpoint: str, conflict: Conflict) -> str:
 
 def conflicts(
     path: Annotated[
-        Path | None, typer.Argument(metavar="PATH", help="Only the mount with this path.")
+        Path | None, typer.Argument(metavar="PATH", readable=False, help="Only the mount with this path.")
     ] = None,
     done: Annotated[bool, typer.Option("--done", help="You have looked at them: clear the list.")] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print a JSON array.")] = False,

@@ -39,9 +39,10 @@ SKEW_S = 5.0  # listed times are by the clock of the servers, which may be ahead
 _WHOLE_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d[ T_]\d\d[:-]\d\d|\d{9}")  # as the lists have them
 
 AnyPath = Annotated[
-    Path, typer.Argument(metavar="PATH", help="A path in a mount. It need not exist any more.")
+    Path,
+    typer.Argument(metavar="PATH", readable=False, help="A path in a mount. It need not exist any more."),
 ]
-Folder = Annotated[Path, typer.Argument(metavar="PATH", help="A folder in a mount.")]
+Folder = Annotated[Path, typer.Argument(metavar="PATH", readable=False, help="A folder in a mount.")]
 
 
 def _state(text: str, key: str) -> dict[str, object]:
@@ -113,7 +114,10 @@ def restore(
     to: Annotated[
         Path | None,
         typer.Option(
-            metavar="PATH", help="Restore to this path, or into it if it is a folder.", show_default=False
+            metavar="PATH",
+            readable=False,
+            help="Restore to this path, or into it if it is a folder.",
+            show_default=False,
         ),
     ] = None,
 ) -> None:
@@ -166,7 +170,9 @@ def _version(path: Path, answer: dict[str, Any], asked: str) -> str:
 
 
 def trash(
-    path: Annotated[Path | None, typer.Argument(metavar="PATH", help="Only below this folder.")] = None,
+    path: Annotated[
+        Path | None, typer.Argument(metavar="PATH", readable=False, help="Only below this folder.")
+    ] = None,
     as_json: AsJson = False,
 ) -> None:
     """List deleted files and folders, and until when cv restore can bring them back."""
@@ -192,7 +198,9 @@ def _only_mount() -> Path:
 
 
 def undo(
-    path: Annotated[Path | None, typer.Argument(metavar="PATH", help="Only below this folder.")] = None,
+    path: Annotated[
+        Path | None, typer.Argument(metavar="PATH", readable=False, help="Only below this folder.")
+    ] = None,
     since: Annotated[
         str, typer.Option(metavar="WHEN", help="Such as 2h (ago), 2027-01-01T18:00, or a name in .snapshots.")
     ] = "",
@@ -309,7 +317,9 @@ def snapshot(
 
 
 def snapshots(
-    path: Annotated[Path | None, typer.Argument(metavar="PATH", help="A path in the mount.")] = None,
+    path: Annotated[
+        Path | None, typer.Argument(metavar="PATH", readable=False, help="A path in the mount.")
+    ] = None,
     as_json: AsJson = False,
 ) -> None:
     """List the snapshots that have a name."""
@@ -334,7 +344,9 @@ def retention(
             show_default=False,
         ),
     ] = "",
-    path: Annotated[Path | None, typer.Option("--path", metavar="PATH", help="A path in the mount.")] = None,
+    path: Annotated[
+        Path | None, typer.Option("--path", metavar="PATH", readable=False, help="A path in the mount.")
+    ] = None,
     yes: Yes = False,
 ) -> None:
     """Show or set for how long a space keeps earlier states of its files.

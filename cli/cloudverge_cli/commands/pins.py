@@ -24,7 +24,9 @@ POLL_S: Final = 0.2
 PAUSED_S: Final = 8.0  # a problem that lasts this long ends the wait
 UPLOAD_PAUSED_S: Final = 30.0  # another device on a slow network commits its parts more often than this
 
-Paths = Annotated[list[Path], typer.Argument(metavar="PATH", help="Files or folders in a mount.")]
+Paths = Annotated[
+    list[Path], typer.Argument(metavar="PATH", readable=False, help="Files or folders in a mount.")
+]
 
 
 def _ask(record: MountRecord, do: str, **arguments: object) -> dict[str, Any]:
@@ -39,7 +41,9 @@ def _tell(text: str) -> None:
 def pin(
     paths: Annotated[
         list[Path] | None,
-        typer.Argument(metavar="PATH", help="Files or folders in a mount. Without any, list the pins."),
+        typer.Argument(
+            metavar="PATH", readable=False, help="Files or folders in a mount. Without any, list the pins."
+        ),
     ] = None,
     no_wait: Annotated[
         bool, typer.Option("--no-wait", help="Return before the files are downloaded.")
@@ -152,13 +156,18 @@ def limit(
         typer.Argument(
             metavar="NAME=VALUE",
             help="cache=SIZE: disk space for cached files; default 2G. unsent=SIZE: for changes that are not uploaded; "
-            "default: the free disk space less 2G. upload=RATE, download=RATE: bytes for each second, such as 500K; "
-            "default none. The value default resets a limit.",
+            "default: the free disk space less 2G. upload=RATE, download=RATE: bytes for each second, such as 500K, "
+            "and at least 16K; default none. The value default resets a limit.",
         ),
     ] = None,
     path: Annotated[
         Path | None,
-        typer.Option("--path", metavar="PATH", help="Only the mount with this path. Default: all mounts."),
+        typer.Option(
+            "--path",
+            metavar="PATH",
+            readable=False,
+            help="Only the mount with this path. Default: all mounts.",
+        ),
     ] = None,
     as_json: AsJson = False,
 ) -> None:

@@ -187,7 +187,8 @@ def _details(mount: MountStatus) -> Iterator[str]:
 
 def sync(
     path: Annotated[
-        Path | None, typer.Argument(metavar="PATH", help="Wait only for the mount with this path.")
+        Path | None,
+        typer.Argument(metavar="PATH", readable=False, help="Wait only for the mount with this path."),
     ] = None,
 ) -> None:
     """Wait until everything that you changed so far is stored on the servers."""

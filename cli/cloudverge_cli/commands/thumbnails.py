@@ -21,12 +21,12 @@ import httpx
 import trio
 import typer
 
+from cloudverge_cli.commands.inmount import not_mounted
 from cloudverge_cli.commands.paths import Located, locate_here, wish_for
 from cloudverge_cli.commands.web import signed_in
 from cloudverge_client.account.choice import Wish
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
-from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.terminaltext import clean
 
 SIZES: Final = {"normal": 128, "large": 256}  # folder: the longer side in pixels
@@ -69,7 +69,10 @@ class Picture(NamedTuple):
 
 def thumbnails(
     path: Annotated[
-        Path, typer.Argument(metavar="PATH", help="A folder in a mount.", show_default="the current folder")
+        Path,
+        typer.Argument(
+            metavar="PATH", readable=False, help="A folder in a mount.", show_default="the current folder"
+        ),
     ] = Path(),
 ) -> None:
     """Let file managers show pictures without reading the files.
@@ -78,7 +81,7 @@ def thumbnails(
     """
     located = locate_here(str(path))
     if located.mount is None:
-        raise Refused(Code.NOT_FOUND, f"{path} is not in a mount: mount the space first")
+        raise not_mounted(path, ": mount the space first")
     root = os.fsencode(located.mount.mountpoint)
     wanted = [(each, size) for each in pictures_below(path.resolve()) for size in SIZES if not each.has(size)]
     made = (

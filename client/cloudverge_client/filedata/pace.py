@@ -5,6 +5,7 @@ A task waits before it sends a request, never while the request is in progress. 
 
 import math
 from typing import Final
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -12,12 +13,13 @@ SLACK_S: Final = 0.05  # a task that wakes this late loses nothing of the rate
 
 
 class Pace:
-    """``bytes_per_s`` is infinite without a limit. Tasks get their turns in order."""
+    """``bytes_per_s`` is infinite without a limit. The streams take turns, and the tasks of each keep their order."""
 
     def __init__(self) -> None:
         self.bytes_per_s = math.inf
         self._free_at = -math.inf
         self._turns = trio.StrictFIFOLock()
+        self._streams: WeakValueDictionary[int, trio.StrictFIFOLock] = WeakValueDictionary()
 
     @property
     def is_limited(self) -> bool:
@@ -28,10 +30,10 @@ class Pace:
         """Use this rate from now on. 0: no limit."""
         self.bytes_per_s = bytes_per_s or math.inf
 
-    async def turn(self, count: int = 0) -> None:
+    async def turn(self, count: int = 0, stream: int = 0) -> None:
         """Wait until the time of earlier bytes has passed, then ``spend``. Without a limit, it does not suspend."""
         if self.is_limited:
-            async with self._turns:
+            async with self._streams.setdefault(stream, trio.StrictFIFOLock()), self._turns:
                 if self.is_limited:
                     await trio.sleep_until(self._free_at)
                 self.spend(count)

@@ -130,7 +130,7 @@ class Leases(SoleUse):
         self._granted_at = self._used_at = 0.0
         self.seq = Seq(0)  # of the space, as it was told last
         self.others: tuple[str, ...] = ()  # the other devices that use the space
-        self.waits_for: tuple[str, ...] = ()  # devices that have not answered a recall
+        self.waits_for: tuple[str, ...] = ()  # devices that have not answered a recall, or keep a unit
 
     def begin(self, holder: LeaseHolder) -> None:
         """Programs may use the space from now on."""

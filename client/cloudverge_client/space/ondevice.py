@@ -144,7 +144,9 @@ class OnDevice:
     def troubles(self) -> list[str]:
         """Why pinned files are missing, for ``cv status``."""
         found, failure = [self._keeper.pins.trouble], self._fetcher.failure
+        advice = "keep that device online"
         if self._vfs.ledger.rights.contact.is_away:
+            advice = "cv pin --previous FILE COPY gives you the last complete version, if this device had one"
             lacks = self._fetcher.left or self._keeper.trouble
             found += ["some pinned files are not on this device yet: cv pin lists them"] if lacks else []
         elif self._keeper.trouble:
@@ -155,7 +157,7 @@ class OnDevice:
         for folder, name, row in islice(self._keeper.awaited(), 1):
             path = self._vfs.known_paths([InodeId(folder)]).path(folder, name)
             lack = lack_in_words(row, Upload.unpack(row.upload))
-            found.append(f"the pinned file {path} is not here yet ({lack}): keep that device online")
+            found.append(f"the pinned file {path} is not here yet ({lack}): {advice}")
         return [each for each in found if each]
 
     def _path_of(self, version: Version | Pin) -> str:

@@ -235,7 +235,8 @@ class Leasing:
                 once |= waited_s >= message.wait_s or not leases.has_responsive_holder(wanted.read, me, since)
             if grant is None and (once or waited_s >= message.wait_s):
                 leases.leave(me, request, is_done=once)
-                names = () if identity.is_confined else leases.names_of(overdue)
+                awaited = overdue | leases.late_for(wanted, me) if wanted.change else overdue
+                names = () if identity.is_confined else leases.names_of(awaited)
                 return await self._reply(identity, leases, message, Grant({}, {}), once=once, waits_for=names)
             if grant is None:
                 await leases.news(min(OVERDUE_S / 4, message.wait_s - waited_s))

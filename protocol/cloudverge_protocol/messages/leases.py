@@ -112,9 +112,9 @@ class AcquireReply(Message, frozen=True):
 
     The mount may use them after it has applied all changes up to ``seq``. Units in ``once`` may be read as they are
     committed, for a moment: their holder is still storing changes. ``waits_for`` names the devices that have not
-    answered. ``taken``: the leases of other mounts after the version of the request, up to ``version``. The mount may
-    read everything else, unless that is ``NO_VERSION``. ``changes``: as in EVENTS. ``kept``: the names among the
-    request's ``parts`` that another mount has refused to release.
+    answered, or that keep a unit which is to be changed. ``taken``: the leases of other mounts after the version of the
+    request, up to ``version``. The mount may read everything else, unless that is ``NO_VERSION``. ``changes``: as in
+    EVENTS. ``kept``: the names among the request's ``parts`` that another mount has refused to release.
     """
 
     term: int

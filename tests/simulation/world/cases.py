@@ -1072,3 +1072,41 @@ async def a_pin_keeps_its_path_if_its_file_is_deleted_under_a_temporary_name(wor
     await desktop.sync()
     await world.mount(laptop)
     assert await pins_of(laptop) == {f"/{THESIS}": "deleted"}
+
+
+@case
+async def a_small_read_does_not_queue_behind_a_large_one_under_a_download_limit(world):
+    laptop, desktop, tablet = await world.start()
+    await laptop.write("videos/video", VIDEO, syncs=True)
+    await tablet.write("documents/note", b"note", syncs=True)
+    await desktop.space.on_device.handlers["limit"]({"limits": {"download": 100 << 10}})
+    async with desktop.open("videos/video") as video, trio.open_nursery() as nursery:
+        for number in range(8):  # as the kernel reads ahead
+            nursery.start_soon(video.read_at, number << 18, 1 << 17)
+        await trio.sleep(1)
+        with _takes(0, 2):
+            assert await desktop.read("documents/note") == b"note"
+
+
+@case
+async def the_status_names_the_device_whose_upload_a_deletion_waits_for(world):
+    _, desktop = await _uploading(world)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(desktop.unlink, "videos/video")
+        await trio.sleep(8)
+        assert desktop.space.vfs.leases.status()["waits_for"] == ["laptop"]
+        nursery.cancel_scope.cancel()
+
+
+@case
+async def offline_the_status_offers_the_previous_version_of_a_pinned_file_that_was_being_uploaded(world):
+    laptop, desktop, _ = await world.start()
+    await desktop.read(THESIS)
+    await desktop.pin(THESIS)
+    await pins_of(desktop)
+    laptop.link.bytes_per_s = 100e3
+    await laptop.write(THESIS, VIDEO)
+    await until(lambda: "keep that device online" in str(desktop.space.on_device.troubles()))
+    desktop.link.is_cut = True
+    await until(lambda: "cv pin --previous" in str(desktop.space.on_device.troubles()))
+    assert "keep that device online" not in str(desktop.space.on_device.troubles())

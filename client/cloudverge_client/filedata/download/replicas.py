@@ -101,7 +101,7 @@ class Sources:
     async def read(self, chunk: ChunkId, start: int, end: int, need: int, purpose: str) -> Run:
         """The blocks of [start, end) of ``chunk``, as far as they exist but at least up to ``need``."""
         with self._contact.limited():
-            await self._pace.turn(end - start)
+            await self._pace.turn(end - start, stream=chunk)
             return await self._read(chunk, start, end, need, purpose)
         raise self._contact.error()
 
@@ -136,7 +136,7 @@ class Sources:
         run: Run | None = None
         errors: list[CloudVergeError] = [self._contact.error()]
         with self._contact.limited():
-            await self._pace.turn(end - start)
+            await self._pace.turn(end - start, stream=chunk)
             run, errors = await self._try_each(places, chunk, start, end, end, "exact", ticket)
         if run is None:
             refusal = next((error for error in errors if error.code == Code.UNAUTHORIZED), None)
