@@ -347,7 +347,7 @@ class Content:
     def hurry(self, ino: InodeId) -> None:
         """See ``FileData``."""
         if (file := self._files.get(ino)) is not None:
-            self._uploader.hurry(file)
+            self._uploader.prefer(file, is_first=True)
 
     async def upload_all(self) -> None:
         """``upload`` for every file."""

@@ -4,7 +4,8 @@ Files with unsent bytes first wait in one of two queues. *Aging* files are still
 closed, and wait briefly so that many small files share an append. When a file is *due*, it is ready in one of two
 lanes. Each lane appends to its own chunk, so that an fsync of 4 KiB never waits behind a stream:
 
-- ``small``: files with few bytes to send. *Urgent* files, which an fsync waits for, go first.
+- ``small``: files with few bytes to send. *Urgent* files, which an fsync waits for, go first. *Preferred* files,
+  which other devices wait for, go next. They can be hundreds.
 - ``bulk``: streams. A file that once had ``bulk_bytes`` unsent stays in this lane until it is clean, so that its
   bytes are in one chunk and in order. It is sent in full parcels, and the rest waits until it is due.
 
@@ -14,6 +15,7 @@ Invariant: a file with unsent bytes is in exactly one queue. Only ``forget`` rem
 """
 
 import enum
+from collections import OrderedDict
 from collections.abc import Iterable
 
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
@@ -66,6 +68,7 @@ class Packer:
         self._closing: dict[DirtyFile, tuple[float, int]] = {}  # file -> due, bytes counted
         self._closing_bytes = 0
         self._urgent: dict[DirtyFile, None] = {}
+        self._preferred = OrderedDict[DirtyFile, None]()
         self._small: dict[DirtyFile, None] = {}
         self._bulk: dict[DirtyFile, bool] = {}  # file -> all of it is due
         self._streams: set[DirtyFile] = set()
@@ -75,7 +78,7 @@ class Packer:
 
     def wrote(self, file: DirtyFile, now: float) -> float:
         """Bytes were written. Returns the time of the next work because of them (NEVER: not earlier than before)."""
-        if file in self._bulk or file in self._small or file in self._urgent:
+        if file in self._bulk or file in self._small or file in self._urgent or file in self._preferred:
             return NEVER
         if file.unsent >= self._bulk_bytes:
             self._streams.add(file)
@@ -90,7 +93,7 @@ class Packer:
 
     def closed(self, file: DirtyFile, now: float) -> float:
         """The file was closed: its bytes go soon. Returns as ``wrote``."""
-        if not file.unsent or file in self._closing or file in self._small or file in self._urgent:
+        if not file.unsent or file in self._closing or file in self._small or self._is_hurried(file):
             return NEVER
         self._unqueue(file)
         if file in self._streams or file.unsent >= self._bulk_bytes:
@@ -114,9 +117,20 @@ class Packer:
             self._urgent[file] = None
         return lane
 
+    def prefer(self, file: DirtyFile, *, is_first: bool) -> LaneName:
+        """Like ``hurry``, but behind the urgent files, and without ``is_first`` also behind the preferred ones."""
+        if not file.unsent or self.lane_of(file) is LaneName.BULK:
+            return self.hurry(file)
+        if not self._is_hurried(file):
+            self._unqueue(file)
+            self._preferred[file] = None
+        if is_first and file in self._preferred:
+            self._preferred.move_to_end(file, last=False)
+        return LaneName.SMALL
+
     def retry(self, file: DirtyFile) -> None:
         """Bytes of the file must be sent again: they are due at once."""
-        if file.unsent and file not in self._urgent and self._bulk.get(file) is not True:
+        if file.unsent and not self._is_hurried(file) and self._bulk.get(file) is not True:
             self._unqueue(file)
             self._make_ready(file)
 
@@ -144,7 +158,11 @@ class Packer:
     def is_ready(self, lane: LaneName, now: float) -> bool:
         """Whether ``fill`` would return a parcel."""
         self._promote(now)
-        return bool(self._bulk) if lane is LaneName.BULK else bool(self._urgent or self._small)
+        return (
+            bool(self._bulk)
+            if lane is LaneName.BULK
+            else bool(self._urgent or self._preferred or self._small)
+        )
 
     def next_due(self) -> float:
         """The time when the first waiting file is due (NEVER: there is none)."""
@@ -162,12 +180,16 @@ class Packer:
             parcel.depth = min((taken[0].start for _, taken in parcel.items), default=0)
         else:
             limit = min(limit, self._parcel_bytes)
-            parcel.hurried = bool(self._urgent)
+            parcel.hurried = bool(self._urgent or self._preferred)
             self._fill_from(self._urgent, parcel, limit)
+            self._fill_from(self._preferred, parcel, min(limit, COMPANY_BYTES) if parcel.length else limit)
             self._fill_from(self._small, parcel, min(limit, COMPANY_BYTES) if parcel.length else limit)
         return parcel if parcel.items else None
 
     # --- inside -----------------------------------------------------------------------------------------
+
+    def _is_hurried(self, file: DirtyFile) -> bool:
+        return file in self._urgent or file in self._preferred
 
     def _promote(self, now: float) -> None:
         while self._aging:
@@ -201,6 +223,7 @@ class Packer:
         if waited is not None:
             self._closing_bytes -= waited[1]
         self._urgent.pop(file, None)
+        self._preferred.pop(file, None)
         self._small.pop(file, None)
         self._bulk.pop(file, None)
 

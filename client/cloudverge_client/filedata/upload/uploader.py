@@ -9,7 +9,7 @@ A caller waits while bytes become durable in its lane. After ``PATIENCE_S`` with
 Errors that will not change soon (no space, no right) are raised at the first failure after the call.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import structlog
 import trio
@@ -126,7 +126,14 @@ class Uploader:
 
     def hurry(self, file: DirtyFile) -> Lane:
         """Send the file's bytes at once. Returns their lane."""
-        lane = self._lanes[self.packer.hurry(file)]
+        return self._send(file, self.packer.hurry(file))
+
+    def prefer(self, file: DirtyFile, *, is_first: bool = False) -> Lane:
+        """``hurry`` that delays no fsync: see ``Packer.prefer``."""
+        return self._send(file, self.packer.prefer(file, is_first=is_first))
+
+    def _send(self, file: DirtyFile, name: LaneName) -> Lane:
+        lane = self._lanes[name]
         if file.unsent:
             lane.wake()
         else:
@@ -161,7 +168,8 @@ class Uploader:
         """Wait until the journal names all bytes of ``file`` up to write number ``seq``. Raises the reason if not."""
         if self._rests.pop(file, 0):
             self.settle((file,))
-        lane = self.hurry(file)
+        hurry: Callable[[DirtyFile], Lane] = self.prefer if may_give_up else self.hurry
+        lane = hurry(file)
         refusals, progress = self.refusals, lane.progress
         if (
             file.unsent and lane.name is LaneName.SMALL and not may_give_up
@@ -170,7 +178,7 @@ class Uploader:
         deadline = trio.current_time() + PATIENCE_S
         while not file.settled_through(seq):
             self._raise_if_hopeless(file, lane, refusals)
-            lane = self.hurry(file)
+            lane = hurry(file)
             if lane.progress != progress:
                 progress, deadline = lane.progress, trio.current_time() + PATIENCE_S
             with trio.move_on_at(deadline) as waited:
