@@ -26,7 +26,15 @@ from cloudverge_auth import audit, epochs
 from cloudverge_auth.audit import ACCOUNTS, Actor
 from cloudverge_auth.passwords import hash_of
 from cloudverge_auth.tokens import INVALID_MESSAGE, Access
-from cloudverge_protocol.errors import NEEDS_PROOF, SUSPENDED, Code, Denied, NoRoom
+from cloudverge_protocol.errors import (
+    ACCOUNT_DELETED,
+    ACCOUNT_DELETED_FOR_GOOD,
+    NEEDS_PROOF,
+    SUSPENDED,
+    Code,
+    Denied,
+    NoRoom,
+)
 from cloudverge_protocol.ids import DeviceId, UserId
 from cloudverge_wire.database import connection, transaction
 
@@ -40,7 +48,6 @@ MAX_DEVICES = 500  # of one user, that are signed in
 MAX_REFRESH_CHARS = 128
 REFRESH_BYTES = 32
 REFRESH_CHARS = 43  # of so many bytes in base64
-DELETED_MESSAGE = "an administrator has deleted this account"  # clients choose their advice by these words
 
 log = structlog.get_logger("cloudverge.auth")
 
@@ -180,7 +187,9 @@ async def refresh(pool: asyncpg.Pool, token: str, chosen: str = "", *, explain: 
             raise Denied(Code.UNAUTHORIZED, f"{SUSPENDED}: sign in on the page, or with cv login --browser")
     if end and end["purge_from"] and (explain or end["is_revoked"]):
         until = f", and can restore it until {end['purge_from']:%Y-%m-%d %H:%M} UTC"
-        raise Denied(Code.FORBIDDEN, DELETED_MESSAGE + (until if end["may_return"] else " for good"))
+        raise Denied(
+            Code.FORBIDDEN, ACCOUNT_DELETED + until if end["may_return"] else ACCOUNT_DELETED_FOR_GOOD
+        )
     if end and end["is_revoked"]:
         by_itself = "you signed out on this device"
         raise Denied(

@@ -78,6 +78,8 @@ NEEDS_ENROLMENT = "this cluster requires a second factor"
 NEEDS_PROOF = "this needs a sign-in from the last five minutes"
 WRONG_CODE = "this code is wrong or was used already"
 SUSPENDED = "the sign-in provider does not confirm this account"
+ACCOUNT_DELETED = "an administrator has deleted this account"
+ACCOUNT_DELETED_FOR_GOOD = f"{ACCOUNT_DELETED} for good"
 
 
 class CloudVergeError(Exception):

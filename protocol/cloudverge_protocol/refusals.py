@@ -81,6 +81,18 @@ def step_after(error: CloudVergeError) -> SignInStep | None:
     return next((step for step in SignInStep if error.message.startswith(step.value)), None)
 
 
+class Deletion(Enum):
+    """The refusals for a deleted account. The longer text comes first, because it begins with the other."""
+
+    FINAL = errors.ACCOUNT_DELETED_FOR_GOOD
+    RESTORABLE = errors.ACCOUNT_DELETED
+
+
+def deletion_in(error: CloudVergeError) -> Deletion | None:
+    """How the account was deleted, if this is such a refusal."""
+    return next((deletion for deletion in Deletion if error.message.startswith(deletion.value)), None)
+
+
 def has_only_passkeys(error: CloudVergeError) -> bool:
     """Whether an account that needs ``SignInStep.CODE`` has no authenticator app."""
     return "passkey" in error.message

@@ -15,8 +15,15 @@ import trio
 
 from cloudverge_client.account.authserver import AuthClient, SpaceInfo, Ticket
 from cloudverge_client.account.credentials import USER_NAME, CredentialFile, Credentials
-from cloudverge_client.account.tokens import DELETED, SignIn
-from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
+from cloudverge_client.account.tokens import SignIn
+from cloudverge_protocol.errors import (
+    ACCOUNT_DELETED_FOR_GOOD,
+    CloudVergeError,
+    Code,
+    Denied,
+    Refused,
+    Unavailable,
+)
 
 TICKET_AGE_MAX_S: Final = 10.0
 TICKET_LIFE_MIN_S: Final = 3.0
@@ -190,7 +197,7 @@ class Identity(TicketKeeper):
         fresh = await self._sign_in.asked(lambda access: self._auth.ticket(access, self._wanted, self._grant))
         self._account = self._account or fresh.account
         if fresh.account != self._account:  # a new user of this name has signed in, and got the same file
-            raise Denied(Code.FORBIDDEN, f"{DELETED} for good, and {self.user} is another user now")
+            raise Denied(Code.FORBIDDEN, f"{ACCOUNT_DELETED_FOR_GOOD}, and {self.user} is another user now")
         self._wanted = fresh.space  # another space can get this name later
         return fresh
 

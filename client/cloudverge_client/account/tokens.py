@@ -33,14 +33,13 @@ from cloudverge_protocol.errors import (
     ProtocolFault,
     Unavailable,
 )
-from cloudverge_protocol.refusals import SignInStep, step_after
+from cloudverge_protocol.refusals import Deletion, SignInStep, deletion_in, step_after
 
 ACCESS_LIFE_MIN_S: Final = 30.0
 LOCK_WAIT_S: Final = 30.0
 LOCK_RETRY: Final = RetryPolicy(0.05)
 PASSWORD_BYTES: Final = 32
 TOKEN_BYTES: Final = 32
-DELETED: Final = "an administrator has deleted this account"  # as auth begins this refusal
 
 T = TypeVar("T")
 
@@ -173,7 +172,7 @@ class SignIn:
                 return await self._auth.refresh(known.refresh_token, known.next_token)
             except Denied as error:
                 if error.code == Code.FORBIDDEN:  # the stored password must not undo a sign-out
-                    advice = self._advice(known, error.message)
+                    advice = self._advice(known, deletion_in(error))
                     raise Denied(Code.FORBIDDEN, f"{error.message}: {advice}") from None
                 if step_after(error) is SignInStep.PROVIDER:
                     raise Suspended(Code.UNAUTHORIZED, error.message) from None
@@ -196,10 +195,10 @@ class SignIn:
                 raise
         return await self._by_password(known)
 
-    def _advice(self, known: Credentials, refusal: str) -> str:
-        if not refusal.startswith(DELETED):
+    def _advice(self, known: Credentials, deletion: Deletion | None) -> str:
+        if deletion is None:
             return f"cv login signs {known.user} in again"
-        if not refusal.endswith("for good"):
+        if deletion is Deletion.RESTORABLE:
             return f"ask for cv admin user restore {known.user}, then sign in and mount again"
         # Never by itself: an empty space in the place of the old one would look like lost files.
         first = f"remove {self._file.path}, then " if known.password else ""

@@ -292,7 +292,10 @@ class Recalls:
         for item in self._ledger.outbox.last(RECENT):
             op = entry_of(item).op
             inos += [getattr(op, field) for field in ("parent", "new_parent") if hasattr(op, field)]
-        return {unit for ino in inos for unit in self._guard.unit_known(ino)}
+        # Each answer would try again to commit what an earlier one had to keep.
+        lent = (self.lent.units_met(held) for held in self._ledger.holding.held.values() if held.is_lent)
+        kept = self._leases.known.held.keys() & set(self._ledger.pendings).union(*lent)
+        return {unit for ino in inos for unit in self._guard.unit_known(ino)} | kept
 
     def _writers(self, leaving: Leaving, asked: set[int], *, lets_read: bool) -> set[int]:
         """The files that programs are writing, and whose folder is returned, except those that are asked for."""

@@ -8,7 +8,8 @@ Reading order:
 - the machine: clock, processes, network, database;
 - the product on it: cluster, device;
 - the checks: oracle, leasecheck;
-- the test: programs, world, scenarios, turns, openfiles, cases, claimcases, databasecases, pincases, runs;
+- the test: programs, world, scenarios, turns, openfiles, runs;
+- single cases: cases, backlogcases, claimcases, databasecases, pincases;
 - mutations: takes a fix out of the product, to show that seeds find the fault.
 
 See docs/decisions/0038-simulation.md.

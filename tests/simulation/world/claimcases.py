@@ -203,34 +203,3 @@ async def a_mount_with_many_unsent_files_keeps_one_that_it_is_moving_to_another_
     assert await tablet.listdir("videos/b") == ["0", "1", "2", "3", "log"]
     data = await tablet.read("videos/b/log")
     assert (len(data), data[-4:], data[:-4] == LARGE[:-4]) == (len(LARGE), b"DDDD", True), data[-4:]
-
-
-async def _listed_during_the_upload_of_photos(world, guests=()):
-    """The upload takes a minute."""
-    laptop, desktop, _ = await world.start(guests=guests)
-    await laptop.mkdir("videos/a")
-    await laptop.sync()
-    laptop.link.bytes_per_s = 200e3
-    for number in range(240):
-        await laptop.write(f"videos/a/{number}", LARGE[number:50_000])
-    assert len(await desktop.listdir("videos/a")) == 240
-    return laptop, desktop
-
-
-@case
-async def an_fsync_does_not_wait_for_the_small_files_of_a_recalled_folder(world, guests=()):
-    laptop, _ = await _listed_during_the_upload_of_photos(world, guests)
-    began = now()
-    await laptop.write("documents/note", b"note", syncs=True)
-    assert now() - began < 20, now() - began
-
-
-@case
-async def an_fsync_does_not_wait_for_the_small_files_that_a_guest_has_recalled(world):
-    await an_fsync_does_not_wait_for_the_small_files_of_a_recalled_folder(world, guests=("desktop",))
-
-
-@case
-async def the_file_that_a_reader_waits_for_overtakes_the_other_small_files_of_its_folder(world):
-    _, desktop = await _listed_during_the_upload_of_photos(world)
-    assert await desktop.read("videos/a/239") == LARGE[239:50_000]

@@ -71,12 +71,14 @@ class Cluster:
         self._starts[name] = partial(chunkserver._start, settings)
         return name
 
-    def ticket(self, number, device, root):
+    def ticket(self, number, device, root, is_read_only):
         """With a ``root``, it is that of a guest in this folder."""
         who = Identity("1", "ann", number, device, SPACE, "owner", 1)
         if root:
             who = replace(who, sub=str(number + 1), name=device, role="editor", grant=number, root=root)
             who = replace(who, since=1.0)  # so the guest sees earlier states
+        if is_read_only:
+            who = replace(who, role="reader")
         return Ticket(
             sign_identity(self._key, CLUSTER, who, time.time()), 60.0, SPACE, who.role, who.grant, root
         )

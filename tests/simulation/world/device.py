@@ -82,9 +82,9 @@ class _Tickets(TicketKeeper):
 
 
 class Device:
-    def __init__(self, link, folder, sign, top=""):
+    def __init__(self, link, folder, sign, top="", *, is_read_only=False):
         """``top``: the folder that a guest sees. All paths begin with it."""
-        self._top = top
+        self._top, self._is_read_only = top, is_read_only
         self.name, self.link, self._folder, self._sign = link.name, link, folder, sign
         self._numbers = itertools.count(1)
         self.space = None  # while it is mounted
@@ -100,7 +100,8 @@ class Device:
         _link.set(self.link)
         tickets, folder = _Tickets(self.link, self._sign), CacheFolder(self._folder)
         endpoints = Endpoints(f"http://{HOST}:{AUTH_PORT}", (HOST, METASERVER_PORT), CLUSTER)
-        use = SpaceUse(OwnerPolicy(True, 0, 0), self.name, budgets=BUDGETS, names=(self.name,))
+        owners = OwnerPolicy(True, 0, 0)
+        use = SpaceUse(owners, self.name, read_only=self._is_read_only, budgets=BUDGETS, names=(self.name,))
         assert folder.lock()
         space, self._ended = OpenSpace(tickets, tickets.new(), lambda _: endpoints, folder, use), trio.Event()
         with trio.CancelScope() as self._life:

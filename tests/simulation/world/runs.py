@@ -23,6 +23,7 @@ from cloudverge_client.space.memory import YOUNG_OBJECTS
 from cloudverge_wire.peer import Peer
 from tests.fixtures.postgres import PostgresServer, find_binaries
 from tests.simulation.world import (
+    backlogcases,
     cases,
     claimcases,
     clock,
@@ -36,7 +37,7 @@ from tests.simulation.world.oracle import Violation
 from tests.simulation.world.scenarios import SCENARIOS
 from tests.simulation.world.world import World
 
-CASES = cases.CASES | claimcases.CASES | databasecases.CASES | pincases.CASES
+CASES = cases.CASES | backlogcases.CASES | claimcases.CASES | databasecases.CASES | pincases.CASES
 STUCK_AFTER_S = 900
 HUNG_AFTER_S = 240  # of real time, in which the virtual time must advance by PROGRESS_S
 PROGRESS_S = 10

@@ -37,12 +37,12 @@ class World:
         await first.sync()
         return devices
 
-    async def add_device(self, name, top=""):
+    async def add_device(self, name, top="", *, is_read_only=False):
         """With ``top``, it is a guest in this folder."""
         root = top and (ROOT if top == "/" else (await self.devices[0].stat(top)).ino)
-        ticket = partial(self.cluster.ticket, len(self.devices) + 1, name, root or None)
+        ticket = partial(self.cluster.ticket, len(self.devices) + 1, name, root or None, is_read_only)
         link = Link(name, 20e6, self.chance.choice((0.001, 0.005, 0.02)))
-        device = Device(link, self._folder / name, ticket, top)
+        device = Device(link, self._folder / name, ticket, top, is_read_only=is_read_only)
         self.devices.append(device)
         await self.mount(device)
         return device

@@ -1,0 +1,125 @@
+"""The laptop has closed hundreds of files, and needs a minute for their upload."""
+
+import pytest
+import trio
+
+from tests.simulation.world.cases import VIDEO
+from tests.simulation.world.clock import now
+
+PHOTOS, PHOTO_BYTES = 240, 50_000
+LAST = f"videos/a/{PHOTOS - 1}"
+CASES = {}
+
+
+def case(function):
+    CASES[function.__name__] = function
+    return function
+
+
+def _photo(number):
+    return VIDEO[number:][:PHOTO_BYTES]
+
+
+async def _copy_photos(laptop):
+    await laptop.mkdir("videos/a")
+    await laptop.sync()
+    laptop.link.bytes_per_s = 200e3
+    for number in range(PHOTOS):
+        await laptop.write(f"videos/a/{number}", _photo(number))
+
+
+async def _listed_during_the_upload(world, guests=()):
+    laptop, desktop, tablet = await world.start(guests=guests)
+    await _copy_photos(laptop)
+    assert len(await desktop.listdir("videos/a")) == PHOTOS
+    return laptop, desktop, tablet
+
+
+async def _duration_s(call):
+    began = now()
+    await call
+    return now() - began
+
+
+@case
+async def an_fsync_does_not_wait_for_the_small_files_of_a_recalled_folder(world, guests=()):
+    laptop, *_ = await _listed_during_the_upload(world, guests)
+    assert (took_s := await _duration_s(laptop.write("documents/note", b"note", syncs=True))) < 12, took_s
+
+
+@case
+async def an_fsync_does_not_wait_for_the_small_files_that_a_guest_has_recalled(world):
+    await an_fsync_does_not_wait_for_the_small_files_of_a_recalled_folder(world, guests=("desktop",))
+
+
+@case
+async def the_recall_of_a_folder_does_not_try_to_commit_the_kept_files_of_another(world):
+    laptop, desktop, _ = await _listed_during_the_upload(world)
+    await laptop.mkdir("documents/new")
+    assert (took_s := await _duration_s(desktop.listdir("documents"))) < 1.8, took_s
+
+
+@case
+async def the_file_that_a_member_waits_for_overtakes_the_other_small_files_of_its_folder(world):
+    laptop, desktop, _ = await _listed_during_the_upload(world)
+    assert await desktop.read(LAST) == _photo(PHOTOS - 1)
+    assert len(laptop.space.vfs.ledger.pendings) > PHOTOS / 2
+
+
+async def _read_the_last_ones(device):
+    """The order of their uploads is not known, so one of them is far back."""
+    async with trio.open_nursery() as nursery:
+        for number in range(PHOTOS - 1, 0, -40):
+            nursery.start_soon(_check_photo, device, number)
+
+
+async def _check_photo(device, number):
+    assert await device.read(f"videos/a/{number}") == _photo(number)
+
+
+@case
+async def a_guest_waits_for_a_file_while_the_files_before_it_arrive(world):
+    _, guest, _ = await _listed_during_the_upload(world, guests=("desktop",))
+    await _read_the_last_ones(guest)
+
+
+@case
+async def a_guest_waits_for_a_file_while_those_outside_its_folder_arrive(world):
+    laptop, *_ = await world.start()
+    guest = await world.add_device("guest", "documents")
+    await _copy_photos(laptop)
+    for number in range(20):
+        await laptop.write(f"videos/a/video{number}", VIDEO[number:1_100_000])
+    await laptop.write("documents/scan", VIDEO[:3_000_000])
+    assert await guest.read("documents/scan") == VIDEO[:3_000_000]
+
+
+@case
+async def a_mount_for_reading_waits_for_a_file_while_the_files_before_it_arrive(world):
+    laptop, *_ = await world.start()
+    await _copy_photos(laptop)
+    await trio.sleep(5)
+    await _read_the_last_ones(await world.add_device("reader", is_read_only=True))
+
+
+@case
+async def the_saves_of_a_third_device_do_not_prolong_the_wait_for_a_sleeping_one(world, guests=()):
+    laptop, desktop, tablet = await _listed_during_the_upload(world, guests)
+    laptop.link.is_cut = True
+
+    async def save():
+        while True:
+            await tablet.write("documents/note", b"note", syncs=True)
+            await trio.sleep(2)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(save)
+        with trio.fail_after(45), pytest.raises(BaseExceptionGroup) as failed:
+            await _read_the_last_ones(desktop)
+        assert failed.group_contains(OSError, match="has not uploaded")
+        nursery.cancel_scope.cancel()
+
+
+@case
+async def the_saves_of_a_third_device_do_not_prolong_the_wait_of_a_guest_for_a_sleeping_one(world):
+    await the_saves_of_a_third_device_do_not_prolong_the_wait_for_a_sleeping_one(world, guests=("desktop",))
