@@ -292,10 +292,12 @@ class Recalls:
         for item in self._ledger.outbox.last(RECENT):
             op = entry_of(item).op
             inos += [getattr(op, field) for field in ("parent", "new_parent") if hasattr(op, field)]
-        # Each answer would try again to commit what an earlier one had to keep.
+        return {unit for ino in inos for unit in self._guard.unit_known(ino)} | self._kept_before()
+
+    def _kept_before(self) -> set[int]:
+        """The units that earlier answers had to keep. Further answers do not try again to commit them."""
         lent = (self.lent.units_met(held) for held in self._ledger.holding.held.values() if held.is_lent)
-        kept = self._leases.known.held.keys() & set(self._ledger.pendings).union(*lent)
-        return {unit for ino in inos for unit in self._guard.unit_known(ino)} | kept
+        return self._leases.known.held.keys() & set(self._ledger.pendings).union(*lent)
 
     def _writers(self, leaving: Leaving, asked: set[int], *, lets_read: bool) -> set[int]:
         """The files that programs are writing, and whose folder is returned, except those that are asked for."""
@@ -334,7 +336,7 @@ class Recalls:
                 await store(leaving, kept, self._slow_files())
             awaited = set[int]().union(*map(self.lent.lend, self._waiting(leaving)))
             kept |= self._dirty(leaving) | awaited
-            if len(kept) > KEPT_MAX:
+            if len(kept | self._kept_before()) > KEPT_MAX:
                 # A folder covers its files, except those that were asked for, or whose move to it is not committed.
                 folders = (self._guard.unit_known(unit) or {unit} for unit in kept - awaited)
                 kept = awaited.union(kept & asked, *folders)

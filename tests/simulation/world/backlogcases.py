@@ -1,5 +1,7 @@
 """The laptop has closed hundreds of files, and needs a minute for their upload."""
 
+from unittest.mock import patch
+
 import pytest
 import trio
 
@@ -64,6 +66,26 @@ async def the_file_that_a_member_waits_for_overtakes_the_other_small_files_of_it
     laptop, desktop, _ = await _listed_during_the_upload(world)
     assert await desktop.read(LAST) == _photo(PHOTOS - 1)
     assert len(laptop.space.vfs.ledger.pendings) > PHOTOS / 2
+
+
+@case
+async def the_kept_files_of_two_folders_leave_room_for_a_new_folder(world):
+    laptop, desktop, _ = await world.start()
+    folders = ("videos/a", "videos/b")
+    for folder in folders:
+        await laptop.mkdir(folder)
+    await laptop.sync()
+    laptop.link.bytes_per_s = 100e3
+    with (
+        patch.multiple("cloudverge_client.sharing.recalls", UNITS_MAX=100, KEPT_MAX=80, HELD_MAX=40),
+        patch.multiple("cloudverge_client.servers.leases", UNITS_MAX=100, CROWDED=90),
+    ):
+        for folder in folders:
+            for number in range(47):
+                await laptop.write(f"{folder}/{number}", VIDEO[number:800_000])
+        for folder in folders:
+            await desktop.listdir(folder)
+        assert (took_s := await _duration_s(laptop.mkdir("documents/new"))) < 5, took_s
 
 
 async def _read_the_last_ones(device):
