@@ -57,12 +57,10 @@ class Others:
         self.placed: set[Place] = set()  # names that were made or replaced, and still exist
         self.removed: dict[int, Place] = {}  # inode -> a name that was deleted or replaced
         self.committed: dict[int, int] = {}  # incarnation -> highest number of this mount's committed entries
-        self.sessions: set[int] = set()
         self.has_purge = False
 
     def add(self, entry: LogEntry) -> None:
         """Another device has done this."""
-        self.sessions.add(entry.session)
         self.touched.add(entry.op)
         self.contents.update(content_changed(entry.op))
         op = entry.op

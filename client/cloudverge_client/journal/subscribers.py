@@ -33,9 +33,6 @@ class Subscriber:
     def missed(self, known: Touched) -> None:
         """The metaserver cannot tell what others have changed. ``known`` has all rows, and ``note`` follows."""
 
-    def heard_from(self, sessions: Collection[int]) -> None:
-        """These other sessions have committed something. 0: the metaserver, or anybody outside a guest's folder."""
-
     def taken_in(self) -> None:
         """The rows are as new as all noted changes."""
 
@@ -90,10 +87,6 @@ class Subscribers:
     def missed(self, known: Touched) -> None:
         for each in self._all:
             each.missed(known)
-
-    def heard_from(self, sessions: Collection[int]) -> None:
-        for each in self._all:
-            each.heard_from(sessions)
 
     def taken_in(self) -> None:
         for each in self._all:

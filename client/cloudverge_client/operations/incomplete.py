@@ -4,8 +4,7 @@ A program waits for such a file when it opens it. The kernel holds no lock then,
 that the mount must drop with each part that arrives.
 """
 
-import math
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -14,24 +13,26 @@ import trio
 from cachetools import LRUCache
 
 from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.recovery import CatchUp
 from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.journal.uploadmarks import UploadMarks
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.runner import Runner
-from cloudverge_client.servers.soleuse import NameComing
+from cloudverge_client.servers.soleuse import NameComing, SoleUse
 from cloudverge_client.waiting import Signal
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode, Upload
 from cloudverge_protocol.moments import moment_of
+from cloudverge_protocol.operations import Write
 
 PATIENCE_S: Final = 20.0  # without new bytes from that device
 ASK_EVERY_S: Final = 4.0  # the other device then sends this file first
+ENTRIES_READ: Final = 1000  # the newest of the oplog, to see whether that device is sending other files
 STALLED_FOR_S: Final = 30.0  # further files of such a device fail at once
 REPORTED_MAX: Final = 64
-SESSIONS_MAX: Final = 1000
 NAME_WITHIN_S: Final = 5.0  # the kernel locks the folder against changes during a lookup
 NAME_REPORTED_S: Final = 60.0
 
@@ -44,9 +45,18 @@ class CutShort(Refused):
 
 
 class IncompleteFiles(Subscriber):
-    """``progress`` grows whenever a device has uploaded something while a program waits for one of its files."""
+    """``progress`` grows whenever bytes have arrived from a device for which a program waits."""
 
-    def __init__(self, ledger: Ledger, runner: Runner, view: InodeView, guard: LeaseGuard) -> None:
+    def __init__(
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        view: InodeView,
+        guard: LeaseGuard,
+        leases: SoleUse,
+        oplog: CatchUp,
+    ) -> None:
+        self._leases, self._oplog = leases, oplog
         self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
         self._changed = Signal()
         self._wanted: LRUCache[int, None] = LRUCache(REPORTED_MAX)
@@ -55,12 +65,7 @@ class IncompleteFiles(Subscriber):
         )  # session: until when, and the seq
         # When each name was wanted, and its entry then.
         self._names: LRUCache[tuple[int, bytes], tuple[float, object]] = LRUCache(REPORTED_MAX)
-        self._heard_at: LRUCache[int, float] = LRUCache(SESSIONS_MAX)
         self.progress = 0
-
-    def heard_from(self, sessions: Collection[int]) -> None:
-        """See ``Subscriber``."""
-        self._heard_at.update(dict.fromkeys(sessions, trio.current_time()))
 
     def taken_in(self) -> None:
         """See ``Subscriber``."""
@@ -83,22 +88,25 @@ class IncompleteFiles(Subscriber):
             stalled_until, seq = self._stalled.get(upload.session, (0.0, 0))
             if contact.is_away or (trio.current_time() < stalled_until and seq == self._ledger.seq):
                 raise Unavailable(Code.UNAVAILABLE, lack_in_words(row, upload))
-            began = trio.current_time()
+            seq = self._ledger.seq
             with contact.limited(0), trio.move_on_at(deadline):
                 await self._changed.until(partial(self._has_ended, row.ino), ASK_EVERY_S)
-            before, row = row, await self._runner.retry(self._latest, row.ino)
-            if row.version != before.version or self._has_sent_others(row.ino, upload, began):
+            with self._leases.awaiting(row.ino):
+                before, row = row, await self._runner.retry(self._latest, row.ino)
+            if row.version != before.version or await self._has_sent_bytes(upload.session, seq):
                 deadline = trio.current_time() + PATIENCE_S
                 self.progress += 1
         return row
 
-    def _has_sent_others(self, ino: int, upload: Upload, since: float) -> bool:
-        """Whether the device is working through other files. Only members can ask it to send this one first.
-
-        A guest is not told who has committed outside its folder. But a device that sleeps soon loses its leases.
-        """
-        sessions = (upload.session,) if self._guard.may_keep_reading(ino) else (upload.session, 0)
-        return any(self._heard_at.get(session, -math.inf) >= since for session in sessions)
+    async def _has_sent_bytes(self, session: int, since: int) -> bool:
+        """Whether a device is working through other files. A mount for reading cannot ask it to send one first."""
+        page = None
+        if self._ledger.seq > since:
+            with self._ledger.rights.contact.limited(0), suppress(Unavailable):
+                page = await self._oplog.page_after(max(since, self._ledger.seq - ENTRIES_READ))
+        return page is not None and any(
+            each.session == session and type(each.op) is Write for each in page.entries
+        )
 
     async def wait_for_name(self, lookup: Callable[[int, bytes], Inode], folder: int, name: bytes) -> Inode:
         """Repeat an attempt that has raised NameComing. Raises Refused(BUSY) if the name does not come soon."""

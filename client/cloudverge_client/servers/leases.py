@@ -41,6 +41,7 @@ from cloudverge_protocol.messages import (
     Release,
     SessionRef,
 )
+from cloudverge_protocol.messages.leases import AWAITED_MAX
 
 PATIENCE_S: Final = 20.0  # for other mounts, before an operation fails
 RETRY: Final = RetryPolicy(0.5)
@@ -241,6 +242,8 @@ class Leases(SoleUse):
         parts: tuple[InodeId, ...] = ()
         if self.session.confined and change:
             parts, change = tuple(map(InodeId, change)), frozenset((WHOLE_SPACE,))
+        elif self.session.confined:
+            parts = tuple(map(InodeId, self._awaited[:AWAITED_MAX]))
         while True:
             await self._has_term.wait()
             left_s = give_up_at - trio.current_time()

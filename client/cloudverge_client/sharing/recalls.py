@@ -38,7 +38,7 @@ from cloudverge_client.waiting import RetryPolicy, Rounds
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import UNITS_MAX, WHOLE_SPACE, Change, Recall
-from cloudverge_protocol.messages.leases import NAME_UNITS
+from cloudverge_protocol.messages.leases import AWAITED_MAX, NAME_UNITS
 
 COMMIT_WITHIN_S: Final = 1.0  # or the mount keeps what is not committed
 STORE_RETRY: Final = RetryPolicy(0.2)
@@ -322,7 +322,8 @@ class Recalls:
         with self._ledger.cover.committing():
             self._leases.pause(Leaving(set()))
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
-            for ino in asked & self._ledger.pendings.keys():
+            wanted = asked & self._ledger.pendings.keys()
+            for ino in wanted if len(wanted) <= AWAITED_MAX else ():
                 self._content.hurry(InodeId(ino))
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)

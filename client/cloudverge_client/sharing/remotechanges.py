@@ -311,7 +311,6 @@ class RemoteChanges(Subscriber):
         while (change := self._noted.pop(last + 1, None)) is not None:
             if change.session != self._ledger.rights.session:
                 touched.include(change.inodes, change.names)
-                self._ledger.subscribers.heard_from((change.session,))
             last = change.last
         self._noted = {first: change for first, change in self._noted.items() if first > last}
         return touched, last
@@ -330,7 +329,6 @@ class RemoteChanges(Subscriber):
     async def _read_oplog(self) -> Others:
         found = await self._catch_up.foreign(min(self._ledger.seq, self._acknowledged), seen=self._ledger.seq)
         if found is not None:
-            self._ledger.subscribers.heard_from(found.sessions)
             if found.has_purge:
                 await self.forget_past()
             return found

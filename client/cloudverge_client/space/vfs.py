@@ -120,7 +120,7 @@ class Vfs:
     ) -> None:
         self.ledger, self.writer, self.disk, self.behaviour = ledger, writer, disk, setup.behaviour
         self._build_engine(setup)
-        self._build_names()
+        self._build_names(catch_up)
         self._build_files(setup)
         self._build_sharing(setup, catch_up)
         self.catch_up = catch_up
@@ -161,8 +161,10 @@ class Vfs:
             self.ledger, self.content, self.shipper, self.aside, self.gate, self.disk, self.behaviour
         )
 
-    def _build_names(self) -> None:
-        self.incomplete = IncompleteFiles(self.ledger, self.runner, self.view, self.guard)
+    def _build_names(self, catch_up: CatchUp) -> None:
+        self.incomplete = IncompleteFiles(
+            self.ledger, self.runner, self.view, self.guard, self.leases, catch_up
+        )
         self.orphans = Orphans(self.ledger, self.handles)
         self.acls = AccessLists(self.ledger, self.view)
         self.preserver = Preserver(self.ledger, self.view, self.guard, self.content, self.handles)

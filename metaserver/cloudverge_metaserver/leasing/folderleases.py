@@ -197,6 +197,12 @@ class FolderLeases:
             self.readers.discard(me)  # with a folder, it must hear of claims to its files
         self._settle(number)
 
+    def remind(self, me: SessionId, files: Iterable[InodeId]) -> None:
+        """Recall kept files by themselves, so that their holders upload them before all others."""
+        kept = self.holders((unit for unit in files if unit != WHOLE_SPACE and unit in self.leases), me)
+        for holder in sorted(set(kept.values())):
+            self._recall(holder, Kind.LET_READ, frozenset(unit for unit in kept if kept[unit] == holder))
+
     def made(self, me: SessionId, folders: Iterable[InodeId]) -> None:
         """A mount has created these folders, and holds them. No other mount knows them yet."""
         whole = self.leases.get(WHOLE_SPACE)

@@ -41,7 +41,7 @@ from cloudverge_protocol.messages import (
     Locks,
     Release,
 )
-from cloudverge_protocol.messages.leases import NAME_UNITS, NO_VERSION
+from cloudverge_protocol.messages.leases import AWAITED_MAX, NAME_UNITS, NO_VERSION
 from cloudverge_protocol.operations import Create, Rename, Rmdir, Unlink
 from cloudverge_wire.limits import Turns
 
@@ -212,6 +212,8 @@ class Leasing:
         wanted = Wanted(frozenset(message.change), frozenset(message.read))
         began_s, since = time.monotonic(), leases.rules.version
         parts = frozenset(map(Scope(identity.root).inward, message.parts if wanted.change else ()))
+        if message.parts and not wanted.change and not self._must_rest(identity):
+            leases.remind(me, map(Scope(identity.root).inward, message.parts[:AWAITED_MAX]))
         grant: Grant | None = None
         while grant is None:
             waited_s = time.monotonic() - began_s
@@ -219,7 +221,7 @@ class Leasing:
             late = overdue | leases.late_for(wanted, me)
             if late and await self.fence_gone(identity.space, leases, late, are_late=True):
                 overdue = set()
-            must_rest = self._fencing.patience.is_used_up((identity.space, identity.user, identity.grant))
+            must_rest = self._must_rest(identity)
             once = not wanted.change and (must_rest or leases.is_kept(wanted.read, me, since))
             if parts and not must_rest and leases.needs_parts(me):
                 folders = await self._folders_of(identity.space, leases, parts)
@@ -243,6 +245,9 @@ class Leasing:
                 self.check_waiting(leases, identity, message)
         self.meter.granted(time.monotonic() - began_s)
         return await self._reply(identity, leases, message, grant)
+
+    def _must_rest(self, identity: Identity) -> bool:
+        return self._fencing.patience.is_used_up((identity.space, identity.user, identity.grant))
 
     async def _folders_of(
         self, space: SpaceId, leases: SpaceLeases, units: Collection[InodeId]

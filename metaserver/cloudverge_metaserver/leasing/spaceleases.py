@@ -152,6 +152,13 @@ class SpaceLeases:
             self.tell()
         return grant
 
+    def remind(self, me: SessionId, files: Iterable[InodeId]) -> None:
+        """See ``FolderLeases``."""
+        if not self.undeclared:
+            self.rules.remind(me, files)
+            self._note_recalls()
+            self.tell()
+
     def try_parts(
         self, me: SessionId, request: int, parts: frozenset[InodeId], folders: Mapping[InodeId, InodeId]
     ) -> Grant | None:

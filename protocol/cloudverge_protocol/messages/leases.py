@@ -23,6 +23,7 @@ WHOLE_SPACE: Final = InodeId(0)
 NAME_UNITS: Final = 1 << 62  # from here on, a unit is the hash of one name in one folder
 NO_VERSION: Final = -1  # older than all that a mount knows, so released mounts ignore it, too
 UNITS_MAX: Final = 10_000
+AWAITED_MAX: Final = 8  # files that a mount is asked to upload first; a recall of more changes no order
 LEASE_WAIT_S: Final = 20.0  # the longest time until a request is answered
 
 Units = Annotated[tuple[InodeId, ...], Meta(max_length=UNITS_MAX)]
@@ -91,7 +92,8 @@ class Acquire(Message, frozen=True):
     A mount repeats a request with the same number until it is granted, so that the request keeps its age: older
     requests go first. ``version``: the mount knows all leases of others that are not newer; 0: none.
 
-    ``parts``: a guest asks to change the whole space, and gets only these units if an upload is in the way.
+    ``parts``: a guest asks to change the whole space, and gets only these units if an upload is in the way. In a
+    request to read, they are the files for whose upload its programs wait.
     """
 
     session: SessionId

@@ -100,20 +100,23 @@ async def _check_photo(device, number):
 
 
 @case
-async def a_guest_waits_for_a_file_while_the_files_before_it_arrive(world):
-    _, guest, _ = await _listed_during_the_upload(world, guests=("desktop",))
+async def the_files_that_a_guest_waits_for_overtake_the_other_small_files_of_their_folder(world):
+    laptop, guest, _ = await _listed_during_the_upload(world, guests=("desktop",))
     await _read_the_last_ones(guest)
+    assert len(laptop.space.vfs.ledger.pendings) > PHOTOS / 3
 
 
 @case
-async def a_guest_waits_for_a_file_while_those_outside_its_folder_arrive(world):
+async def the_file_that_a_guest_waits_for_overtakes_large_ones_outside_its_folder(world):
     laptop, *_ = await world.start()
     guest = await world.add_device("guest", "documents")
     await _copy_photos(laptop)
     for number in range(20):
         await laptop.write(f"videos/a/video{number}", VIDEO[number:1_100_000])
-    await laptop.write("documents/scan", VIDEO[:3_000_000])
-    assert await guest.read("documents/scan") == VIDEO[:3_000_000]
+    await laptop.write("documents/scan", VIDEO[:1_200_000])
+    with trio.fail_after(55):
+        assert await guest.read("documents/scan") == VIDEO[:1_200_000]
+    assert len(laptop.space.vfs.ledger.pendings) > 15
 
 
 @case
@@ -125,23 +128,59 @@ async def a_mount_for_reading_waits_for_a_file_while_the_files_before_it_arrive(
 
 
 @case
-async def the_saves_of_a_third_device_do_not_prolong_the_wait_for_a_sleeping_one(world, guests=()):
-    laptop, desktop, tablet = await _listed_during_the_upload(world, guests)
-    laptop.link.is_cut = True
+async def the_file_that_a_member_waits_for_takes_turns_with_a_series_of_fsyncs(world):
+    laptop, desktop, _ = await world.start()
+    laptop.link.bytes_per_s = 200e3
 
-    async def save():
+    async def save(number):
         while True:
-            await tablet.write("documents/note", b"note", syncs=True)
-            await trio.sleep(2)
+            await laptop.write(f"documents/{number}", VIDEO[number:300_000], syncs=True)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(save)
-        with trio.fail_after(45), pytest.raises(BaseExceptionGroup) as failed:
-            await _read_the_last_ones(desktop)
-        assert failed.group_contains(OSError, match="has not uploaded")
+        for number in range(3):
+            nursery.start_soon(save, number)
+        await trio.sleep(3)
+        await laptop.write("videos/photo", _photo(0))
+        with trio.fail_after(15):
+            assert await desktop.read("videos/photo") == _photo(0)
         nursery.cancel_scope.cancel()
 
 
+async def _gives_up_beside(work, reader):
+    """``work`` gets a number, and is repeated."""
+
+    async def repeat():
+        for number in range(100):
+            await work(number)
+            await trio.sleep(2)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(repeat)
+        with trio.fail_after(45), pytest.raises(OSError, match="has not uploaded"):
+            await reader.read("documents/scan")
+        nursery.cancel_scope.cancel()
+
+
+async def _uploading_a_scan(world):
+    laptop, desktop, tablet = await world.start()
+    guest = await world.add_device("guest", "documents")
+    laptop.link.bytes_per_s = 100e3
+    await laptop.write("documents/scan", VIDEO)
+    await desktop.listdir("documents")
+    return laptop, desktop, tablet, guest
+
+
 @case
-async def the_saves_of_a_third_device_do_not_prolong_the_wait_of_a_guest_for_a_sleeping_one(world):
-    await the_saves_of_a_third_device_do_not_prolong_the_wait_for_a_sleeping_one(world, guests=("desktop",))
+async def the_uploads_of_a_third_device_do_not_prolong_the_wait_for_a_sleeping_one(world):
+    laptop, desktop, tablet, guest = await _uploading_a_scan(world)
+    laptop.link.is_cut, tablet.link.bytes_per_s = True, 200e3
+    for reader in (desktop, guest):
+        await _gives_up_beside(lambda number: tablet.write(f"videos/{number}", VIDEO[:1_200_000]), reader)
+
+
+@case
+async def commits_without_bytes_do_not_prolong_the_wait_for_an_upload(world):
+    laptop, desktop, *_ = await _uploading_a_scan(world)
+    for name in world.cluster.chunkservers:
+        world.cluster.restart(name, 400)
+    await _gives_up_beside(lambda number: laptop.mkdir(f"videos/{number}"), desktop)

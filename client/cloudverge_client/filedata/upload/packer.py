@@ -7,7 +7,8 @@ lanes. Each lane appends to its own chunk, so that an fsync of 4 KiB never waits
 - ``small``: files with few bytes to send. *Urgent* files, which an fsync waits for, go first. *Preferred* files,
   which other devices wait for, go next. They can be hundreds.
 - ``bulk``: streams. A file that once had ``bulk_bytes`` unsent stays in this lane until it is clean, so that its
-  bytes are in one chunk and in order. It is sent in full parcels, and the rest waits until it is due.
+  bytes are in one chunk and in order. It is sent in full parcels, and the rest waits until it is due. The streams
+  take turns, but the last one that another device has asked for gets every second parcel.
 
 Closed files are due together: when the oldest has waited for ``gather_s``, or when they fill a parcel.
 
@@ -26,6 +27,7 @@ MIB = 1024 * 1024
 PARCEL_BYTES = 2 * MIB
 BULK_BYTES = 1 * MIB
 COMPANY_BYTES = 256 * 1024  # the most bytes of other files in the parcel of an urgent file
+SHARE_BYTES = 64 * 1024  # of each parcel for preferred files, or a series of fsyncs would starve them
 GATHER_S = 0.06
 AGE_S = 1.0
 NEVER = float("inf")
@@ -72,6 +74,7 @@ class Packer:
         self._small: dict[DirtyFile, None] = {}
         self._bulk: dict[DirtyFile, bool] = {}  # file -> all of it is due
         self._streams: set[DirtyFile] = set()
+        self._awaited_stream: DirtyFile | None = None
         self._flights = 0
 
     # --- what happens to files --------------------------------------------------------------------------
@@ -119,7 +122,11 @@ class Packer:
 
     def prefer(self, file: DirtyFile, *, is_first: bool) -> LaneName:
         """Like ``hurry``, but behind the urgent files, and without ``is_first`` also behind the preferred ones."""
-        if not file.unsent or self.lane_of(file) is LaneName.BULK:
+        if not file.unsent:
+            return self.lane_of(file)
+        if self.lane_of(file) is LaneName.BULK:
+            if is_first:
+                self._awaited_stream = file
             return self.hurry(file)
         if not self._is_hurried(file):
             self._unqueue(file)
@@ -146,6 +153,8 @@ class Packer:
         """Remove a file that is clean or deleted."""
         self._unqueue(file)
         self._streams.discard(file)
+        if file is self._awaited_stream:
+            self._awaited_stream = None
 
     # --- next work -----------------------------------------------------------------------------
 
@@ -177,12 +186,15 @@ class Packer:
         parcel = Parcel(self._flights)
         if lane is LaneName.BULK:
             self._fill_bulk(parcel, min(limit, self._parcel_bytes), now)
+            self._advance_awaited(parcel)
             parcel.depth = min((taken[0].start for _, taken in parcel.items), default=0)
         else:
             limit = min(limit, self._parcel_bytes)
             parcel.hurried = bool(self._urgent or self._preferred)
-            self._fill_from(self._urgent, parcel, limit)
-            self._fill_from(self._preferred, parcel, min(limit, COMPANY_BYTES) if parcel.length else limit)
+            share = min(limit // 4, SHARE_BYTES) if self._preferred else 0
+            self._fill_from(self._urgent, parcel, limit - share)
+            with_company = max(min(limit, COMPANY_BYTES), parcel.length + share)
+            self._fill_from(self._preferred, parcel, with_company if parcel.length else limit)
             self._fill_from(self._small, parcel, min(limit, COMPANY_BYTES) if parcel.length else limit)
         return parcel if parcel.items else None
 
@@ -247,6 +259,11 @@ class Packer:
             if file.unsent:
                 self._aging[file] = now + self._age_s
             parcel.hurried = parcel.hurried or all_due
+
+    def _advance_awaited(self, sent: Parcel) -> None:
+        file = self._awaited_stream
+        if file is not None and file in self._bulk and all(each is not file for each, _ in sent.items):
+            self._bulk = {file: self._bulk[file], **self._bulk}
 
     def _take(self, file: DirtyFile, parcel: Parcel, limit: int) -> None:
         taken = file.take(limit - parcel.length, parcel.flight)
