@@ -111,8 +111,11 @@ class Names:
         raise Refused(Code.NOT_FOUND, "no such name")
 
     def _check_apart(self, row: Inode) -> None:
-        """The lease of the folder does not cover this file. That of a sub-folder is needed only for what is in it."""
-        if not row.is_dir:
+        """The lease of the folder does not cover this file. That of a sub-folder is needed only for what is in it.
+
+        A file that is being uploaded is shown as it is committed. Otherwise ``ls -l`` would recall each of thousands.
+        """
+        if not row.is_dir and (self._leases.has_new_lock() or not self._view.upload_of(row)):
             self._guard.check_readable(row.ino)
 
     def _entry(self, parent: int, name: bytes) -> Dentry:

@@ -25,6 +25,7 @@ from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.order import Held
 from cloudverge_client.journal.outbox import entry_of
 from cloudverge_client.journal.sender import Shipper
+from cloudverge_client.journal.unsavedattributes import Pending
 from cloudverge_client.operations.appends import Appends
 from cloudverge_client.operations.barriers import Barriers
 from cloudverge_client.operations.leaseguard import LeaseGuard
@@ -96,6 +97,7 @@ class Recalls:
         self._turn = trio.Lock()
         self._committed_moves = 0
         self._refused: set[int] = set()  # units that were kept, although another mount wanted to change them
+        self._late: dict[int, Pending] = {}
         self.kernel: KernelCaches | None = None
 
     def use_kernel(self, kernel: KernelCaches | None) -> None:
@@ -323,20 +325,26 @@ class Recalls:
             self._leases.pause(Leaving(set()))
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
             wanted = asked & self._ledger.pendings.keys()
-            for ino in wanted if len(wanted) <= AWAITED_MAX else ():
+            if len(wanted) > AWAITED_MAX:
+                wanted = set()
+            for ino in wanted:
                 self._content.hurry(InodeId(ino))
+            # Each call of a guest recalls all files. Waiting for the same ones each time would delay all other recalls.
+            late = self._still_late() - wanted if lets_read else set()
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
             store = self._store_patiently if is_patient else self._store
             with trio.move_on_after(COMMIT_WITHIN_S):
                 if self._ledger.pendings or len(self._ledger.holding):
-                    await store(leaving, kept, self._slow_files())
+                    await store(leaving, kept, self._slow_files() | late)
             await self._appends.finish(lambda ino: ino not in kept and self._meets((ino,), leaving))
             self._leases.pause(leaving)
             with trio.move_on_after(COMMIT_WITHIN_S):
-                await store(leaving, kept, self._slow_files())
+                await store(leaving, kept, self._slow_files() | late)
             awaited = set[int]().union(*map(self.lent.lend, self._waiting(leaving)))
-            kept |= self._dirty(leaving) | awaited
+            dirty = self._dirty(leaving)
+            self._late = {ino: self._ledger.pendings[ino] for ino in self._still_late() | (dirty - kept)}
+            kept |= dirty | awaited
             if len(kept | self._kept_before()) > KEPT_MAX:
                 # A folder covers its files, except those that were asked for, or whose move to it is not committed.
                 folders = (self._guard.unit_known(unit) or {unit} for unit in kept - awaited)
@@ -344,6 +352,10 @@ class Recalls:
             if await self._try(self._shipper.send_marks):
                 return kept
         return None
+
+    def _still_late(self) -> set[int]:
+        """The files that an earlier answer could not commit, and that have been dirty ever since."""
+        return {ino for ino, pending in self._late.items() if self._ledger.pendings.get(ino) is pending}
 
     def _slow_files(self) -> set[int]:
         """The files whose upload takes too long to wait for."""

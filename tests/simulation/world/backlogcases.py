@@ -61,6 +61,26 @@ async def the_recall_of_a_folder_does_not_try_to_commit_the_kept_files_of_anothe
     assert (took_s := await _duration_s(desktop.listdir("documents"))) < 1.8, took_s
 
 
+async def _list_with_sizes(device):
+    for name in await device.listdir("videos/a"):
+        assert (await device.stat(f"videos/a/{name}")).size == PHOTO_BYTES
+
+
+@case
+async def a_listing_with_sizes_does_not_wait_for_the_upload(world):
+    _, desktop, _ = await _listed_during_the_upload(world)
+    assert (took_s := await _duration_s(_list_with_sizes(desktop))) < 3, took_s
+
+
+@case
+async def the_lookups_of_a_guest_do_not_wait_for_files_that_were_too_late_for_an_earlier_one(world):
+    laptop, guest, _ = await _listed_during_the_upload(world, guests=("desktop",))
+    laptop.link.bytes_per_s = 20e6
+    await laptop.space.on_device.handlers["limit"]({"limits": {"upload": 100 << 10}})
+    await trio.sleep(3)
+    assert (took_s := await _duration_s(guest.stat(LAST))) < 2, took_s
+
+
 @case
 async def the_file_that_a_member_waits_for_overtakes_the_other_small_files_of_its_folder(world):
     laptop, desktop, _ = await _listed_during_the_upload(world)
