@@ -299,7 +299,7 @@ class Recalls:
     def _kept_before(self) -> set[int]:
         """The units that earlier answers had to keep. Further answers do not try again to commit them."""
         lent = (self.lent.units_met(held) for held in self._ledger.holding.held.values() if held.is_lent)
-        return self._leases.known.held.keys() & set(self._ledger.pendings).union(*lent)
+        return set(self._ledger.pendings).union(*lent).intersection(self._leases.known.held)
 
     def _writers(self, leaving: Leaving, asked: set[int], *, lets_read: bool) -> set[int]:
         """The files that programs are writing, and whose folder is returned, except those that are asked for."""

@@ -228,7 +228,7 @@ class ServedSpace:
         if not (places := self.space.vfs.incomplete.missing_names()):
             return []
         paths = self.space.vfs.known_paths(InodeId(folder) for folder, _ in places)
-        why = f"{' or '.join(devices) or 'another device'} is still uploading it"
+        why = f"{' or '.join(dict.fromkeys(devices)) or 'another device'} is still uploading it"
         texts = (f"{paths.path(*place)} cannot be read yet ({why}): run cv sync there" for place in places)
         return problems(ProblemKind.UNREADABLE, *texts)
 
