@@ -89,9 +89,9 @@ class IncompleteFiles(Subscriber):
             if contact.is_away or (trio.current_time() < stalled_until and seq == self._ledger.seq):
                 raise Unavailable(Code.UNAVAILABLE, lack_in_words(row, upload))
             seq = self._ledger.seq
-            with contact.limited(0), trio.move_on_at(deadline):
-                await self._changed.until(partial(self._has_ended, row.ino), ASK_EVERY_S)
             with self._leases.awaiting(row.ino):
+                with contact.limited(0), trio.move_on_at(deadline):
+                    await self._changed.until(partial(self._has_ended, row.ino), ASK_EVERY_S)
                 before, row = row, await self._runner.retry(self._latest, row.ino)
             if row.version != before.version or await self._has_sent_bytes(upload.session, seq):
                 deadline = trio.current_time() + PATIENCE_S

@@ -212,8 +212,6 @@ class Leasing:
         wanted = Wanted(frozenset(message.change), frozenset(message.read))
         began_s, since = time.monotonic(), leases.rules.version
         parts = frozenset(map(Scope(identity.root).inward, message.parts if wanted.change else ()))
-        if message.parts and not wanted.change and not self._must_rest(identity):
-            leases.remind(me, map(Scope(identity.root).inward, message.parts[:AWAITED_MAX]))
         grant: Grant | None = None
         while grant is None:
             waited_s = time.monotonic() - began_s
@@ -238,6 +236,9 @@ class Leasing:
             if grant is None and (once or waited_s >= message.wait_s):
                 leases.leave(me, request, is_done=once)
                 awaited = overdue | leases.late_for(wanted, me) if wanted.change else overdue
+                if message.parts and not wanted.change and not must_rest:
+                    # Only now, because the files of the latest recall are uploaded first.
+                    leases.remind(me, map(Scope(identity.root).inward, message.parts[:AWAITED_MAX]))
                 names = () if identity.is_confined else leases.names_of(awaited)
                 return await self._reply(identity, leases, message, Grant({}, {}), once=once, waits_for=names)
             if grant is None:

@@ -204,3 +204,36 @@ async def commits_without_bytes_do_not_prolong_the_wait_for_an_upload(world):
     for name in world.cluster.chunkservers:
         world.cluster.restart(name, 400)
     await _gives_up_beside(lambda number: laptop.mkdir(f"videos/{number}"), desktop)
+
+
+async def _read_beside_a_few_large_files(laptop, reader, lister=None):
+    """A recall of so few files moves all of them to the front."""
+
+    async def list_again_and_again():
+        while lister:
+            await lister.listdir("documents")
+            await trio.sleep(0.5)
+
+    laptop.link.bytes_per_s = 100e3
+    for number in range(7):
+        await laptop.write(f"videos/{number}", VIDEO[number:2_500_000])
+        if number == 3:
+            await laptop.write("documents/scan", VIDEO[:1_200_000])
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(list_again_and_again)
+        with trio.fail_after(70):
+            assert await reader.read("documents/scan") == VIDEO[:1_200_000]
+        nursery.cancel_scope.cancel()
+
+
+@case
+async def the_file_that_a_guest_waits_for_overtakes_a_few_large_ones(world):
+    laptop, *_ = await world.start()
+    await _read_beside_a_few_large_files(laptop, await world.add_device("guest", "documents"))
+
+
+@case
+async def the_other_calls_of_a_guest_do_not_delay_the_file_that_it_waits_for(world):
+    laptop, *_ = await world.start()
+    guest = await world.add_device("guest", "documents")
+    await _read_beside_a_few_large_files(laptop, guest, guest)
