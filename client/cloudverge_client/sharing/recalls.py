@@ -324,9 +324,7 @@ class Recalls:
         with self._ledger.cover.committing():
             self._leases.pause(Leaving(set()))
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
-            wanted = asked & self._ledger.pendings.keys()
-            if len(wanted) > AWAITED_MAX:
-                wanted = set()
+            wanted = self._singled_out(asked, lets_read=lets_read)
             for ino in wanted:
                 self._content.hurry(InodeId(ino))
             # Each call of a guest recalls all files. Waiting for the same ones each time would delay all other recalls.
@@ -352,6 +350,13 @@ class Recalls:
             if await self._try(self._shipper.send_marks):
                 return kept
         return None
+
+    def _singled_out(self, asked: set[int], *, lets_read: bool) -> set[int]:
+        """The dirty files that a program on another device waits for. A guest's recall of all of them names none."""
+        dirty = self._ledger.pendings.keys()
+        wanted = asked & dirty
+        is_all = lets_read and len(wanted) > 1 and wanted >= dirty & self._leases.known.held.keys()
+        return set() if is_all or len(wanted) > AWAITED_MAX else wanted
 
     def _still_late(self) -> set[int]:
         """The files that an earlier answer could not commit, and that have been dirty ever since."""

@@ -237,3 +237,10 @@ async def the_other_calls_of_a_guest_do_not_delay_the_file_that_it_waits_for(wor
     laptop, *_ = await world.start()
     guest = await world.add_device("guest", "documents")
     await _read_beside_a_few_large_files(laptop, guest, guest)
+
+
+@case
+async def the_calls_of_another_guest_do_not_delay_the_file_that_a_guest_waits_for(world):
+    laptop, *_ = await world.start()
+    guests = [await world.add_device(name, "documents") for name in ("one", "two")]
+    await _read_beside_a_few_large_files(laptop, *guests)
