@@ -42,6 +42,15 @@ AnyPath = Annotated[
     Path,
     typer.Argument(metavar="PATH", readable=False, help="A path in a mount. It need not exist any more."),
 ]
+Target = Annotated[
+    Path | None,
+    typer.Option(
+        metavar="PATH",
+        readable=False,
+        help="Restore to this path, or into it if it is a folder.",
+        show_default=False,
+    ),
+]
 Folder = Annotated[Path, typer.Argument(metavar="PATH", readable=False, help="A folder in a mount.")]
 
 
@@ -111,15 +120,7 @@ def restore(
             show_default=False,
         ),
     ] = "",
-    to: Annotated[
-        Path | None,
-        typer.Option(
-            metavar="PATH",
-            readable=False,
-            help="Restore to this path, or into it if it is a folder.",
-            show_default=False,
-        ),
-    ] = None,
+    to: Target = None,
 ) -> None:
     """Bring back a deleted file or folder, or an earlier version.
 
