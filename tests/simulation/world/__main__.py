@@ -33,7 +33,11 @@ def main():
         itertools.count(options.seed),
     )
     chosen = ((name, seed) for seed in seeds for name in options.scenario or scenarios.SCENARIOS)
-    return 0 if runs.run_all(chosen, is_traced=options.trace, goes_on=options.keep_going) else 1
+    # Without a fix, the oracle must find the fault by what programs see.
+    has_passed = runs.run_all(
+        chosen, is_traced=options.trace, goes_on=options.keep_going, checks_leases=not options.without
+    )
+    return 0 if has_passed else 1
 
 
 if __name__ == "__main__":

@@ -79,7 +79,7 @@ class Trace(logging.Handler):
         self.crashes.append(self.format(record))
 
 
-def run_all(runs, *, is_traced, goes_on):
+def run_all(runs, *, is_traced, goes_on, checks_leases):
     """Prints a line for each (scenario, seed). Returns whether all have passed."""
     postgres, have_passed = PostgresServer(find_binaries()), True
     (postgres.folder / "data" / "postgresql.auto.conf").write_text(
@@ -101,7 +101,7 @@ def run_all(runs, *, is_traced, goes_on):
                     opened = database.Database(
                         f"{postgres.socket_dir}/.s.PGSQL.{postgres.port}", dsn.split("/")[-1]
                     )
-                    _run(scenario, seed, Path(folder), opened, Trace(is_traced))
+                    _run(scenario, seed, Path(folder), opened, Trace(is_traced), checks_leases)
                 have_passed &= os.waitpid(child, 0)[1] == 0
             if not have_passed and not goes_on:
                 break
@@ -110,7 +110,7 @@ def run_all(runs, *, is_traced, goes_on):
     return have_passed
 
 
-def _run(scenario, seed, folder, opened, trace):
+def _run(scenario, seed, folder, opened, trace, checks_leases):
     def end(error):
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
@@ -136,7 +136,8 @@ def _run(scenario, seed, folder, opened, trace):
         structlog.configure([structlog.processors.format_exc_info, trace.log])
         logging.getLogger().addHandler(trace)
         clock.hash_by_age(Held, DirtyFile, _Attempt, Connection, Peer)
-        leasecheck.install(lambda text: end(Violation("no lease", text)))
+        if checks_leases:
+            leasecheck.install(lambda text: end(Violation("no lease", text)))
         clock.run(seed, main)
     except BaseException as error:
         end(error)
