@@ -20,7 +20,7 @@ from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.runner import Runner
-from cloudverge_client.servers.soleuse import NameComing, SoleUse
+from cloudverge_client.servers.soleuse import NameComing
 from cloudverge_client.waiting import Signal
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import InodeId
@@ -53,10 +53,9 @@ class IncompleteFiles(Subscriber):
         runner: Runner,
         view: InodeView,
         guard: LeaseGuard,
-        leases: SoleUse,
         oplog: CatchUp,
     ) -> None:
-        self._leases, self._oplog = leases, oplog
+        self._oplog = oplog
         self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
         self._changed = Signal()
         self._wanted: LRUCache[int, None] = LRUCache(REPORTED_MAX)
@@ -89,10 +88,9 @@ class IncompleteFiles(Subscriber):
             if contact.is_away or (trio.current_time() < stalled_until and seq == self._ledger.seq):
                 raise Unavailable(Code.UNAVAILABLE, lack_in_words(row, upload))
             seq = self._ledger.seq
-            with self._leases.awaiting(row.ino):
-                with contact.limited(0), trio.move_on_at(deadline):
-                    await self._changed.until(partial(self._has_ended, row.ino), ASK_EVERY_S)
-                before, row = row, await self._runner.retry(self._latest, row.ino)
+            with contact.limited(0), trio.move_on_at(deadline):
+                await self._changed.until(partial(self._has_ended, row.ino), ASK_EVERY_S)
+            before, row = row, await self._runner.retry(self._latest, row.ino)
             if row.version != before.version or await self._has_sent_bytes(upload.session, seq):
                 deadline = trio.current_time() + PATIENCE_S
                 self.progress += 1

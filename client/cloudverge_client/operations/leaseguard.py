@@ -64,11 +64,11 @@ class LeaseGuard:
     def check_readable(self, ino: int) -> None:
         """Raise NotHeld if another mount may be changing this folder or file."""
         if not self._leases.is_free() and ino < PRESENT_END:
-            units = self.units_of((ino,))
+            units = self.units_to_read(ino)
             if not all(map(self._leases.may_read, units)):
                 raise NotHeld(read=units)
         elif self._ledger.rights.contact.is_failing_over and self._leases.has_new_lock():
-            units = self.units_of((ino,))  # the last owner of the lock may have changed them
+            units = self.units_to_read(ino)  # the last owner of the lock may have changed them
             if not all(self._leases.known.may_read(InodeId(unit)) for unit in units):
                 raise NotHeld(read=units)
 
@@ -121,7 +121,10 @@ class LeaseGuard:
 
     def may_keep_reading(self, ino: int) -> bool:
         """Whether another mount must recall something before it can change this inode."""
-        return self._leases.is_free() or all(map(self._leases.may_read, self.unit_known(ino)))
+        try:
+            return self._leases.is_free() or all(map(self._leases.may_read, self.units_to_read(ino)))
+        except (NotLoaded, Refused):
+            return True
 
     def holds(self, *inos: int) -> bool:
         """Whether this mount may change all of these inodes now."""
@@ -144,6 +147,13 @@ class LeaseGuard:
                 units.add(ino)
             elif row.nlink:
                 units.update((row.parent, ino) if known.is_by_parts else (row.parent,))
+        return units
+
+    def units_to_read(self, ino: int) -> set[int]:
+        """``units_of`` one inode. A guest names a file itself, because another mount may hold it without its folder."""
+        units = self.units_of((ino,))
+        if self._ledger.rights.confined and not all(self._leases.known.may_change(InodeId(u)) for u in units):
+            return {ino}
         return units
 
     def unit_known(self, ino: int) -> set[int]:

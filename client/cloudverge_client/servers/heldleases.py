@@ -6,13 +6,14 @@ recall is compared with the newest grant, never with another recall, because two
 wrong order.
 
 With ``WHOLE_SPACE`` in ``held``, the mount has everything. With ``WHOLE_SPACE`` in ``foreign``, it may read only what
-it holds: it has not asked yet, or it rests.
+it holds: it has not asked yet, or it rests. A guest is not told which units others have. So it may read everything, or
+the single folders and files that it has asked for, and each recall ends that.
 """
 
 from collections.abc import Collection, Iterable
 
 from cloudverge_protocol.ids import InodeId
-from cloudverge_protocol.messages import WHOLE_SPACE
+from cloudverge_protocol.messages import UNITS_MAX, WHOLE_SPACE
 
 
 class HeldLeases:
@@ -23,6 +24,7 @@ class HeldLeases:
         self.foreign: dict[InodeId, int] = {WHOLE_SPACE: 0}  # version at which another mount got the unit
         self.version = 0  # the mount knows all leases of others up to this version
         self.is_by_parts = False  # for a guest: others may hold files and names in its folders
+        self._readable: set[InodeId] = set()  # for a guest, although it may not read the whole space
         self._granted: dict[InodeId, int] = {}  # the newest grant
         self._returned: dict[
             InodeId, int
@@ -34,7 +36,14 @@ class HeldLeases:
 
     def may_read(self, unit: InodeId) -> bool:
         """Whether no other mount can change the unit now."""
-        return self.may_change(unit) or not (unit in self.foreign or WHOLE_SPACE in self.foreign)
+        if self.may_change(unit):
+            return True
+        return unit in self._readable if WHOLE_SPACE in self.foreign else unit not in self.foreign
+
+    @property
+    def reads(self) -> bool:
+        """Whether this mount relies on units that have no lease."""
+        return self.may_read(WHOLE_SPACE) or bool(self._readable)
 
     # --- replies -----------------------------------------------------------------------------------------
 
@@ -65,6 +74,13 @@ class HeldLeases:
             self.foreign.pop(unit, None)
             self._granted[unit] = max(version, self._granted.get(unit, 0))
 
+    def granted_part(self, ino: InodeId, version: int) -> None:
+        """For a guest: no lease covers this folder or file."""
+        if version >= self.foreign.get(WHOLE_SPACE, 0):
+            if len(self._readable) >= UNITS_MAX:
+                self._readable.clear()
+            self._readable.add(ino)
+
     # --- recalls -----------------------------------------------------------------------------------------
 
     def recalled(
@@ -81,6 +97,7 @@ class HeldLeases:
         ``unused``: other units that the mount releases with the same answer. It keeps those with a newer lease than the
         recall, because the metaserver ignores them in the answer.
         """
+        self._readable.clear()
         self.released([unit for unit in unused if self._is_older(unit, number)], number)
         self._returned[WHOLE_SPACE] = max(number, self._returned.get(WHOLE_SPACE, 0))
         if number > self.held.get(WHOLE_SPACE, number):
@@ -113,6 +130,7 @@ class HeldLeases:
     def rest(self, known: int = 0) -> int:
         """Release everything, and stop reading. Returns the same as ``released``."""
         newest = self.released(list(self.held), known)
+        self._readable.clear()
         self.foreign.clear()
         self.foreign[WHOLE_SPACE] = self.version
         self.version = 0

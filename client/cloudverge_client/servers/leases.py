@@ -41,7 +41,6 @@ from cloudverge_protocol.messages import (
     Release,
     SessionRef,
 )
-from cloudverge_protocol.messages.leases import AWAITED_MAX
 
 PATIENCE_S: Final = 20.0  # for other mounts, before an operation fails
 RETRY: Final = RetryPolicy(0.5)
@@ -199,8 +198,8 @@ class Leases(SoleUse):
         if self._clock() >= self.session.valid_until:
             await self.session.refresh()
             return ()
-        if self.session.confined:  # its inode numbers do not tell in which folders its files are
-            read = frozenset(read).intersection(change) if change else (WHOLE_SPACE,)
+        if self.session.confined and change:
+            read = frozenset(read).intersection(change)
         else:
             read = frozenset(read).difference(change)
         wanted = frozenset(change), frozenset(read)
@@ -240,10 +239,11 @@ class Leases(SoleUse):
         looked_up, read = read & change, read - change
         wait_s = LOOKUP_WAIT_S if looked_up else LEASE_WAIT_S / 4
         parts: tuple[InodeId, ...] = ()
+        # The inode numbers of a guest do not tell in which folders its files are.
         if self.session.confined and change:
             parts, change = tuple(map(InodeId, change)), frozenset((WHOLE_SPACE,))
         elif self.session.confined:
-            parts = tuple(map(InodeId, self._awaited[:AWAITED_MAX]))
+            parts, read = tuple(map(InodeId, read)), frozenset((WHOLE_SPACE,))
         while True:
             await self._has_term.wait()
             left_s = give_up_at - trio.current_time()
@@ -293,7 +293,10 @@ class Leases(SoleUse):
         if self.session.confined and reply.change:
             self.known.is_by_parts = not self.has_all
         for unit, version in reply.read:
-            self.known.granted_to_read(unit, version)
+            if self.session.confined and unit != WHOLE_SPACE:
+                self.known.granted_part(unit, version)
+            else:
+                self.known.granted_to_read(unit, version)
         self._granted_at = self._clock()
         self._update()
         return True
@@ -330,7 +333,7 @@ class Leases(SoleUse):
 
     def is_idle(self, idle_s: float) -> bool:
         """Whether the mount relies on rights that it has not used for ``idle_s``."""
-        return self.known.may_read(WHOLE_SPACE) and self._clock() > self._used_at + idle_s
+        return self.known.reads and self._clock() > self._used_at + idle_s
 
     def pause(self, leaving: Leaving) -> None:
         """No new changes of these units may begin, because they are being committed. ``resume`` must follow.
@@ -439,7 +442,7 @@ class Leases(SoleUse):
                 ref = self.session.ref()
                 request = Events(
                     ref.session, ref.incarnation, ref.lease_epoch, self.term, self._heard, self.seq, self._told_others,
-                    tuple(self.known.held.items()), self.known.may_read(WHOLE_SPACE), opened=self._holder.opened(),
+                    tuple(self.known.held.items()), self.known.reads, opened=self._holder.opened(),
                     names_parts=self.session.confined,
                 )  # fmt: skip
                 try:

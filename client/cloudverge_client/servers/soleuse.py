@@ -1,7 +1,6 @@
 """The questions that operations ask about their rights, and the answers for a mount that nobody disturbs."""
 
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Collection
 
 from cloudverge_client.servers.heldleases import HeldLeases
 
@@ -31,16 +30,6 @@ class SoleUse:
     def __init__(self) -> None:
         self.known = HeldLeases()
         self.committed: Units = ()
-        self._awaited: list[int] = []
-
-    @contextmanager
-    def awaiting(self, ino: int) -> Iterator[None]:
-        """A program waits for the upload of this file. A guest says so in its requests, which name no other file."""
-        self._awaited.append(ino)
-        try:
-            yield
-        finally:
-            self._awaited.remove(ino)
 
     def is_free(self) -> bool:
         """Whether this mount may do everything now, so that no unit has to be checked."""

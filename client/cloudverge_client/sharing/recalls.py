@@ -121,7 +121,7 @@ class Recalls:
         if leases.known.held and not leases.has_all:
             # Units that were made or kept here have newer versions than this mount knows. Any grant tells the newest.
             await self._try(partial(leases.acquire, (), (next(iter(leases.known.held)),)))
-        if leases.known.held or leases.known.may_read(WHOLE_SPACE):
+        if leases.known.held or leases.known.reads:
             await self._return(Leaving(set(), is_all=True), rests=True)
 
     async def _return(self, leaving: Leaving, *, rests: bool = False) -> None:
@@ -327,7 +327,7 @@ class Recalls:
             wanted = self._singled_out(asked, lets_read=lets_read)
             for ino in wanted:
                 self._content.hurry(InodeId(ino))
-            # Each call of a guest recalls all files. Waiting for the same ones each time would delay all other recalls.
+            # Each call of a reader recalls again. Waiting for the same files each time would delay all other recalls.
             late = self._still_late() - wanted if lets_read else set()
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)

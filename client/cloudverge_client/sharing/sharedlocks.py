@@ -306,9 +306,8 @@ class SharedLocks:
         if self._ledger.rights.contact.is_isolated:
             return
         self._view.fresh_row(ino)
-        units = self._guard.units_of((ino,))
-        if not all(self._leases.known.may_read(InodeId(unit)) for unit in units):
-            raise NotHeld(units)
+        if not all(self._leases.known.may_read(InodeId(unit)) for unit in self._guard.units_to_read(ino)):
+            raise NotHeld(self._guard.units_of((ino,)))
 
     def _next(self) -> int:
         self._number += 1

@@ -162,9 +162,7 @@ class Vfs:
         )
 
     def _build_names(self, catch_up: CatchUp) -> None:
-        self.incomplete = IncompleteFiles(
-            self.ledger, self.runner, self.view, self.guard, self.leases, catch_up
-        )
+        self.incomplete = IncompleteFiles(self.ledger, self.runner, self.view, self.guard, catch_up)
         self.orphans = Orphans(self.ledger, self.handles)
         self.acls = AccessLists(self.ledger, self.view)
         self.preserver = Preserver(self.ledger, self.view, self.guard, self.content, self.handles)

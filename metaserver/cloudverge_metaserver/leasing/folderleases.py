@@ -14,7 +14,7 @@ overtaken (``heldleases`` in the mount).
 ``WHOLE_SPACE`` is the unit that contains all others. A mount that uses the space alone gets it for every request. It
 returns it when another mount needs any part, and may *keep* some folders and files then. A mount of a granted folder
 asks for the whole space, because it does not see in which folders its files are. Beside a long upload, it claims each
-folder, file and name that it changes.
+folder, file and name that it changes, and asks for each folder and file that it reads.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -197,11 +197,18 @@ class FolderLeases:
             self.readers.discard(me)  # with a folder, it must hear of claims to its files
         self._settle(number)
 
-    def remind(self, me: SessionId, files: Iterable[InodeId]) -> None:
-        """Recall kept files by themselves, so that their holders upload them before all others."""
-        kept = self.holders((unit for unit in files if unit != WHOLE_SPACE and unit in self.leases), me)
-        for holder in sorted(set(kept.values())):
-            self._recall(holder, Kind.LET_READ, frozenset(unit for unit in kept if kept[unit] == holder))
+    def remind(self, me: SessionId, file: InodeId, folder: InodeId) -> None:
+        """Recall a file with the kept folder that covers it. The holder then keeps it by itself, and uploads it first."""
+        holder = self.holders((folder,), me).get(folder)
+        is_asked = any(file in recall.units for recall in self.recalls.values())
+        if holder is not None and file not in self.leases and not is_asked:
+            self.version += 1
+            self.recalls[self.version, holder] = Recall(Kind.LET_READ, frozenset((file, folder)))
+
+    def grant_part(self, part: InodeId, above: Iterable[InodeId]) -> Grant:
+        """The right of a guest to read a folder or file until its next recall. It gets none for what a lease covers."""
+        is_shared = all(self.lease_of(unit) is None for unit in (part, *above))
+        return Grant({}, {part: self.version} if is_shared else {})
 
     def made(self, me: SessionId, folders: Iterable[InodeId]) -> None:
         """A mount has created these folders, and holds them. No other mount knows them yet."""

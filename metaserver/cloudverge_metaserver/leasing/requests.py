@@ -41,7 +41,7 @@ from cloudverge_protocol.messages import (
     Locks,
     Release,
 )
-from cloudverge_protocol.messages.leases import AWAITED_MAX, NAME_UNITS, NO_VERSION
+from cloudverge_protocol.messages.leases import NAME_UNITS, NO_VERSION
 from cloudverge_protocol.operations import Create, Rename, Rmdir, Unlink
 from cloudverge_wire.limits import Turns
 
@@ -220,6 +220,9 @@ class Leasing:
             if late and await self.fence_gone(identity.space, leases, late, are_late=True):
                 overdue = set()
             must_rest = self._must_rest(identity)
+            part, above = (None, ()) if must_rest else await self._part_to_read(identity, leases, message)
+            wanted = Wanted(wanted.change, frozenset(message.read if part is None else (part, *above)))
+            shown = message.read if part is None else message.parts
             once = not wanted.change and (must_rest or leases.is_kept(wanted.read, me, since))
             if parts and not must_rest and leases.needs_parts(me):
                 folders = await self._folders_of(identity.space, leases, parts)
@@ -236,16 +239,35 @@ class Leasing:
             if grant is None and (once or waited_s >= message.wait_s):
                 leases.leave(me, request, is_done=once)
                 awaited = overdue | leases.late_for(wanted, me) if wanted.change else overdue
-                if message.parts and not wanted.change and not must_rest:
-                    # Only now, because the files of the latest recall are uploaded first.
-                    leases.remind(me, map(Scope(identity.root).inward, message.parts[:AWAITED_MAX]))
+                if part is not None and above:
+                    leases.remind(me, part, *above)
                 names = () if identity.is_confined else leases.names_of(awaited)
-                return await self._reply(identity, leases, message, Grant({}, {}), once=once, waits_for=names)
+                return await self._reply(
+                    identity, leases, message, Grant({}, {}), shown if once else (), names
+                )
             if grant is None:
                 await leases.news(min(OVERDUE_S / 4, message.wait_s - waited_s))
                 self.check_waiting(leases, identity, message)
         self.meter.granted(time.monotonic() - began_s)
-        return await self._reply(identity, leases, message, grant)
+        if part is None or grant.change:
+            return await self._reply(identity, leases, message, grant)
+        # Any recall ends this right, and may overtake the reply. The call that has waited must read nevertheless.
+        return await self._reply(identity, leases, message, leases.rules.grant_part(part, above), shown)
+
+    async def _part_to_read(
+        self, identity: Identity, leases: SpaceLeases, message: Acquire
+    ) -> tuple[InodeId | None, tuple[InodeId, ...]]:
+        """What a guest needs if it cannot read the whole space: a folder, or a file with the folder that covers it."""
+        me = message.session
+        names_part = identity.is_confined and not message.change and len(message.parts) == 1
+        if not (names_part and leases.others_keep(me)):
+            return None, ()
+        part = Scope(identity.root).inward(message.parts[0])
+        if not leases.needs_folders(me, (part,)):
+            return part, ()
+        folders = await self._folders_of(identity.space, leases, (part,))
+        self.check_waiting(leases, identity, message)
+        return part, tuple(folders.values())
 
     def _must_rest(self, identity: Identity) -> bool:
         return self._fencing.patience.is_used_up((identity.space, identity.user, identity.grant))
@@ -297,8 +319,7 @@ class Leasing:
         leases: SpaceLeases,
         message: Acquire,
         grant: Grant,
-        *,
-        once: bool = False,
+        once: tuple[InodeId, ...] = (),
         waits_for: tuple[str, ...] = (),
     ) -> AcquireReply:
         await self._settle(identity.space, leases)
@@ -310,8 +331,8 @@ class Leasing:
             leases.term,
             leases.seq,
             tuple((outward(unit), since) for unit, since in grant.change.items()),
-            tuple(grant.read.items()),
-            message.read if once else (),
+            tuple((outward(unit), since) for unit, since in grant.read.items()),
+            once,
             waits_for,
             *leases.used,
             version,

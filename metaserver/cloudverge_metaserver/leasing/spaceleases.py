@@ -152,10 +152,10 @@ class SpaceLeases:
             self.tell()
         return grant
 
-    def remind(self, me: SessionId, files: Iterable[InodeId]) -> None:
+    def remind(self, me: SessionId, file: InodeId, folder: InodeId) -> None:
         """See ``FolderLeases``."""
         if not self.undeclared:
-            self.rules.remind(me, files)
+            self.rules.remind(me, file, folder)
             self._note_recalls()
             self.tell()
 
@@ -210,6 +210,10 @@ class SpaceLeases:
             session for session, member in self.members.items() if member.grant and not member.names_parts
         }
         return not older or older.isdisjoint(lease.session for lease in self.rules.leases.values())
+
+    def others_keep(self, me: SessionId) -> bool:
+        """Whether another mount holds a unit although it has answered its recall. Then no guest can read everything."""
+        return any(session != me and self._has(session, unit) for unit, session in self._owed.items())
 
     def _has(self, session: SessionId, unit: InodeId) -> bool:
         lease = self.rules.lease_of(unit)

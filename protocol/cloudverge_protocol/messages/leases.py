@@ -93,7 +93,7 @@ class Acquire(Message, frozen=True):
     requests go first. ``version``: the mount knows all leases of others that are not newer; 0: none.
 
     ``parts``: a guest asks to change the whole space, and gets only these units if an upload is in the way. In a
-    request to read, they are the files for whose upload its programs wait.
+    request to read, it is the one folder or file that the call needs. The right to it ends with the next recall.
     """
 
     session: SessionId

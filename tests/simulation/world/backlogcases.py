@@ -244,3 +244,54 @@ async def the_calls_of_another_guest_do_not_delay_the_file_that_a_guest_waits_fo
     laptop, *_ = await world.start()
     guests = [await world.add_device(name, "documents") for name in ("one", "two")]
     await _read_beside_a_few_large_files(laptop, *guests)
+
+
+async def _beside_a_guest_who_lists(world):
+    """The guest's folder contains the upload and the folder in which the tablet works."""
+    laptop, guest, tablet = await _listed_during_the_upload(world, guests=("desktop",))
+    await guest.stat(LAST)
+    return laptop, guest, tablet
+
+
+@case
+async def the_listing_with_sizes_of_a_guest_does_not_wait_for_the_upload(world):
+    _, guest, _ = await _beside_a_guest_who_lists(world)
+    assert (took_s := await _duration_s(_list_with_sizes(guest))) < 5, took_s
+
+
+@case
+async def a_guest_who_reads_beside_an_upload_recalls_no_other_folder(world):
+    _, guest, tablet = await _beside_a_guest_who_lists(world)
+    await tablet.write("documents/note", b"note")
+    held = dict(tablet.space.vfs.leases.known.held)
+    await _list_with_sizes(guest)
+    await _check_photo(guest, PHOTOS - 1)
+    assert held
+    assert tablet.space.vfs.leases.known.held == held
+
+
+@case
+async def a_guest_sees_each_save_of_a_third_device_beside_an_upload(world):
+    _, guest, tablet = await _beside_a_guest_who_lists(world)
+    await guest.write("documents/note", b"of the guest")
+    for text in (b"one", b"second", b"the third"):
+        await guest.read("documents/note")
+        await tablet.write("documents/note", text)
+        assert await guest.read("documents/note") == text
+        await tablet.write("documents/new", text * 2)
+        assert "new" in await guest.listdir("documents")
+        await tablet.rename("documents/new", "documents/note")
+        assert await guest.read("documents/note") == text * 2
+
+
+@case
+async def a_guest_reads_a_file_of_a_device_that_keeps_whole_folders(world):
+    laptop, *_ = await world.start()
+    guest = await world.add_device("guest", "documents")
+    with patch("cloudverge_client.sharing.recalls.KEPT_MAX", 20):
+        await _copy_photos(laptop)
+        for number in range(10):
+            await laptop.write(f"videos/a/video{number}", VIDEO[number:1_100_000])
+        await laptop.write("documents/scan", VIDEO[:1_200_000])
+        with trio.fail_after(55):
+            assert await guest.read("documents/scan") == VIDEO[:1_200_000]
