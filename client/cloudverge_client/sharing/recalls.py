@@ -324,11 +324,10 @@ class Recalls:
         with self._ledger.cover.committing():
             self._leases.pause(Leaving(set()))
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
-            wanted = self._singled_out(asked, lets_read=lets_read)
-            for ino in wanted:
+            for ino in self._singled_out(asked, lets_read=lets_read):
                 self._content.hurry(InodeId(ino))
-            # Each call of a reader recalls again. Waiting for the same files each time would delay all other recalls.
-            late = self._still_late() - wanted if lets_read else set()
+            # Their readers wait for the marks to end. If this answer waited, too, it would delay all other recalls.
+            late = self._still_late() if lets_read else set()
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
             store = self._store_patiently if is_patient else self._store
@@ -352,7 +351,10 @@ class Recalls:
         return None
 
     def _singled_out(self, asked: set[int], *, lets_read: bool) -> set[int]:
-        """The dirty files that a program on another device waits for. A guest's recall of all of them names none."""
+        """The dirty files that a program on another device waits for.
+
+        A recall of all of them names none. It comes from a guest's first request, or from a guest of an earlier release.
+        """
         dirty = self._ledger.pendings.keys()
         wanted = asked & dirty
         is_all = lets_read and len(wanted) > 1 and wanted >= dirty & self._leases.known.held.keys()

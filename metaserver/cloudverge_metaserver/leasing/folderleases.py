@@ -205,10 +205,11 @@ class FolderLeases:
             self.version += 1
             self.recalls[self.version, holder] = Recall(Kind.LET_READ, frozenset((file, folder)))
 
-    def grant_part(self, part: InodeId, above: Iterable[InodeId]) -> Grant:
-        """The right of a guest to read a folder or file until its next recall. It gets none for what a lease covers."""
-        is_shared = all(self.lease_of(unit) is None for unit in (part, *above))
-        return Grant({}, {part: self.version} if is_shared else {})
+    def recall_unused(self, session: SessionId) -> None:
+        """Send a recall without units. With each answer, a mount returns all that it does not use."""
+        if all(asked != session for _, asked in self.recalls):
+            self.version += 1
+            self.recalls[self.version, session] = Recall(Kind.LET_READ, frozenset())
 
     def made(self, me: SessionId, folders: Iterable[InodeId]) -> None:
         """A mount has created these folders, and holds them. No other mount knows them yet."""

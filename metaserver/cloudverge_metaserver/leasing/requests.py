@@ -24,7 +24,7 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.leasing.fencing import Fencing
 from cloudverge_metaserver.leasing.folderleases import Grant, Kind, Wanted
 from cloudverge_metaserver.leasing.meter import LeaseMeter
-from cloudverge_metaserver.leasing.spaceleases import OVERDUE_S, QUIET_S, Member, SpaceLeases, change_of
+from cloudverge_metaserver.leasing.spaceleases import OVERDUE_S, QUIET_S, Member, Part, SpaceLeases, change_of
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused, Unavailable
 from cloudverge_protocol.ids import Epoch, InodeId, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages import (
@@ -220,8 +220,8 @@ class Leasing:
             if late and await self.fence_gone(identity.space, leases, late, are_late=True):
                 overdue = set()
             must_rest = self._must_rest(identity)
-            part, above = (None, ()) if must_rest else await self._part_to_read(identity, leases, message)
-            wanted = Wanted(wanted.change, frozenset(message.read if part is None else (part, *above)))
+            part = None if must_rest else await self._part_to_read(identity, leases, message)
+            wanted = Wanted(wanted.change, frozenset(message.read) if part is None else part.units)
             shown = message.read if part is None else message.parts
             once = not wanted.change and (must_rest or leases.is_kept(wanted.read, me, since))
             if parts and not must_rest and leases.needs_parts(me):
@@ -239,8 +239,8 @@ class Leasing:
             if grant is None and (once or waited_s >= message.wait_s):
                 leases.leave(me, request, is_done=once)
                 awaited = overdue | leases.late_for(wanted, me) if wanted.change else overdue
-                if part is not None and above:
-                    leases.remind(me, part, *above)
+                if part is not None:
+                    leases.remind(me, part)
                 names = () if identity.is_confined else leases.names_of(awaited)
                 return await self._reply(
                     identity, leases, message, Grant({}, {}), shown if once else (), names
@@ -251,23 +251,20 @@ class Leasing:
         self.meter.granted(time.monotonic() - began_s)
         if part is None or grant.change:
             return await self._reply(identity, leases, message, grant)
-        # Any recall ends this right, and may overtake the reply. The call that has waited must read nevertheless.
-        return await self._reply(identity, leases, message, leases.rules.grant_part(part, above), shown)
+        leases.remind(me, part)
+        # A recall can overtake the grant and end it. With ``once``, the call that has waited reads nevertheless.
+        return await self._reply(identity, leases, message, leases.grant_part(part), shown)
 
-    async def _part_to_read(
-        self, identity: Identity, leases: SpaceLeases, message: Acquire
-    ) -> tuple[InodeId | None, tuple[InodeId, ...]]:
-        """What a guest needs if it cannot read the whole space: a folder, or a file with the folder that covers it."""
-        me = message.session
+    async def _part_to_read(self, identity: Identity, leases: SpaceLeases, message: Acquire) -> Part | None:
+        """What a guest needs if it cannot read the whole space."""
         names_part = identity.is_confined and not message.change and len(message.parts) == 1
-        if not (names_part and leases.others_keep(me)):
-            return None, ()
-        part = Scope(identity.root).inward(message.parts[0])
-        if not leases.needs_folders(me, (part,)):
-            return part, ()
-        folders = await self._folders_of(identity.space, leases, (part,))
-        self.check_waiting(leases, identity, message)
-        return part, tuple(folders.values())
+        if not (names_part and leases.keepers(message.session)):
+            return None
+        ino, seq, folders = Scope(identity.root).inward(message.parts[0]), leases.seq, {}
+        if leases.needs_folders(message.session, (ino,)):
+            folders = await self._folders_of(identity.space, leases, (ino,))
+            self.check_waiting(leases, identity, message)
+        return Part(ino, folders.get(ino), seq)
 
     def _must_rest(self, identity: Identity) -> bool:
         return self._fencing.patience.is_used_up((identity.space, identity.user, identity.grant))

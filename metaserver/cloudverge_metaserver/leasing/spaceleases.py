@@ -9,7 +9,7 @@ import time
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from cloudverge_metaserver.access.subtree import Openers
 from cloudverge_metaserver.access.subtreenumbers import Scope
@@ -30,6 +30,7 @@ DECLARATIONS_S: Final = 15.0  # longer than a default session, shorter than the 
 SILENT_S: Final = 30.0  # a mount asks for news more often than this
 QUIET_S: Final = 0.2  # between two replies that tell only changes
 REPORT_S: Final = 2.0  # for a mount to say that it has closed a file
+REMIND_S: Final = 5.0  # between two questions whether a mount still needs what it has kept
 ROWS_MAX: Final = 50_000  # in the changes that are remembered
 _TERM_BITS: Final = 32
 
@@ -54,6 +55,19 @@ class Member:
     names_parts: bool = False  # a guest that knows ``Acquire.parts``
 
 
+class Part(NamedTuple):
+    """A folder or file that a guest reads. ``folder`` covered it at ``seq``, if it is a file without its own lease."""
+
+    ino: InodeId
+    folder: InodeId | None
+    seq: Seq
+
+    @property
+    def units(self) -> frozenset[InodeId]:
+        """Both."""
+        return frozenset((self.ino, self.folder or self.ino))
+
+
 class SpaceLeases:
     """``tell`` wakes all requests that wait, and they look again."""
 
@@ -68,7 +82,7 @@ class SpaceLeases:
         self.locks = SpaceLocks(self.tell)
         self.undeclared = set(sessions)  # since the start of the term
         self._meter = meter
-        self._began_s = time.monotonic()
+        self._began_s = self._reminded_s = time.monotonic()
         self._asked_s: dict[int, float] = {}  # when each recall was made
         self._left_s: dict[tuple[SessionId, int], float] = {}  # when a request was answered without a grant
         self._kept: dict[InodeId, int] = {}  # the recall after which a mount could not release a unit
@@ -152,12 +166,25 @@ class SpaceLeases:
             self.tell()
         return grant
 
-    def remind(self, me: SessionId, file: InodeId, folder: InodeId) -> None:
-        """See ``FolderLeases``."""
-        if not self.undeclared:
-            self.rules.remind(me, file, folder)
+    def remind(self, me: SessionId, part: Part) -> None:
+        """A guest reads this part, although others keep it or other units. Ask them for what it will need next."""
+        if self.undeclared:
+            return
+        before, now_s = self.rules.version, time.monotonic()
+        if part.folder is not None:
+            self.rules.remind(me, part.ino, part.folder)
+        if now_s >= self._reminded_s + REMIND_S:  # or the guest would go on like this after the upload
+            self._reminded_s = now_s
+            for session in sorted(self.keepers(me)):
+                self.rules.recall_unused(session)
+        if self.rules.version != before:
             self._note_recalls()
             self.tell()
+
+    def grant_part(self, part: Part) -> Grant:
+        """The right of a guest to read a part until its next recall, unless a lease covers it or it may have moved."""
+        is_shared = part.seq == self.seq and all(self.rules.lease_of(unit) is None for unit in part.units)
+        return Grant({}, {part.ino: self.rules.version} if is_shared else {})
 
     def try_parts(
         self, me: SessionId, request: int, parts: frozenset[InodeId], folders: Mapping[InodeId, InodeId]
@@ -211,9 +238,9 @@ class SpaceLeases:
         }
         return not older or older.isdisjoint(lease.session for lease in self.rules.leases.values())
 
-    def others_keep(self, me: SessionId) -> bool:
-        """Whether another mount holds a unit although it has answered its recall. Then no guest can read everything."""
-        return any(session != me and self._has(session, unit) for unit, session in self._owed.items())
+    def keepers(self, me: SessionId) -> set[SessionId]:
+        """The other mounts that hold a unit although they have answered its recall. No guest can read everything then."""
+        return {session for unit, session in self._owed.items() if self._has(session, unit)} - {me}
 
     def _has(self, session: SessionId, unit: InodeId) -> bool:
         lease = self.rules.lease_of(unit)

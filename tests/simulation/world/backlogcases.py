@@ -5,8 +5,10 @@ from unittest.mock import patch
 import pytest
 import trio
 
+from cloudverge_protocol.messages import WHOLE_SPACE
 from tests.simulation.world.cases import VIDEO
 from tests.simulation.world.clock import now
+from tests.simulation.world.programs import COUNTER, LOCK, THESIS
 
 PHOTOS, PHOTO_BYTES = 240, 50_000
 LAST = f"videos/a/{PHOTOS - 1}"
@@ -295,3 +297,54 @@ async def a_guest_reads_a_file_of_a_device_that_keeps_whole_folders(world):
         await laptop.write("documents/scan", VIDEO[:1_200_000])
         with trio.fail_after(55):
             assert await guest.read("documents/scan") == VIDEO[:1_200_000]
+
+
+async def _beside_many_reads(world, work, guests=("desktop",)):
+    laptop, reader, tablet = await _listed_during_the_upload(world, guests)
+    await laptop.write("documents/note", b"old", syncs=True)
+    async with trio.open_nursery() as nursery:
+        for number in range(PHOTOS - 32, PHOTOS):
+            nursery.start_soon(_check_photo, reader, number)
+        await trio.sleep(3)
+        await work(laptop, tablet)
+        nursery.cancel_scope.cancel()
+
+
+async def _reads_the_new_note(laptop, tablet):
+    await laptop.write("documents/note", b"new")
+    began = now()
+    assert (found := await tablet.read("documents/note")) == b"new", (found, now() - began)
+    assert now() - began < 12, now() - began
+
+
+async def _saves_a_note(laptop, tablet):
+    await laptop.write("documents/note", b"new")
+    assert (took_s := await _duration_s(tablet.write("documents/note", b"other"))) < 12, took_s
+
+
+@case
+async def many_reads_of_a_guest_do_not_delay_the_read_of_a_third_device(world):
+    await _beside_many_reads(world, _reads_the_new_note)
+
+
+@case
+async def many_reads_of_a_guest_do_not_delay_the_save_of_a_third_device(world):
+    await _beside_many_reads(world, _saves_a_note)
+
+
+@case
+async def many_reads_of_a_member_do_not_delay_the_save_of_a_third_device(world):
+    await _beside_many_reads(world, _saves_a_note, guests=())
+
+
+@case
+async def a_guest_reads_the_whole_space_again_after_an_upload(world):
+    laptop, guest, _ = await world.start(guests=("desktop",))
+    laptop.link.bytes_per_s = 200e3
+    await laptop.write("videos/film", VIDEO[:2_500_000])
+    await guest.listdir("documents")
+    await laptop.sync()
+    for path in (LOCK, COUNTER, THESIS):
+        await trio.sleep(6)
+        await guest.stat(path)
+    assert guest.space.vfs.leases.known.may_read(WHOLE_SPACE)
