@@ -121,7 +121,7 @@ class FolderLeases:
             return None
         del self.waiting[me, request]
         whole = self.leases.get(WHOLE_SPACE)
-        if whole is not None and whole.session == me:
+        if whole is not None and whole.session == me and not whole.pending:
             return Grant({WHOLE_SPACE: whole.version}, {})
         return Grant(
             {unit: self._version_of(unit) for unit in wanted.change},

@@ -179,6 +179,15 @@ async def test_a_mount_of_a_granted_folder_needs_the_whole_space(sharing, make_i
     assert (await waiting).change
 
 
+async def test_a_request_to_read_does_not_bring_a_lease_that_others_have_not_confirmed(sharing):
+    ann, bob = sharing
+    waiting = asyncio.ensure_future(ann.acquire(change=ALL))
+    recall = await bob.recalled()
+    assert not (await ann.acquire(read=ALL)).change, "bob still reads"
+    await bob.release(recall)
+    assert (await waiting).change
+
+
 async def test_an_expired_holder_is_fenced_and_its_later_changes_are_refused(world, device):
     ann, bob = await device(), await device()
     await ann.acquire(change=ALL)
