@@ -321,13 +321,15 @@ class Holding:
     def replace(self, changed: Mapping[int, Operation]) -> None:
         """Other operations, which can touch more rows, take the place of the waiting ones with these numbers.
 
-        So all that wait now keep their order. Writes have their place before those that wait for their bytes.
+        If one does, all that wait now keep their order, and share no folders any more. Writes have their place before
+        those that wait for their bytes.
         """
+        has_other_rows = any(_rows(op) != _rows(self.held[hold].op) for hold, op in changed.items())
         for hold, op in changed.items():
             self.held[hold].op = op
             self.held[hold].met = tuple({*self.held[hold].met, *inodes_met(op)})
         before: Held | None = None
-        for held in self.held.values() if changed else ():
+        for held in self.held.values() if has_other_rows else ():
             if not isinstance(held.op, Write | ChunkDone):
                 if before is not None:
                     self._link(before, held)
@@ -399,6 +401,10 @@ def _losing(op: Operation) -> tuple[int, ...]:
     if type(op) is Rename and op.target:
         return op.parent, op.new_parent
     return inodes_met(op)[:1]
+
+
+def _rows(op: Operation) -> tuple[object, ...]:
+    return type(op), *inodes_met(op), *names_met(op)
 
 
 def _keys(op: Operation, met: tuple[int, ...], overlap: Overlap) -> tuple[Key, ...]:

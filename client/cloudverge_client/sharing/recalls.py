@@ -13,6 +13,7 @@ the units without committing. The changes are then fitted to those of the other 
 offline (``RemoteChanges``). Otherwise two mounts that were offline could wait for each other's leases for ever.
 """
 
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
@@ -52,6 +53,7 @@ LOOK_EVERY_S: Final = 1.0
 HELD_MAX: Final = 4000  # units; with more, the mount returns those that it does not use
 KEPT_MAX: Final = UNITS_MAX * 8 // 10  # with more files, the mount keeps their folders instead
 RECENT: Final = 200  # entries whose folders count as used
+NEW_MAX: Final = 8  # new files beside late ones; more belong to the same copy
 UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
 
 _log = structlog.get_logger()
@@ -326,8 +328,8 @@ class Recalls:
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
             for ino in self._singled_out(asked, lets_read=lets_read):
                 self._content.hurry(InodeId(ino))
-            # Their readers wait for the marks to end. If this answer waited, too, it would delay all other recalls.
-            late = self._still_late() if lets_read else set()
+            # Waiting for these would delay all other recalls. Their readers wait for the marks to end instead.
+            late = self._backlog() - (set() if lets_read else asked)
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
             store = self._store_patiently if is_patient else self._store
@@ -363,6 +365,15 @@ class Recalls:
     def _still_late(self) -> set[int]:
         """The files that an earlier answer could not commit, and that have been dirty ever since."""
         return {ino for ino, pending in self._late.items() if self._ledger.pendings.get(ino) is pending}
+
+    def _backlog(self) -> set[int]:
+        """The late files, and the new ones of a copy that goes on in their folders."""
+        late, folders = self._still_late(), defaultdict[int, set[int]](set)
+        for row in filter(None, map(self._ledger.entries.row, self._ledger.pendings if late else ())):
+            folders[row.parent].add(row.ino)
+        return late.union(
+            *(files for files in folders.values() if files & late and len(files - late) > NEW_MAX)
+        )
 
     def _slow_files(self) -> set[int]:
         """The files whose upload takes too long to wait for."""

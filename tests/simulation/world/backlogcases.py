@@ -5,9 +5,11 @@ from unittest.mock import patch
 import pytest
 import trio
 
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.messages import WHOLE_SPACE
 from tests.simulation.world.cases import VIDEO
 from tests.simulation.world.clock import now
+from tests.simulation.world.device import CALLER
 from tests.simulation.world.programs import COUNTER, LOCK, THESIS
 
 PHOTOS, PHOTO_BYTES = 240, 50_000
@@ -348,3 +350,51 @@ async def a_guest_reads_the_whole_space_again_after_an_upload(world):
         await trio.sleep(6)
         await guest.stat(path)
     assert guest.space.vfs.leases.known.may_read(WHOLE_SPACE)
+
+
+async def _rsync(laptop, numbers):
+    for number in numbers:
+        await laptop.write(f"videos/.{number}", _photo(number))
+        await laptop.rename(f"videos/.{number}", f"videos/{number}")
+
+
+async def _set_times(device, path):
+    await device.call("setattr", (await device.stat(path)).ino, SetattrRequest(mtime_ns=10**18), CALLER)
+
+
+async def _beside_rsync(world):
+    laptop, desktop, _ = await world.start()
+    laptop.link.bytes_per_s = 200e3
+    await _rsync(laptop, range(PHOTOS))
+    await _set_times(laptop, "videos")
+    await desktop.write("videos/note", b"first")
+    return laptop, desktop
+
+
+async def _check_quick_saves(device, before):
+    for number in range(5):
+        await trio.sleep(2)
+        await before(number)
+        assert (took_s := await _duration_s(device.write(f"videos/note{number}", b"note"))) < 1.8, took_s
+
+
+@case
+async def a_folder_with_late_files_changes_hands_at_once(world):
+    laptop, desktop = await _beside_rsync(world)
+    await _check_quick_saves(desktop, lambda number: laptop.mkdir(f"videos/folder{number}"))
+
+
+@case
+async def a_folder_changes_hands_at_once_while_a_slow_copy_goes_on(world):
+    laptop, desktop = await _beside_rsync(world)
+    await _check_quick_saves(
+        desktop, lambda number: _rsync(laptop, range(300 + number * 30, 330 + number * 30))
+    )
+
+
+@case
+async def a_folder_whose_times_two_devices_have_set_is_not_kept_for_its_pending_renames(world):
+    laptop, desktop = await _beside_rsync(world)
+    await _set_times(desktop, "videos")
+    await _check_quick_saves(desktop, lambda number: laptop.listdir("videos"))
+    assert len(laptop.space.vfs.ledger.holding) > PHOTOS / 2
