@@ -328,8 +328,8 @@ class Recalls:
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
             for ino in self._singled_out(asked, lets_read=lets_read):
                 self._content.hurry(InodeId(ino))
-            # Waiting for these would delay all other recalls. Their readers wait for the marks to end instead.
-            late = self._backlog() - (set() if lets_read else asked)
+            # Waiting for these would delay all other recalls. Readers wait for their marks, writers ask again.
+            late = self._backlog()
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
             store = self._store_patiently if is_patient else self._store
