@@ -324,7 +324,7 @@ class Holding:
         If one does, all that wait now keep their order, and share no folders any more. Writes have their place before
         those that wait for their bytes.
         """
-        has_other_rows = any(_rows(op) != _rows(self.held[hold].op) for hold, op in changed.items())
+        has_other_rows = not all(has_same_rows(op, self.held[hold].op) for hold, op in changed.items())
         for hold, op in changed.items():
             self.held[hold].op = op
             self.held[hold].met = tuple({*self.held[hold].met, *inodes_met(op)})
@@ -396,15 +396,16 @@ def with_earlier(held: Iterable[Held]) -> list[Held]:
     return list(seen.values())
 
 
+def has_same_rows(new: Operation, old: Operation) -> bool:
+    """Whether one operation can take the place of another in the order."""
+    return (type(new), *inodes_met(new), *names_met(new)) == (type(old), *inodes_met(old), *names_met(old))
+
+
 def _losing(op: Operation) -> tuple[int, ...]:
     """The folders for which ``Overlap.after`` counts."""
     if type(op) is Rename and op.target:
         return op.parent, op.new_parent
     return inodes_met(op)[:1]
-
-
-def _rows(op: Operation) -> tuple[object, ...]:
-    return type(op), *inodes_met(op), *names_met(op)
 
 
 def _keys(op: Operation, met: tuple[int, ...], overlap: Overlap) -> tuple[Key, ...]:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from cloudverge_client.filedata.interface import FileData, Spilled
 from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.order import has_same_rows
 from cloudverge_client.journal.outbox import Item, entry_of, item_of
 from cloudverge_client.journal.reconcile import content_changed
 from cloudverge_client.journal.records import (
@@ -144,11 +145,11 @@ class Verdicts:
     def final_held(self, record: HeldRecord) -> HeldRecord:
         """The waiting operation as it will be sent."""
         new = self._new_held.get(record.hold)
-        return (
-            record
-            if new is None
-            else replace(record, op=new, met=tuple({*record.met, *inodes_met(new)}), shared=(), after=None)
-        )
+        if new is None:
+            return record
+        if has_same_rows(new, record.op):
+            return replace(record, op=new)
+        return replace(record, op=new, met=tuple({*record.met, *inodes_met(new)}), shared=(), after=None)
 
     def is_aside(self, incarnation: int, number: int) -> bool:
         """Whether this entry was set aside."""

@@ -53,7 +53,8 @@ LOOK_EVERY_S: Final = 1.0
 HELD_MAX: Final = 4000  # units; with more, the mount returns those that it does not use
 KEPT_MAX: Final = UNITS_MAX * 8 // 10  # with more files, the mount keeps their folders instead
 RECENT: Final = 200  # entries whose folders count as used
-NEW_MAX: Final = 8  # new files beside late ones; more belong to the same copy
+COPY_FILES: Final = 8  # more new files beside late ones belong to the same copy,
+COPY_BYTES: Final = 256 << 10  # if they have more bytes in all
 UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
 
 _log = structlog.get_logger()
@@ -326,12 +327,13 @@ class Recalls:
         with self._ledger.cover.committing():
             self._leases.pause(Leaving(set()))
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
-            for ino in self._singled_out(asked, lets_read=lets_read):
+            wanted = self._singled_out(asked, lets_read=lets_read)
+            for ino in wanted:
                 self._content.hurry(InodeId(ino))
-            # Waiting for these would delay all other recalls. Readers wait for their marks, writers ask again.
-            late = self._backlog()
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
+            # Waiting for these would delay all other recalls. Their readers wait for the marks to end instead.
+            late = self._backlog() - (wanted if is_patient else set())
             store = self._store_patiently if is_patient else self._store
             with trio.move_on_after(COMMIT_WITHIN_S):
                 if self._ledger.pendings or len(self._ledger.holding):
@@ -371,9 +373,12 @@ class Recalls:
         late, folders = self._still_late(), defaultdict[int, set[int]](set)
         for row in filter(None, map(self._ledger.entries.row, self._ledger.pendings if late else ())):
             folders[row.parent].add(row.ino)
-        return late.union(
-            *(files for files in folders.values() if files & late and len(files - late) > NEW_MAX)
-        )
+        new = (files - late for files in folders.values() if files & late)
+        return late.union(*filter(self._is_copy, new))
+
+    def _is_copy(self, files: Collection[int]) -> bool:
+        sizes = (self._content.dirty_size(InodeId(ino))[0] for ino in files)
+        return len(files) > COPY_FILES and sum(sizes) > COPY_BYTES
 
     def _slow_files(self) -> set[int]:
         """The files whose upload takes too long to wait for."""

@@ -176,9 +176,13 @@ class FolderLeases:
         ended = set()
         for unit in units:
             lease = self.leases.get(unit)
-            if lease is None or lease.session != me or lease.pending:
+            if lease is None or lease.session != me:
                 continue
-            if lease.version < number if recall is not None else lease.version <= version:
+            if lease.pending:
+                if recall is not None and lease.version < number:  # or the mount would take it for returned
+                    self.version += 1
+                    self.leases[unit] = self.leases.pop(unit)._replace(version=self.version)
+            elif lease.version < number if recall is not None else lease.version <= version:
                 del self.leases[unit]
                 ended.add(unit)
         for unit in kept if ended else ():

@@ -1,5 +1,6 @@
 """The laptop has closed hundreds of files, and needs a minute for their upload."""
 
+import os
 from unittest.mock import patch
 
 import pytest
@@ -398,3 +399,65 @@ async def a_folder_whose_times_two_devices_have_set_is_not_kept_for_its_pending_
     await _set_times(desktop, "videos")
     await _check_quick_saves(desktop, lambda number: laptop.listdir("videos"))
     assert len(laptop.space.vfs.ledger.holding) > PHOTOS / 2
+
+
+@case
+async def a_folder_whose_times_two_devices_have_set_is_not_kept_after_a_kill(world):
+    laptop, desktop = await _beside_rsync(world)
+    await _set_times(desktop, "videos")
+    await laptop.listdir("videos")
+    await laptop.kill()
+    await world.mount(laptop)
+    await trio.sleep(5)
+    await desktop.write("videos/note", b"the new mount finds out which files are late")
+    await _check_quick_saves(desktop, lambda number: laptop.listdir("videos"))
+
+
+@case
+async def a_dozen_tiny_saves_beside_late_videos_are_committed_for_a_listing(world):
+    laptop, desktop, _ = await world.start()
+    await laptop.space.on_device.handlers["limit"]({"limits": {"upload": 300 << 10}})
+    for number in range(6):
+        await laptop.write(f"videos/film{number}", VIDEO[number:])
+    await desktop.listdir("videos")
+    await trio.sleep(2)
+    for number in range(12):
+        await laptop.write(f"videos/.{number}", b"new")
+        await laptop.rename(f"videos/.{number}", f"videos/{number}.srt")
+    assert sum(name.endswith(".srt") for name in await desktop.listdir("videos")) == 12
+
+
+@case
+async def a_writer_gets_a_late_log_while_a_guest_reads(world):
+    laptop, guest, tablet = await _listed_during_the_upload(world, guests=("desktop",))
+
+    async def append(log):
+        for number in range(10_000):
+            await log.write(b"line\n", number * 5)
+            await trio.sleep(0.05)
+
+    async with laptop.open("documents/log", os.O_WRONLY | os.O_CREAT) as log, trio.open_nursery() as nursery:
+        nursery.start_soon(append, log)
+        for number in range(PHOTOS - 32, PHOTOS):
+            nursery.start_soon(_check_photo, guest, number)
+        await trio.sleep(3)
+        assert (took_s := await _duration_s(tablet.write("documents/log", b"new"))) < 12, took_s
+        nursery.cancel_scope.cancel()
+
+
+@case
+async def a_guest_gets_the_whole_space_although_it_has_answered_a_recall_since_its_claim(world):
+    writer, reader, sleeper = await world.start(guests=("laptop", "desktop"))
+    writer.link.bytes_per_s = 50e3
+    await writer.write("videos/film", VIDEO)
+    await reader.listdir("videos")
+    writer.link.bytes_per_s = 20e6
+    await writer.sync()
+    await trio.sleep(6)
+    await sleeper.listdir("documents")
+    sleeper.link.is_cut = True
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(writer.write, "documents/note", b"note")
+        await trio.sleep(1)
+        await reader.listdir("documents")
+    assert await reader.read("documents/note") == b"note"

@@ -819,6 +819,7 @@ async def a_file_that_is_replaced_while_a_guest_reports_it_as_open_is_opened_by_
     _, desktop = await _uploading(world)
     guest = await world.add_device("guest", "/")
     leases = guest.space.vfs.leases
+    leases.known.granted_part = lambda *_: None  # as if a recall had overtaken each grant
     release, leases.release = leases.release, report_late
     opened, leases._holder.opened = leases._holder.opened, tuple  # answers to recalls would report it, too
     async with guest.open(THESIS) as file:
@@ -908,7 +909,7 @@ async def a_guest_waits_only_once_beside_a_dead_device_and_a_file_that_is_being_
         await log.write(b"line")
         await laptop.write("documents/second", b"second")
         await dead.kill()
-        with _takes(1, 4):
+        with _takes(0, 4):
             assert await guest.read("documents/second") == b"second"
 
 
