@@ -43,6 +43,7 @@ from cloudverge_protocol.messages import UNITS_MAX, WHOLE_SPACE, Change, Recall
 from cloudverge_protocol.messages.leases import AWAITED_MAX, NAME_UNITS
 
 COMMIT_WITHIN_S: Final = 1.0  # or the mount keeps what is not committed
+HAND_OVER_S: Final = 3.0  # for the last bytes of a log on a full network, before its writer may add more
 STORE_RETRY: Final = RetryPolicy(0.2)
 TURN_S: Final = 0.05  # a mount may use a new lease for this time
 IDLE_S: Final = 0.002  # but not longer than it has something to do
@@ -340,7 +341,10 @@ class Recalls:
                     await store(leaving, kept, self._slow_files() | late)
             await self._appends.finish(lambda ino: ino not in kept and self._meets((ino,), leaving))
             self._leases.pause(leaving)
-            with trio.move_on_after(COMMIT_WITHIN_S):
+            small = wanted - self._slow_files() if is_patient else set()
+            for ino in small:
+                self._content.hurry(InodeId(ino))  # the bytes that were written meanwhile
+            with trio.move_on_after(HAND_OVER_S if small else COMMIT_WITHIN_S):
                 await store(leaving, kept, self._slow_files() | late)
             awaited = set[int]().union(*map(self.lent.lend, self._waiting(leaving)))
             dirty = self._dirty(leaving)
