@@ -85,11 +85,8 @@ class Names:
         entry = self._ledger.rows.name(parent, name)
         if type(entry) is Dentry:
             row = self._view.fresh_row(entry.ino)
-            if (
-                row.parent != parent
-                or entry.ino in self._leases.known.foreign
-                or self._ledger.rights.confined
-            ):
+            foreign = self._leases.known.foreign
+            if row.parent != parent or (foreign and (entry.ino in foreign or self._ledger.rights.confined)):
                 self._check_apart(row)
                 if self._leases.has_new_lock() and self._guard.is_reserved(parent, name):
                     raise NameComing  # the last owner of the lock may have replaced or deleted this file

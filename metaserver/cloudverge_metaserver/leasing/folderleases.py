@@ -202,7 +202,7 @@ class FolderLeases:
         self._settle(number)
 
     def remind(self, me: SessionId, file: InodeId, folder: InodeId) -> None:
-        """Recall a file with the kept folder that covers it. The holder then keeps it by itself, and uploads it first."""
+        """Recall a file with the kept folder that covers it. The holder then uploads it first."""
         holder = self.holders((folder,), me).get(folder)
         is_asked = any(file in recall.units for recall in self.recalls.values())
         if holder is not None and file not in self.leases and not is_asked:

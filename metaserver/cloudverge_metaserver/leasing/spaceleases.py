@@ -239,7 +239,7 @@ class SpaceLeases:
         return not older or older.isdisjoint(lease.session for lease in self.rules.leases.values())
 
     def keepers(self, me: SessionId) -> set[SessionId]:
-        """The other mounts that hold a unit although they have answered its recall. No guest can read everything then."""
+        """The other mounts that hold a unit although they have answered its recall."""
         return {session for unit, session in self._owed.items() if self._has(session, unit)} - {me}
 
     def _has(self, session: SessionId, unit: InodeId) -> bool:

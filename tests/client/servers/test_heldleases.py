@@ -3,6 +3,7 @@
 import pytest
 
 from cloudverge_client.servers.heldleases import HeldLeases
+from cloudverge_protocol.messages import WHOLE_SPACE
 
 FOLDER, FILE = 1000, 1001
 
@@ -35,3 +36,12 @@ def test_a_late_grant_does_not_bring_back_a_kept_file_that_was_returned(give_bac
     assert not leases.may_change(FILE)
     leases.granted_to_change(FILE, 15)
     assert leases.may_change(FILE)
+
+
+def test_the_right_of_a_guest_to_one_file_ends_with_any_recall_also_one_that_overtakes_it() -> None:
+    leases = HeldLeases()
+    leases.granted_part(FILE, 9)
+    assert (leases.may_read(FILE), leases.may_read(FOLDER), leases.reads) == (True, False, True)
+    leases.recalled(10, (WHOLE_SPACE,), may_read=False)
+    leases.granted_part(FOLDER, 9)
+    assert (leases.may_read(FILE), leases.may_read(FOLDER), leases.reads) == (False, False, False)
