@@ -54,8 +54,8 @@ LOOK_EVERY_S: Final = 1.0
 HELD_MAX: Final = 4000  # units; with more, the mount returns those that it does not use
 KEPT_MAX: Final = UNITS_MAX * 8 // 10  # with more files, the mount keeps their folders instead
 RECENT: Final = 200  # entries whose folders count as used
-COPY_FILES: Final = 8  # more new files beside late ones belong to the same copy,
-COPY_BYTES: Final = 256 << 10  # if they have more bytes in all
+NEW_MAX: Final = 8  # new files beside late ones; more belong to the same copy
+TINY_BYTES: Final = 32 << 10  # so few dirty bytes are worth a wait even on a full network
 UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
 
 _log = structlog.get_logger()
@@ -333,18 +333,18 @@ class Recalls:
                 self._content.hurry(InodeId(ino))
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
+            logs = self._tiny(wanted & self._handles.written()) if is_patient else set()
             # Waiting for these would delay all other recalls. Their readers wait for the marks to end instead.
-            late = self._backlog() - (wanted if is_patient else set())
+            late = self._backlog() - logs
             store = self._store_patiently if is_patient else self._store
             with trio.move_on_after(COMMIT_WITHIN_S):
                 if self._ledger.pendings or len(self._ledger.holding):
                     await store(leaving, kept, self._slow_files() | late)
             await self._appends.finish(lambda ino: ino not in kept and self._meets((ino,), leaving))
             self._leases.pause(leaving)
-            small = wanted - self._slow_files() if is_patient else set()
-            for ino in small:
+            for ino in logs:
                 self._content.hurry(InodeId(ino))  # the bytes that were written meanwhile
-            with trio.move_on_after(HAND_OVER_S if small else COMMIT_WITHIN_S):
+            with trio.move_on_after(HAND_OVER_S if logs else COMMIT_WITHIN_S):
                 await store(leaving, kept, self._slow_files() | late)
             awaited = set[int]().union(*map(self.lent.lend, self._waiting(leaving)))
             dirty = self._dirty(leaving)
@@ -377,12 +377,11 @@ class Recalls:
         late, folders = self._still_late(), defaultdict[int, set[int]](set)
         for row in filter(None, map(self._ledger.entries.row, self._ledger.pendings if late else ())):
             folders[row.parent].add(row.ino)
-        new = (files - late for files in folders.values() if files & late)
-        return late.union(*filter(self._is_copy, new))
+        new = (files - late - self._tiny(files - late) for files in folders.values() if files & late)
+        return late.union(*(files for files in new if len(files) > NEW_MAX))
 
-    def _is_copy(self, files: Collection[int]) -> bool:
-        sizes = (self._content.dirty_size(InodeId(ino))[0] for ino in files)
-        return len(files) > COPY_FILES and sum(sizes) > COPY_BYTES
+    def _tiny(self, files: Iterable[int]) -> set[int]:
+        return {ino for ino in files if self._content.dirty_size(InodeId(ino))[0] <= TINY_BYTES}
 
     def _slow_files(self) -> set[int]:
         """The files whose upload takes too long to wait for."""

@@ -179,7 +179,8 @@ class FolderLeases:
             if lease is None or lease.session != me:
                 continue
             if lease.pending:
-                if recall is not None and lease.version < number:  # or the mount would take it for returned
+                # The mount ignores grants that are older than a recall which it has answered.
+                if recall is not None and lease.version < number:
                     self.version += 1
                     self.leases[unit] = self.leases.pop(unit)._replace(version=self.version)
             elif lease.version < number if recall is not None else lease.version <= version:

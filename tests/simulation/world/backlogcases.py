@@ -1,6 +1,7 @@
 """The laptop has closed hundreds of files, and needs a minute for their upload."""
 
 import os
+from contextlib import suppress
 from unittest.mock import patch
 
 import pytest
@@ -461,3 +462,55 @@ async def a_guest_gets_the_whole_space_although_it_has_answered_a_recall_since_i
         await trio.sleep(1)
         await reader.listdir("documents")
     assert await reader.read("documents/note") == b"note"
+
+
+@case
+async def tiny_saves_beside_late_videos_and_a_new_one_are_committed_for_a_listing(world):
+    laptop, desktop, _ = await world.start()
+    await laptop.space.on_device.handlers["limit"]({"limits": {"upload": 300 << 10}})
+    for number in range(6):
+        await laptop.write(f"videos/film{number}", VIDEO[number:])
+    await desktop.listdir("videos")
+    await trio.sleep(2)
+    await laptop.write("videos/film6", VIDEO[6:])
+    for number in range(8):
+        await laptop.write(f"videos/.{number}", b"new")
+        await laptop.rename(f"videos/.{number}", f"videos/{number}.srt")
+    assert (found := sum(name.endswith(".srt") for name in await desktop.listdir("videos"))) == 8, found
+
+
+async def _list_beside_waiting_writers(world, writers, bytes_per_s):
+    laptop, desktop, tablet = await world.start()
+    await laptop.write("documents/note", b"old", syncs=True)
+    laptop.link.bytes_per_s = bytes_per_s
+    for number in range(8):
+        await laptop.write(f"videos/{number}", VIDEO[number:900_000])
+    await desktop.listdir("videos")
+
+    async def overwrite(name):
+        with suppress(OSError):
+            await desktop.write(f"videos/{name}", b"other")
+
+    seen = []
+    async with trio.open_nursery() as nursery:
+        for number in range(writers):
+            nursery.start_soon(overwrite, 7 - number)
+        await trio.sleep(2)
+        for number in range(4):
+            made_s = await _duration_s(laptop.mkdir(f"documents/{number}"))
+            began = now()
+            is_seen = str(number) in await tablet.listdir("documents")
+            seen.append((is_seen, round(now() - began, 1), round(made_s, 1)))
+            await trio.sleep(1)
+        nursery.cancel_scope.cancel()
+    assert all(is_seen and max(times) < 3 for is_seen, *times in seen), seen
+
+
+@case
+async def a_waiting_writer_does_not_delay_other_folders(world):
+    await _list_beside_waiting_writers(world, 1, 100e3)
+
+
+@case
+async def waiting_writers_do_not_delay_other_folders(world):
+    await _list_beside_waiting_writers(world, 4, 100e3)
