@@ -54,7 +54,7 @@ LOOK_EVERY_S: Final = 1.0
 HELD_MAX: Final = 4000  # units; with more, the mount returns those that it does not use
 KEPT_MAX: Final = UNITS_MAX * 8 // 10  # with more files, the mount keeps their folders instead
 RECENT: Final = 200  # entries whose folders count as used
-NEW_MAX: Final = 8  # new files beside late ones; more belong to the same copy
+NEW_MAX: Final = 3  # new files in a folder, while others are late; more belong to a copy
 TINY_BYTES: Final = 32 << 10  # so few dirty bytes are worth a wait even on a full network
 UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
 
@@ -373,11 +373,11 @@ class Recalls:
         return {ino for ino, pending in self._late.items() if self._ledger.pendings.get(ino) is pending}
 
     def _backlog(self) -> set[int]:
-        """The late files, and the new ones of a copy that goes on in their folders."""
+        """The late files. They show that the network is full, so the other files of a copy would be late, too."""
         late, folders = self._still_late(), defaultdict[int, set[int]](set)
         for row in filter(None, map(self._ledger.entries.row, self._ledger.pendings if late else ())):
             folders[row.parent].add(row.ino)
-        new = (files - late - self._tiny(files - late) for files in folders.values() if files & late)
+        new = (files - late - self._tiny(files - late) for files in folders.values())
         return late.union(*(files for files in new if len(files) > NEW_MAX))
 
     def _tiny(self, files: Iterable[int]) -> set[int]:

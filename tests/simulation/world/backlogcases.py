@@ -514,3 +514,17 @@ async def a_waiting_writer_does_not_delay_other_folders(world):
 @case
 async def waiting_writers_do_not_delay_other_folders(world):
     await _list_beside_waiting_writers(world, 4, 100e3)
+
+
+@case
+async def a_walk_through_a_tree_that_is_being_uploaded_does_not_wait_in_each_folder(world):
+    laptop, desktop, _ = await world.start()
+    laptop.link.bytes_per_s = 100e3
+    folders = [f"videos/{number}" for number in range(15)]
+    for folder in folders:
+        await laptop.mkdir(folder)
+        for number in range(6):
+            await laptop.write(f"{folder}/{number}", _photo(number))
+    with trio.fail_after(8):
+        for folder in folders:
+            assert len(await desktop.listdir(folder)) == 6
