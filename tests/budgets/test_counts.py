@@ -26,7 +26,9 @@ MIB = 1 << 20
 FILES, SAVES, STREAM_MIB = 400, 200, 256
 
 REQUESTS_A_FILE = 12.5
-CALLS_A_FILE = 1000
+CALLS_A_FILE = 930
+# Appends and batches leave after a time, so a busy machine sends more of them. Each has its own share of calls.
+MESSAGES_A_FILE, CALLS_A_MESSAGE = 1.6, 160
 WRITE_COPIES_IN_MOUNT = 1.4
 READ_COPIES_IN_MOUNT = 0.7
 COPIES_IN_SERVERS = 0.8
@@ -122,9 +124,11 @@ def test_unpacking_a_file_takes_few_requests_and_calls(counted, mount, tmp_path)
         for name, count in calls.items()
         if "/cloudverge_" in name and not any(part in name for part in WAITING)
     )
+    messages = sum(count for name, count in calls.items() if name.endswith(":encode_frame"))
     assert ours > requests > FILES
+    within(MESSAGES_A_FILE, messages / FILES, "messages to servers for each file")
     within(REQUESTS_A_FILE, requests / FILES, "FUSE requests for each file")
-    within(CALLS_A_FILE, ours / FILES, "Python calls for each file")
+    within(CALLS_A_FILE, (ours - CALLS_A_MESSAGE * messages) / FILES, "Python calls for each file")
 
 
 def test_a_stream_is_seldom_copied(counted, mount):
