@@ -28,7 +28,8 @@ FILES, SAVES, STREAM_MIB = 400, 200, 256
 REQUESTS_A_FILE = 12.5
 CALLS_A_FILE = 930
 # Appends and batches leave after a time, so a busy machine sends more of them. Each has its own share of calls.
-MESSAGES_A_FILE, CALLS_A_MESSAGE = 1.6, 160
+# With this share, the rest is the same in runs with few and with many messages.
+MESSAGES_A_FILE, CALLS_A_MESSAGE = 1.2, 160
 WRITE_COPIES_IN_MOUNT = 1.4
 READ_COPIES_IN_MOUNT = 0.7
 COPIES_IN_SERVERS = 0.8

@@ -54,7 +54,8 @@ LOOK_EVERY_S: Final = 1.0
 HELD_MAX: Final = 4000  # units; with more, the mount returns those that it does not use
 KEPT_MAX: Final = UNITS_MAX * 8 // 10  # with more files, the mount keeps their folders instead
 RECENT: Final = 200  # entries whose folders count as used
-NEW_MAX: Final = 3  # new files in a folder, while others are late; more belong to a copy
+COPY_FILES: Final = 3  # a large copy has more files than this in one folder, not counting tiny ones
+COPY_BYTES: Final = 512 << 10  # these files have more dirty bytes than this
 TINY_BYTES: Final = 32 << 10  # so few dirty bytes are worth a wait even on a full network
 UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
 
@@ -333,7 +334,7 @@ class Recalls:
                 self._content.hurry(InodeId(ino))
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
-            logs = self._tiny(wanted & self._handles.written()) if is_patient else set()
+            logs = self._tiny(wanted) if is_patient else set()
             # Waiting for these would delay all other recalls. Their readers wait for the marks to end instead.
             late = self._backlog() - logs
             store = self._store_patiently if is_patient else self._store
@@ -373,12 +374,18 @@ class Recalls:
         return {ino for ino, pending in self._late.items() if self._ledger.pendings.get(ino) is pending}
 
     def _backlog(self) -> set[int]:
-        """The late files. They show that the network is full, so the other files of a copy would be late, too."""
+        """The late files. If small ones are among them, the other files of a large copy would be late, too."""
         late, folders = self._still_late(), defaultdict[int, set[int]](set)
-        for row in filter(None, map(self._ledger.entries.row, self._ledger.pendings if late else ())):
+        if not late or late <= self._slow_files():
+            return late
+        new = self._ledger.pendings.keys() - late
+        for row in filter(None, map(self._ledger.entries.row, new - self._tiny(new))):
             folders[row.parent].add(row.ino)
-        new = (files - late - self._tiny(files - late) for files in folders.values())
-        return late.union(*(files for files in new if len(files) > NEW_MAX))
+        return late.union(*filter(self._is_copy, folders.values()))
+
+    def _is_copy(self, files: Collection[int]) -> bool:
+        sizes = (self._content.dirty_size(InodeId(ino))[0] for ino in files)
+        return len(files) > COPY_FILES and sum(sizes) > COPY_BYTES
 
     def _tiny(self, files: Iterable[int]) -> set[int]:
         return {ino for ino in files if self._content.dirty_size(InodeId(ino))[0] <= TINY_BYTES}

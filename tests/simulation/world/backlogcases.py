@@ -524,7 +524,27 @@ async def a_walk_through_a_tree_that_is_being_uploaded_does_not_wait_in_each_fol
     for folder in folders:
         await laptop.mkdir(folder)
         for number in range(6):
-            await laptop.write(f"{folder}/{number}", _photo(number))
+            await laptop.write(f"{folder}/{number}", VIDEO[number:100_000])
     with trio.fail_after(8):
         for folder in folders:
             assert len(await desktop.listdir(folder)) == 6
+
+
+@case
+async def a_few_small_saves_by_rename_are_seen_beside_a_late_film_in_another_folder(world):
+    laptop, desktop, _ = await world.start()
+    for number in range(4):
+        await laptop.write(f"documents/{number}", b"old", syncs=True)
+    await laptop.space.on_device.handlers["limit"]({"limits": {"upload": 500 << 10}})
+    for number in range(6):
+        await laptop.write(f"videos/film{number}", VIDEO[number:])
+    await desktop.listdir("videos")
+    seen = {}
+    for count in (3, 4):
+        await trio.sleep(2)
+        text = VIDEO[count:][:40_000]
+        for number in range(count):
+            await laptop.write(f"documents/.{number}", text)
+            await laptop.rename(f"documents/.{number}", f"documents/{number}")
+        seen[count] = [await desktop.read(f"documents/{number}") == text for number in range(count)]
+    assert all(map(all, seen.values())), seen
