@@ -87,6 +87,7 @@ class Session:
         # Replies to renewals must not overtake each other, because each replaces the promised quota.
         self._asking = trio.Lock()
         self._asked = 0
+        self._running = trio.CancelScope()
         self._tried = trio.Event()  # set after each attempt to renew or open
         self.trouble = ""  # the reason why the space is read-only, for the user
         self.is_stopped = False  # this mount accepts no more changes
@@ -255,17 +256,19 @@ class Session:
         self._seq_now = reply.seq
 
     async def close(self) -> None:
-        """Give the lease back. All changes must have been sent."""
-        if self._on_mark is not None and max(self._seq_now, self._used_seq) > self._marked_seq:
-            async with self._asking:
+        """End ``run``, and give the lease back. All changes must have been sent."""
+        async with self._asking:
+            self._running.cancel()  # a later renewal would be refused, and would open the session again
+            if self._on_mark is not None and max(self._seq_now, self._used_seq) > self._marked_seq:
                 await self._ask_servers(wants=False)  # for a mark that covers the last changes
         await self._meta.close_session(self.ref())
 
     # --- keeping it alive --------------------------------------------------------------------------------
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Renew the lease and the ids; runs until cancelled."""
+        """Renew the lease and the ids; runs until cancelled or closed."""
         async with trio.open_nursery() as nursery:
+            self._running = nursery.cancel_scope
             task_status.started()
             nursery.start_soon(self._keep_lease)
             nursery.start_soon(self._ids.run)

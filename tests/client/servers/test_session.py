@@ -181,3 +181,18 @@ async def test_without_ids_the_caller_hears_why(autojump_clock, session, meta):
         session.take_id()
     with pytest.raises(Unavailable):
         await session.ensure_ids(1)
+
+
+async def test_a_renewal_that_is_due_during_the_close_does_not_open_the_session_again(
+    session, meta, nursery, autojump_clock
+):
+    async def close_with_a_late_reply(ref):
+        meta.renewal_error = Denied(Code.FENCED, "the session is closed")
+        await trio.sleep(LEASE_S)
+
+    meta.close_session = close_with_a_late_reply
+    await session.open()
+    await nursery.start(session.run)
+    await session.close()
+    await trio.sleep(10 * LEASE_S)
+    assert len(meta.openings) == 1
