@@ -334,7 +334,7 @@ class Recalls:
                 self._content.hurry(InodeId(ino))
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
-            logs = self._tiny(wanted) if is_patient else set()
+            logs = self._tiny(wanted & self._handles.written()) if is_patient else set()
             # Waiting for these would delay all other recalls. Their readers wait for the marks to end instead.
             late = self._backlog() - logs
             store = self._store_patiently if is_patient else self._store

@@ -548,3 +548,30 @@ async def a_few_small_saves_by_rename_are_seen_beside_a_late_film_in_another_fol
             await laptop.rename(f"documents/.{number}", f"documents/{number}")
         seen[count] = [await desktop.read(f"documents/{number}") == text for number in range(count)]
     assert all(map(all, seen.values())), seen
+
+
+@case
+async def writers_who_wait_for_tiny_closed_files_do_not_hide_the_changes_of_other_folders(world):
+    laptop, desktop, tablet = await world.start()
+    laptop.link.bytes_per_s = 100e3
+    for number in range(120):
+        await laptop.write(f"videos/{number}", VIDEO[number:][:30_000])
+    for number in range(3):
+        await laptop.write(f"videos/film{number}", VIDEO[number:1_500_000])
+    await desktop.listdir("videos")
+
+    async def overwrite(first):
+        for number in range(first, 40, 8):
+            with suppress(OSError):  # EBUSY, if the upload takes too long
+                await desktop.write(f"videos/{119 - number}", b"other")
+
+    async with trio.open_nursery() as nursery:
+        for first in range(8):
+            nursery.start_soon(overwrite, first)
+        await trio.sleep(2)
+        for number in range(6):
+            assert (took_s := await _duration_s(laptop.mkdir(f"documents/{number}"))) < 3, took_s
+            assert str(number) in await tablet.listdir("documents")
+            await trio.sleep(1)
+        nursery.cancel_scope.cancel()
+    laptop.link.bytes_per_s = 20e6
