@@ -23,7 +23,7 @@ import trio
 
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.journal.accept import Ledger
-from cloudverge_client.journal.order import Held
+from cloudverge_client.journal.order import Held, with_earlier
 from cloudverge_client.journal.outbox import entry_of
 from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.journal.unsavedattributes import Pending
@@ -57,6 +57,7 @@ RECENT: Final = 200  # entries whose folders count as used
 COPY_FILES: Final = 3  # a large copy has more files than this in one folder, not counting tiny ones
 COPY_BYTES: Final = 512 << 10  # these files have more dirty bytes than this
 TINY_BYTES: Final = 32 << 10  # so few dirty bytes are worth a wait even on a full network
+QUICK_BYTES: Final = 256 << 10  # a recall that needs no more overtakes the files of earlier ones
 UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
 
 _log = structlog.get_logger()
@@ -330,7 +331,7 @@ class Recalls:
             self._leases.pause(Leaving(set()))
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
             wanted = self._singled_out(asked, lets_read=lets_read)
-            for ino in wanted:
+            for ino in (*self._quick(leaving), *wanted):
                 self._content.hurry(InodeId(ino))
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
@@ -369,6 +370,11 @@ class Recalls:
         is_all = lets_read and len(wanted) > 1 and wanted >= dirty & self._leases.known.held.keys()
         return set() if is_all or len(wanted) > AWAITED_MAX else wanted
 
+    def _quick(self, leaving: Leaving) -> set[int]:
+        """The files that these units wait for, if they have few dirty bytes in all."""
+        files = self._dirty(leaving).union(*(held.sources for held in with_earlier(self._waiting(leaving))))
+        return files if self._dirty_bytes(files) <= QUICK_BYTES else set()
+
     def _still_late(self) -> set[int]:
         """The files that an earlier answer could not commit, and that have been dirty ever since."""
         return {ino for ino, pending in self._late.items() if self._ledger.pendings.get(ino) is pending}
@@ -384,8 +390,10 @@ class Recalls:
         return late.union(*filter(self._is_copy, folders.values()))
 
     def _is_copy(self, files: Collection[int]) -> bool:
-        sizes = (self._content.dirty_size(InodeId(ino))[0] for ino in files)
-        return len(files) > COPY_FILES and sum(sizes) > COPY_BYTES
+        return len(files) > COPY_FILES and self._dirty_bytes(files) > COPY_BYTES
+
+    def _dirty_bytes(self, files: Iterable[int]) -> int:
+        return sum(self._content.dirty_size(InodeId(ino))[0] for ino in files)
 
     def _tiny(self, files: Iterable[int]) -> set[int]:
         return {ino for ino in files if self._content.dirty_size(InodeId(ino))[0] <= TINY_BYTES}

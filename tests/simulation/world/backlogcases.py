@@ -575,3 +575,37 @@ async def writers_who_wait_for_tiny_closed_files_do_not_hide_the_changes_of_othe
             await trio.sleep(1)
         nursery.cancel_scope.cancel()
     laptop.link.bytes_per_s = 20e6
+
+
+async def _check_save_by_rename(laptop, reader, text, before_reading):
+    await laptop.write("documents/.note", text)
+    await laptop.rename("documents/.note", "documents/note")
+    await before_reading()
+    with trio.fail_after(6):
+        while await reader.read("documents/note") != text:
+            await trio.sleep(0.5)
+
+
+@case
+async def a_small_save_by_rename_overtakes_the_files_of_a_recalled_folder(world, guests=()):
+    laptop, desktop, tablet = await world.start(guests=guests)
+    await laptop.write("documents/note", b"old", syncs=True)
+    laptop.link.bytes_per_s = 200e3
+    await _rsync(laptop, range(PHOTOS))
+    async with trio.open_nursery() as nursery:
+        for number in range(4):
+            await _check_save_by_rename(laptop, desktop, b"%d" % number, lambda: tablet.listdir("videos"))
+            await laptop.mkdir(f"videos/folder{number}")
+            for photo in range(8):
+                nursery.start_soon(_read_if_present, tablet, f"videos/.{PHOTOS - 1 - number * 8 - photo}")
+        nursery.cancel_scope.cancel()
+
+
+async def _read_if_present(device, path):
+    with suppress(FileNotFoundError):
+        await device.read(path)
+
+
+@case
+async def a_small_save_by_rename_for_a_guest_overtakes_the_files_of_a_recalled_folder(world):
+    await a_small_save_by_rename_overtakes_the_files_of_a_recalled_folder(world, guests=("desktop",))
