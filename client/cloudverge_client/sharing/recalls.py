@@ -16,7 +16,7 @@ offline (``RemoteChanges``). Otherwise two mounts that were offline could wait f
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import structlog
 import trio
@@ -41,6 +41,7 @@ from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import UNITS_MAX, WHOLE_SPACE, Change, Recall
 from cloudverge_protocol.messages.leases import AWAITED_MAX, NAME_UNITS
+from cloudverge_protocol.operations import Rename
 
 COMMIT_WITHIN_S: Final = 1.0  # or the mount keeps what is not committed
 HAND_OVER_S: Final = 3.0  # for the last bytes of a log on a full network, before its writer may add more
@@ -57,10 +58,19 @@ RECENT: Final = 200  # entries whose folders count as used
 COPY_FILES: Final = 3  # a large copy has more files than this in one folder, not counting tiny ones
 COPY_BYTES: Final = 512 << 10  # these files have more dirty bytes than this
 TINY_BYTES: Final = 32 << 10  # so few dirty bytes are worth a wait even on a full network
-QUICK_BYTES: Final = 256 << 10  # a recall that needs no more overtakes the files of earlier ones
+QUICK_BYTES: Final = (
+    256 << 10
+)  # a save by rename of this size overtakes other uploads when its name is asked for
 UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
 
 _log = structlog.get_logger()
+
+
+class _Late(NamedTuple):
+    """A file that an answer could not commit, and its time at that moment."""
+
+    pending: Pending
+    mtime_ns: int | None
 
 
 class KernelCaches(Protocol):
@@ -103,7 +113,7 @@ class Recalls:
         self._turn = trio.Lock()
         self._committed_moves = 0
         self._refused: set[int] = set()  # units that were kept, although another mount wanted to change them
-        self._late: dict[int, Pending] = {}
+        self._late: dict[int, _Late] = {}
         self.kernel: KernelCaches | None = None
 
     def use_kernel(self, kernel: KernelCaches | None) -> None:
@@ -331,11 +341,11 @@ class Recalls:
             self._leases.pause(Leaving(set()))
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
             wanted = self._singled_out(asked, lets_read=lets_read)
-            for ino in (*self._quick(leaving), *wanted):
+            for ino in (*self._renamed_to(asked), *wanted):
                 self._content.hurry(InodeId(ino))
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
-            logs = self._tiny(wanted & self._handles.written()) if is_patient else set()
+            logs = self._logs(wanted) if is_patient else set()
             # Waiting for these would delay all other recalls. Their readers wait for the marks to end instead.
             late = self._backlog() - logs
             store = self._store_patiently if is_patient else self._store
@@ -350,7 +360,7 @@ class Recalls:
                 await store(leaving, kept, self._slow_files() | late)
             awaited = set[int]().union(*map(self.lent.lend, self._waiting(leaving)))
             dirty = self._dirty(leaving)
-            self._late = {ino: self._ledger.pendings[ino] for ino in self._still_late() | (dirty - kept)}
+            self._note_late(dirty - kept)
             kept |= dirty | awaited
             if len(kept | self._kept_before()) > KEPT_MAX:
                 # A folder covers its files, except those that were asked for, or whose move to it is not committed.
@@ -370,18 +380,39 @@ class Recalls:
         is_all = lets_read and len(wanted) > 1 and wanted >= dirty & self._leases.known.held.keys()
         return set() if is_all or len(wanted) > AWAITED_MAX else wanted
 
-    def _quick(self, leaving: Leaving) -> set[int]:
-        """The files that these units wait for, if they have few dirty bytes in all."""
-        files = self._dirty(leaving).union(*(held.sources for held in with_earlier(self._waiting(leaving))))
+    def _renamed_to(self, asked: set[int]) -> set[int]:
+        """The files whose bytes must arrive before these names do, if they have few in all.
+
+        A reader of an existing name may ask only for its folder. New names count only one by one, or a walk through a
+        tree would put all of it first.
+        """
+
+        def is_asked(op: Rename) -> bool:
+            is_save = op.target and op.new_parent in asked
+            return is_save or self._guard.name_unit(op.new_parent, op.new_name) in asked
+
+        waiting = self._ledger.holding.held.values()
+        renames = (held for held in waiting if isinstance(held.op, Rename) and is_asked(held.op))
+        files = {ino for held in with_earlier(renames) for ino in held.sources}
         return files if self._dirty_bytes(files) <= QUICK_BYTES else set()
 
-    def _still_late(self) -> set[int]:
+    def _still_late(self) -> dict[int, _Late]:
         """The files that an earlier answer could not commit, and that have been dirty ever since."""
-        return {ino for ino, pending in self._late.items() if self._ledger.pendings.get(ino) is pending}
+        pendings = self._ledger.pendings
+        return {ino: late for ino, late in self._late.items() if pendings.get(ino) is late.pending}
+
+    def _note_late(self, files: Iterable[int]) -> None:
+        pendings = self._ledger.pendings
+        self._late = {ino: _Late(pendings[ino], pendings[ino].mtime_ns) for ino in files} | self._still_late()
+
+    def _logs(self, files: set[int]) -> set[int]:
+        """The tiny files among these that programs keep writing, perhaps with an open for each line."""
+        again = {ino for ino, late in self._still_late().items() if late.pending.mtime_ns != late.mtime_ns}
+        return self._tiny(files & (again | self._handles.written()))
 
     def _backlog(self) -> set[int]:
         """The late files. If small ones are among them, the other files of a large copy would be late, too."""
-        late, folders = self._still_late(), defaultdict[int, set[int]](set)
+        late, folders = set(self._still_late()), defaultdict[int, set[int]](set)
         if not late or late <= self._slow_files():
             return late
         new = self._ledger.pendings.keys() - late

@@ -582,7 +582,7 @@ async def _check_save_by_rename(laptop, reader, text, before_reading):
     await laptop.rename("documents/.note", "documents/note")
     await before_reading()
     with trio.fail_after(6):
-        while await reader.read("documents/note") != text:
+        while await reader.read("documents/note") != text:  # noqa: ASYNC110 - as a user would
             await trio.sleep(0.5)
 
 
@@ -609,3 +609,48 @@ async def _read_if_present(device, path):
 @case
 async def a_small_save_by_rename_for_a_guest_overtakes_the_files_of_a_recalled_folder(world):
     await a_small_save_by_rename_overtakes_the_files_of_a_recalled_folder(world, guests=("desktop",))
+
+
+@case
+async def a_writer_gets_a_late_log_that_is_opened_for_each_line(world):
+    laptop, _, tablet = await _listed_during_the_upload(world)
+
+    async def append():
+        for number in range(10_000):
+            async with laptop.open("documents/log", os.O_WRONLY | os.O_CREAT) as log:
+                await log.write(b"line\n", number * 5)
+            await trio.sleep(0.5)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(append)
+        for _ in range(2):
+            await trio.sleep(3)
+            assert (took_s := await _duration_s(tablet.write("documents/log", b"new"))) < 12, took_s
+        nursery.cancel_scope.cancel()
+
+
+@case
+async def a_walk_through_small_folders_does_not_overtake_a_file_that_a_program_waits_for(world):
+    laptop, desktop, tablet = await world.start()
+    folders = [f"videos/{number}" for number in range(30)]
+    for folder in folders:
+        await laptop.mkdir(folder)
+    await laptop.sync()
+    laptop.link.bytes_per_s = 100e3
+    for folder in folders:
+        for number in range(4):
+            await laptop.write(f"{folder}/.{number}", VIDEO[number:60_000])
+            await laptop.rename(f"{folder}/.{number}", f"{folder}/{number}")
+    await laptop.write("documents/note", VIDEO[:400_000])
+
+    async def walk():
+        for folder in reversed(folders):
+            await tablet.listdir(folder)
+            await trio.sleep(0.5)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(walk)
+        with trio.fail_after(18):
+            assert await desktop.read("documents/note") == VIDEO[:400_000]
+        nursery.cancel_scope.cancel()
+    laptop.link.bytes_per_s = 20e6
