@@ -11,8 +11,6 @@ from tests.fixtures.accounts import PASSWORD
 from tests.fixtures.cluster import Cluster, program
 from tests.web.browsing import mount_of
 
-SIGNED_OUT_WITHIN_MS = 5000
-
 
 @pytest.fixture
 def page(cluster: Cluster, browser: Browser, web_url: str) -> Iterator[Page]:
@@ -80,11 +78,11 @@ def test_the_page_shows_changes_of_other_devices_and_notices_that_it_was_revoked
     account = ("--cluster", cluster.home, "--user", "browser-dave")
     mount = mount_of(cluster, "browser-dave")
     (mount / "from the laptop").mkdir()
-    expect(page.get_by_role("link", name="from the laptop", exact=True)).to_be_visible(timeout=10_000)
+    expect(page.get_by_role("link", name="from the laptop", exact=True)).to_be_visible()
     devices = program("cv", "devices", *account)
     (number,) = [line.split()[0] for line in devices.splitlines() if "(web " in line]
     program("cv", "devices", *account, "revoke", number)
-    expect(page.get_by_role("heading", name="Sign in")).to_be_visible(timeout=SIGNED_OUT_WITHIN_MS)
+    expect(page.get_by_role("heading", name="Sign in")).to_be_visible()
 
 
 def test_the_page_asks_before_it_replaces_a_file_and_downloads_the_selected_ones(page):
