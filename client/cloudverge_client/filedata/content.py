@@ -39,6 +39,7 @@ from cloudverge_client.filedata.upload.backpressure import Room
 from cloudverge_client.filedata.upload.budget import Budget
 from cloudverge_client.filedata.upload.crashcopy import Keeper
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
+from cloudverge_client.filedata.upload.packer import Priority
 from cloudverge_client.filedata.upload.spill import SPARE_BYTES, Spill
 from cloudverge_client.filedata.upload.uploader import Uploader
 from cloudverge_client.localdisk import ROOM_BYTES, DiskTrouble
@@ -347,7 +348,12 @@ class Content:
     def hurry(self, ino: InodeId) -> None:
         """See ``FileData``."""
         if (file := self._files.get(ino)) is not None:
-            self._uploader.prefer(file, is_first=True)
+            self._uploader.prefer(file, Priority.AWAITED)
+
+    def prefer(self, ino: InodeId) -> None:
+        """See ``FileData``."""
+        if (file := self._files.get(ino)) is not None:
+            self._uploader.prefer(file, Priority.FIRST_PREFERRED)
 
     async def upload_all(self) -> None:
         """``upload`` for every file."""

@@ -92,6 +92,9 @@ class FileData(Protocol):
     def hurry(self, ino: InodeId) -> None:
         """Upload this file before others, without waiting for it."""
 
+    def prefer(self, ino: InodeId) -> None:
+        """Like ``hurry``, but behind all hurried files."""
+
     @property
     def progress(self) -> int:
         """Grows whenever bytes have become durable."""

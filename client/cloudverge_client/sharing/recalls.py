@@ -58,16 +58,14 @@ RECENT: Final = 200  # entries whose folders count as used
 COPY_FILES: Final = 3  # a large copy has more files than this in one folder, not counting tiny ones
 COPY_BYTES: Final = 512 << 10  # these files have more dirty bytes than this
 TINY_BYTES: Final = 32 << 10  # so few dirty bytes are worth a wait even on a full network
-QUICK_BYTES: Final = (
-    256 << 10
-)  # a save by rename of this size overtakes other uploads when its name is asked for
+QUICK_BYTES: Final = 256 << 10  # recalled saves by rename overtake other uploads up to this total
 UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
 
 _log = structlog.get_logger()
 
 
 class _Late(NamedTuple):
-    """A file that an answer could not commit, and its time at that moment."""
+    """A file that an answer could not commit, and its time at that moment or at the last recall of this file."""
 
     pending: Pending
     mtime_ns: int | None
@@ -341,8 +339,7 @@ class Recalls:
             self._leases.pause(Leaving(set()))
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
             wanted = self._singled_out(asked, lets_read=lets_read)
-            for ino in (*self._renamed_to(asked), *wanted):
-                self._content.hurry(InodeId(ino))
+            self._advance(asked, wanted)
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
             logs = self._logs(wanted) if is_patient else set()
@@ -360,7 +357,7 @@ class Recalls:
                 await store(leaving, kept, self._slow_files() | late)
             awaited = set[int]().union(*map(self.lent.lend, self._waiting(leaving)))
             dirty = self._dirty(leaving)
-            self._note_late(dirty - kept)
+            self._note_late(dirty - kept, wanted)
             kept |= dirty | awaited
             if len(kept | self._kept_before()) > KEPT_MAX:
                 # A folder covers its files, except those that were asked for, or whose move to it is not committed.
@@ -380,17 +377,20 @@ class Recalls:
         is_all = lets_read and len(wanted) > 1 and wanted >= dirty & self._leases.known.held.keys()
         return set() if is_all or len(wanted) > AWAITED_MAX else wanted
 
-    def _renamed_to(self, asked: set[int]) -> set[int]:
-        """The files whose bytes must arrive before these names do, if they have few in all.
+    def _advance(self, asked: set[int], wanted: set[int]) -> None:
+        """Move the uploads that another mount needs to the front.
 
-        A reader of an existing name may ask only for its folder. New names count only one by one, or a walk through a
-        tree would put all of it first.
+        A reader of an existing name may ask only for its folder, and reads the earlier file meanwhile. A walk through a
+        tree does the same, so such saves stay behind the files that a program waits for.
         """
+        for ino in self._quick_saves(lambda op: bool(op.target) and op.new_parent in asked):
+            self._content.prefer(InodeId(ino))
+        named = self._quick_saves(lambda op: self._guard.name_unit(op.new_parent, op.new_name) in asked)
+        for ino in (*named, *wanted):
+            self._content.hurry(InodeId(ino))
 
-        def is_asked(op: Rename) -> bool:
-            is_save = op.target and op.new_parent in asked
-            return is_save or self._guard.name_unit(op.new_parent, op.new_name) in asked
-
+    def _quick_saves(self, is_asked: Callable[[Rename], bool]) -> set[int]:
+        """The files whose bytes must arrive before these renames do, if they have few in all."""
         waiting = self._ledger.holding.held.values()
         renames = (held for held in waiting if isinstance(held.op, Rename) and is_asked(held.op))
         files = {ino for held in with_earlier(renames) for ino in held.sources}
@@ -401,9 +401,11 @@ class Recalls:
         pendings = self._ledger.pendings
         return {ino: late for ino, late in self._late.items() if pendings.get(ino) is late.pending}
 
-    def _note_late(self, files: Iterable[int]) -> None:
-        pendings = self._ledger.pendings
-        self._late = {ino: _Late(pendings[ino], pendings[ino].mtime_ns) for ino in files} | self._still_late()
+    def _note_late(self, files: set[int], wanted: set[int]) -> None:
+        """Only a recall of the file itself renews its time: other recalls must not hide that a log has grown."""
+        pendings, late = self._ledger.pendings, self._still_late()
+        renewed = (files - late.keys()) | (wanted & late.keys())
+        self._late = late | {ino: _Late(pendings[ino], pendings[ino].mtime_ns) for ino in renewed}
 
     def _logs(self, files: set[int]) -> set[int]:
         """The tiny files among these that programs keep writing, perhaps with an open for each line."""

@@ -551,7 +551,7 @@ async def a_few_small_saves_by_rename_are_seen_beside_a_late_film_in_another_fol
 
 
 @case
-async def writers_who_wait_for_tiny_closed_files_do_not_hide_the_changes_of_other_folders(world):
+async def writers_who_wait_for_tiny_closed_files_do_not_hide_the_changes_of_other_folders(world, resaved=()):
     laptop, desktop, tablet = await world.start()
     laptop.link.bytes_per_s = 100e3
     for number in range(120):
@@ -559,6 +559,9 @@ async def writers_who_wait_for_tiny_closed_files_do_not_hide_the_changes_of_othe
     for number in range(3):
         await laptop.write(f"videos/film{number}", VIDEO[number:1_500_000])
     await desktop.listdir("videos")
+    for number in resaved:
+        async with laptop.open(f"videos/{number}", os.O_WRONLY) as file:
+            await file.write(b"end", 30_000)
 
     async def overwrite(first):
         for number in range(first, 40, 8):
@@ -575,6 +578,13 @@ async def writers_who_wait_for_tiny_closed_files_do_not_hide_the_changes_of_othe
             await trio.sleep(1)
         nursery.cancel_scope.cancel()
     laptop.link.bytes_per_s = 20e6
+
+
+@case
+async def a_late_file_that_was_saved_once_more_does_not_count_as_a_log(world):
+    await writers_who_wait_for_tiny_closed_files_do_not_hide_the_changes_of_other_folders(
+        world, resaved=range(80, 120)
+    )
 
 
 async def _check_save_by_rename(laptop, reader, text, before_reading):
@@ -630,11 +640,13 @@ async def a_writer_gets_a_late_log_that_is_opened_for_each_line(world):
 
 
 @case
-async def a_walk_through_small_folders_does_not_overtake_a_file_that_a_program_waits_for(world):
+async def a_walk_through_small_folders_does_not_overtake_a_file_that_a_program_waits_for(world, existing=()):
     laptop, desktop, tablet = await world.start()
     folders = [f"videos/{number}" for number in range(30)]
     for folder in folders:
         await laptop.mkdir(folder)
+        for number in existing:
+            await laptop.write(f"{folder}/{number}", b"old")
     await laptop.sync()
     laptop.link.bytes_per_s = 100e3
     for folder in folders:
@@ -654,3 +666,10 @@ async def a_walk_through_small_folders_does_not_overtake_a_file_that_a_program_w
             assert await desktop.read("documents/note") == VIDEO[:400_000]
         nursery.cancel_scope.cancel()
     laptop.link.bytes_per_s = 20e6
+
+
+@case
+async def a_walk_through_replaced_files_does_not_overtake_a_file_that_a_program_waits_for(world):
+    await a_walk_through_small_folders_does_not_overtake_a_file_that_a_program_waits_for(
+        world, existing=range(4)
+    )

@@ -4,8 +4,9 @@ Files with unsent bytes first wait in one of two queues. *Aging* files are still
 closed, and wait briefly so that many small files share an append. When a file is *due*, it is ready in one of two
 lanes. Each lane appends to its own chunk, so that an fsync of 4 KiB never waits behind a stream:
 
-- ``small``: files with few bytes to send. *Urgent* files, which an fsync waits for, go first. *Preferred* files,
-  which other devices wait for, go next. They can be hundreds.
+- ``small``: files with few bytes to send. *Urgent* files, which an fsync waits for, go first. *Awaited* files,
+  which a program waits for one by one, go next, the latest first. *Preferred* files, whose folders other devices
+  need, follow. They can be hundreds.
 - ``bulk``: streams. A file that once had ``bulk_bytes`` unsent stays in this lane until it is clean, so that its
   bytes are in one chunk and in order. It is sent in full parcels, and the rest waits until it is due. The streams
   take turns, but the last one that another device has asked for gets every second parcel.
@@ -27,7 +28,9 @@ MIB = 1024 * 1024
 PARCEL_BYTES = 2 * MIB
 BULK_BYTES = 1 * MIB
 COMPANY_BYTES = 256 * 1024  # the most bytes of other files in the parcel of an urgent file
-SHARE_BYTES = 64 * 1024  # of each parcel for preferred files, or a series of fsyncs would starve them
+SHARE_BYTES = (
+    64 * 1024
+)  # of each parcel for awaited and preferred files, or a series of fsyncs would starve them
 GATHER_S = 0.06
 AGE_S = 1.0
 NEVER = float("inf")
@@ -38,6 +41,14 @@ class LaneName(enum.StrEnum):
 
     SMALL = "small"
     BULK = "bulk"
+
+
+class Priority(enum.Enum):
+    """Where ``Packer.prefer`` puts a file."""
+
+    AWAITED = enum.auto()
+    FIRST_PREFERRED = enum.auto()
+    LAST_PREFERRED = enum.auto()
 
 
 class Parcel:
@@ -70,6 +81,7 @@ class Packer:
         self._closing: dict[DirtyFile, tuple[float, int]] = {}  # file -> due, bytes counted
         self._closing_bytes = 0
         self._urgent: dict[DirtyFile, None] = {}
+        self._awaited = OrderedDict[DirtyFile, None]()
         self._preferred = OrderedDict[DirtyFile, None]()
         self._small: dict[DirtyFile, None] = {}
         self._bulk: dict[DirtyFile, bool] = {}  # file -> all of it is due
@@ -81,7 +93,7 @@ class Packer:
 
     def wrote(self, file: DirtyFile, now: float) -> float:
         """Bytes were written. Returns the time of the next work because of them (NEVER: not earlier than before)."""
-        if file in self._bulk or file in self._small or file in self._urgent or file in self._preferred:
+        if file in self._bulk or file in self._small or self._is_hurried(file):
             return NEVER
         if file.unsent >= self._bulk_bytes:
             self._streams.add(file)
@@ -120,19 +132,20 @@ class Packer:
             self._urgent[file] = None
         return lane
 
-    def prefer(self, file: DirtyFile, *, is_first: bool) -> LaneName:
-        """Like ``hurry``, but behind the urgent files, and without ``is_first`` also behind the preferred ones."""
+    def prefer(self, file: DirtyFile, priority: Priority) -> LaneName:
+        """Like ``hurry``, but behind the urgent files. It never moves a file back."""
         if not file.unsent:
             return self.lane_of(file)
         if self.lane_of(file) is LaneName.BULK:
-            if is_first:
+            if priority is Priority.AWAITED:
                 self._awaited_stream = file
             return self.hurry(file)
-        if not self._is_hurried(file):
+        queue = self._awaited if priority is Priority.AWAITED else self._preferred
+        if file not in queue and file not in self._urgent and file not in self._awaited:
             self._unqueue(file)
-            self._preferred[file] = None
-        if is_first and file in self._preferred:
-            self._preferred.move_to_end(file, last=False)
+            queue[file] = None
+        if priority is not Priority.LAST_PREFERRED and file in queue:
+            queue.move_to_end(file, last=False)
         return LaneName.SMALL
 
     def retry(self, file: DirtyFile) -> None:
@@ -170,7 +183,7 @@ class Packer:
         return (
             bool(self._bulk)
             if lane is LaneName.BULK
-            else bool(self._urgent or self._preferred or self._small)
+            else bool(self._urgent or self._awaited or self._preferred or self._small)
         )
 
     def next_due(self) -> float:
@@ -190,18 +203,20 @@ class Packer:
             parcel.depth = min((taken[0].start for _, taken in parcel.items), default=0)
         else:
             limit = min(limit, self._parcel_bytes)
-            parcel.hurried = bool(self._urgent or self._preferred)
-            share = min(limit // 4, SHARE_BYTES) if self._preferred else 0
+            parcel.hurried = bool(self._urgent or self._awaited or self._preferred)
+            share = min(limit // 4, SHARE_BYTES) if self._awaited or self._preferred else 0
             self._fill_from(self._urgent, parcel, limit - share)
             with_company = max(min(limit, COMPANY_BYTES), parcel.length + share)
-            self._fill_from(self._preferred, parcel, with_company if parcel.length else limit)
+            behind_urgent = with_company if parcel.length else limit
+            self._fill_from(self._awaited, parcel, behind_urgent)
+            self._fill_from(self._preferred, parcel, behind_urgent)
             self._fill_from(self._small, parcel, min(limit, COMPANY_BYTES) if parcel.length else limit)
         return parcel if parcel.items else None
 
     # --- inside -----------------------------------------------------------------------------------------
 
     def _is_hurried(self, file: DirtyFile) -> bool:
-        return file in self._urgent or file in self._preferred
+        return file in self._urgent or file in self._awaited or file in self._preferred
 
     def _promote(self, now: float) -> None:
         while self._aging:
@@ -235,6 +250,7 @@ class Packer:
         if waited is not None:
             self._closing_bytes -= waited[1]
         self._urgent.pop(file, None)
+        self._awaited.pop(file, None)
         self._preferred.pop(file, None)
         self._small.pop(file, None)
         self._bulk.pop(file, None)

@@ -21,7 +21,7 @@ from cloudverge_client.filedata.upload.budget import Budget
 from cloudverge_client.filedata.upload.chunksupply import ChunkYard
 from cloudverge_client.filedata.upload.crashcopy import Keeper
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
-from cloudverge_client.filedata.upload.packer import LaneName, Packer
+from cloudverge_client.filedata.upload.packer import LaneName, Packer, Priority
 from cloudverge_client.filedata.upload.pieces import Report
 from cloudverge_client.servers.chunkservers import ChunkClients
 from cloudverge_client.servers.chunktickets import TicketBook
@@ -128,9 +128,9 @@ class Uploader:
         """Send the file's bytes at once. Returns their lane."""
         return self._send(file, self.packer.hurry(file))
 
-    def prefer(self, file: DirtyFile, *, is_first: bool = False) -> Lane:
+    def prefer(self, file: DirtyFile, priority: Priority = Priority.LAST_PREFERRED) -> Lane:
         """``hurry`` that delays no fsync: see ``Packer.prefer``."""
-        return self._send(file, self.packer.prefer(file, is_first=is_first))
+        return self._send(file, self.packer.prefer(file, priority))
 
     def _send(self, file: DirtyFile, name: LaneName) -> Lane:
         lane = self._lanes[name]
