@@ -350,10 +350,10 @@ class Content:
         if (file := self._files.get(ino)) is not None:
             self._uploader.prefer(file, Priority.AWAITED)
 
-    def prefer(self, ino: InodeId) -> None:
+    def hurry_save(self, ino: InodeId) -> None:
         """See ``FileData``."""
         if (file := self._files.get(ino)) is not None:
-            self._uploader.prefer(file, Priority.FIRST_PREFERRED)
+            self._uploader.prefer(file, Priority.SAVE)
 
     async def upload_all(self) -> None:
         """``upload`` for every file."""

@@ -92,8 +92,8 @@ class FileData(Protocol):
     def hurry(self, ino: InodeId) -> None:
         """Upload this file before others, without waiting for it."""
 
-    def prefer(self, ino: InodeId) -> None:
-        """Like ``hurry``, but behind all hurried files."""
+    def hurry_save(self, ino: InodeId) -> None:
+        """Like ``hurry``, but all such files together share the network equally with the hurried ones."""
 
     @property
     def progress(self) -> int:

@@ -65,7 +65,7 @@ _log = structlog.get_logger()
 
 
 class _Late(NamedTuple):
-    """A file that an answer could not commit, and its time at that moment or at the last recall of this file."""
+    """A file that an answer could not commit, and its time at that answer or at the last one to a writer of it."""
 
     pending: Pending
     mtime_ns: int | None
@@ -357,7 +357,7 @@ class Recalls:
                 await store(leaving, kept, self._slow_files() | late)
             awaited = set[int]().union(*map(self.lent.lend, self._waiting(leaving)))
             dirty = self._dirty(leaving)
-            self._note_late(dirty - kept, wanted)
+            self._note_late(dirty - kept, set() if lets_read else wanted)
             kept |= dirty | awaited
             if len(kept | self._kept_before()) > KEPT_MAX:
                 # A folder covers its files, except those that were asked for, or whose move to it is not committed.
@@ -380,13 +380,14 @@ class Recalls:
     def _advance(self, asked: set[int], wanted: set[int]) -> None:
         """Move the uploads that another mount needs to the front.
 
-        A reader of an existing name may ask only for its folder, and reads the earlier file meanwhile. A walk through a
-        tree does the same, so such saves stay behind the files that a program waits for.
+        A reader of an existing name may ask only for its folder. New names count only one by one, or a walk through a
+        tree would put all of it first.
         """
-        for ino in self._quick_saves(lambda op: bool(op.target) and op.new_parent in asked):
-            self._content.prefer(InodeId(ino))
+        listed = self._quick_saves(lambda op: bool(op.target) and op.new_parent in asked)
         named = self._quick_saves(lambda op: self._guard.name_unit(op.new_parent, op.new_name) in asked)
-        for ino in (*named, *wanted):
+        for ino in (*listed, *named):
+            self._content.hurry_save(InodeId(ino))
+        for ino in wanted:
             self._content.hurry(InodeId(ino))
 
     def _quick_saves(self, is_asked: Callable[[Rename], bool]) -> set[int]:
@@ -402,13 +403,13 @@ class Recalls:
         return {ino: late for ino, late in self._late.items() if pendings.get(ino) is late.pending}
 
     def _note_late(self, files: set[int], wanted: set[int]) -> None:
-        """Only a recall of the file itself renews its time: other recalls must not hide that a log has grown."""
+        """Renews the times of ``wanted`` only: other recalls must not hide from a writer that a log has grown."""
         pendings, late = self._ledger.pendings, self._still_late()
         renewed = (files - late.keys()) | (wanted & late.keys())
         self._late = late | {ino: _Late(pendings[ino], pendings[ino].mtime_ns) for ino in renewed}
 
     def _logs(self, files: set[int]) -> set[int]:
-        """The tiny files among these that programs keep writing, perhaps with an open for each line."""
+        """The tiny files among these that are open for writing, or have changed since ``_note_late`` saw them."""
         again = {ino for ino, late in self._still_late().items() if late.pending.mtime_ns != late.mtime_ns}
         return self._tiny(files & (again | self._handles.written()))
 

@@ -673,3 +673,26 @@ async def a_walk_through_replaced_files_does_not_overtake_a_file_that_a_program_
     await a_walk_through_small_folders_does_not_overtake_a_file_that_a_program_waits_for(
         world, existing=range(4)
     )
+
+
+@case
+async def the_files_that_readers_wait_for_do_not_starve_a_save_that_a_guest_reads(world):
+    laptop, desktop, tablet = await world.start(guests=("tablet",))
+    await laptop.write("documents/note", b"old", syncs=True)
+    laptop.link.bytes_per_s = 100e3
+    for number in range(24):
+        await laptop.write(f"videos/{number}", VIDEO[number:800_000])
+    await desktop.listdir("videos")
+
+    async def view(last):
+        for number in range(last, -1, -4):
+            await desktop.read(f"videos/{number}")
+
+    async with trio.open_nursery() as nursery:
+        for last in range(20, 24):
+            nursery.start_soon(view, last)
+        await trio.sleep(3)
+        for text in (b"one", b"two"):
+            await _check_save_by_rename(laptop, tablet, text, trio.lowlevel.checkpoint)
+        nursery.cancel_scope.cancel()
+    laptop.link.bytes_per_s = 20e6

@@ -4,9 +4,9 @@ Files with unsent bytes first wait in one of two queues. *Aging* files are still
 closed, and wait briefly so that many small files share an append. When a file is *due*, it is ready in one of two
 lanes. Each lane appends to its own chunk, so that an fsync of 4 KiB never waits behind a stream:
 
-- ``small``: files with few bytes to send. *Urgent* files, which an fsync waits for, go first. *Awaited* files,
-  which a program waits for one by one, go next, the latest first. *Preferred* files, whose folders other devices
-  need, follow. They can be hundreds.
+- ``small``: files with few bytes to send. *Urgent* files, which an fsync waits for, go first. Then *awaited* files
+  and the *saves* of recalled names get half of each parcel, so that neither kind starves the other. In both, the
+  latest goes first. The other files of *recalled* folders follow. They can be hundreds.
 - ``bulk``: streams. A file that once had ``bulk_bytes`` unsent stays in this lane until it is clean, so that its
   bytes are in one chunk and in order. It is sent in full parcels, and the rest waits until it is due. The streams
   take turns, but the last one that another device has asked for gets every second parcel.
@@ -28,9 +28,7 @@ MIB = 1024 * 1024
 PARCEL_BYTES = 2 * MIB
 BULK_BYTES = 1 * MIB
 COMPANY_BYTES = 256 * 1024  # the most bytes of other files in the parcel of an urgent file
-SHARE_BYTES = (
-    64 * 1024
-)  # of each parcel for awaited and preferred files, or a series of fsyncs would starve them
+SHARE_BYTES = 64 * 1024  # of each parcel for preferred files, or a series of fsyncs would starve them
 GATHER_S = 0.06
 AGE_S = 1.0
 NEVER = float("inf")
@@ -43,12 +41,12 @@ class LaneName(enum.StrEnum):
     BULK = "bulk"
 
 
-class Priority(enum.Enum):
-    """Where ``Packer.prefer`` puts a file."""
+class Priority(enum.IntEnum):
+    """The queues of preferred files, the most pressing one first."""
 
     AWAITED = enum.auto()
-    FIRST_PREFERRED = enum.auto()
-    LAST_PREFERRED = enum.auto()
+    SAVE = enum.auto()
+    RECALLED = enum.auto()
 
 
 class Parcel:
@@ -81,8 +79,7 @@ class Packer:
         self._closing: dict[DirtyFile, tuple[float, int]] = {}  # file -> due, bytes counted
         self._closing_bytes = 0
         self._urgent: dict[DirtyFile, None] = {}
-        self._awaited = OrderedDict[DirtyFile, None]()
-        self._preferred = OrderedDict[DirtyFile, None]()
+        self._preferred = {priority: OrderedDict[DirtyFile, None]() for priority in Priority}
         self._small: dict[DirtyFile, None] = {}
         self._bulk: dict[DirtyFile, bool] = {}  # file -> all of it is due
         self._streams: set[DirtyFile] = set()
@@ -140,11 +137,15 @@ class Packer:
             if priority is Priority.AWAITED:
                 self._awaited_stream = file
             return self.hurry(file)
-        queue = self._awaited if priority is Priority.AWAITED else self._preferred
-        if file not in queue and file not in self._urgent and file not in self._awaited:
+        if file in self._urgent:
+            return LaneName.SMALL
+        at_least = (self._preferred[each] for each in Priority if each <= priority)
+        queue = next((each for each in at_least if file in each), None)
+        if queue is None:
             self._unqueue(file)
+            queue = self._preferred[priority]
             queue[file] = None
-        if priority is not Priority.LAST_PREFERRED and file in queue:
+        if priority is not Priority.RECALLED:
             queue.move_to_end(file, last=False)
         return LaneName.SMALL
 
@@ -183,7 +184,7 @@ class Packer:
         return (
             bool(self._bulk)
             if lane is LaneName.BULK
-            else bool(self._urgent or self._awaited or self._preferred or self._small)
+            else bool(self._urgent or self._has_preferred() or self._small)
         )
 
     def next_due(self) -> float:
@@ -203,20 +204,21 @@ class Packer:
             parcel.depth = min((taken[0].start for _, taken in parcel.items), default=0)
         else:
             limit = min(limit, self._parcel_bytes)
-            parcel.hurried = bool(self._urgent or self._awaited or self._preferred)
-            share = min(limit // 4, SHARE_BYTES) if self._awaited or self._preferred else 0
+            parcel.hurried = bool(self._urgent) or self._has_preferred()
+            share = min(limit // 4, SHARE_BYTES) if self._has_preferred() else 0
             self._fill_from(self._urgent, parcel, limit - share)
             with_company = max(min(limit, COMPANY_BYTES), parcel.length + share)
-            behind_urgent = with_company if parcel.length else limit
-            self._fill_from(self._awaited, parcel, behind_urgent)
-            self._fill_from(self._preferred, parcel, behind_urgent)
+            self._fill_preferred(parcel, with_company if parcel.length else limit)
             self._fill_from(self._small, parcel, min(limit, COMPANY_BYTES) if parcel.length else limit)
         return parcel if parcel.items else None
 
     # --- inside -----------------------------------------------------------------------------------------
 
     def _is_hurried(self, file: DirtyFile) -> bool:
-        return file in self._urgent or file in self._awaited or file in self._preferred
+        return file in self._urgent or any(file in queue for queue in self._preferred.values())
+
+    def _has_preferred(self) -> bool:
+        return any(self._preferred.values())
 
     def _promote(self, now: float) -> None:
         while self._aging:
@@ -250,8 +252,8 @@ class Packer:
         if waited is not None:
             self._closing_bytes -= waited[1]
         self._urgent.pop(file, None)
-        self._awaited.pop(file, None)
-        self._preferred.pop(file, None)
+        for queue in self._preferred.values():
+            queue.pop(file, None)
         self._small.pop(file, None)
         self._bulk.pop(file, None)
 
@@ -261,6 +263,12 @@ class Packer:
             self._take(file, parcel, limit)
             if not file.unsent:
                 del queue[file]
+
+    def _fill_preferred(self, parcel: Parcel, limit: int) -> None:
+        if self._preferred[Priority.AWAITED]:
+            self._fill_from(self._preferred[Priority.SAVE], parcel, (parcel.length + limit) // 2)
+        for queue in self._preferred.values():
+            self._fill_from(queue, parcel, limit)
 
     def _fill_bulk(self, parcel: Parcel, limit: int, now: float) -> None:
         while self._bulk and parcel.length < limit:

@@ -128,7 +128,7 @@ class Uploader:
         """Send the file's bytes at once. Returns their lane."""
         return self._send(file, self.packer.hurry(file))
 
-    def prefer(self, file: DirtyFile, priority: Priority = Priority.LAST_PREFERRED) -> Lane:
+    def prefer(self, file: DirtyFile, priority: Priority = Priority.RECALLED) -> Lane:
         """``hurry`` that delays no fsync: see ``Packer.prefer``."""
         return self._send(file, self.packer.prefer(file, priority))
 
