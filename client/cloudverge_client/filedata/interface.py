@@ -93,7 +93,7 @@ class FileData(Protocol):
         """Upload this file before others, without waiting for it."""
 
     def hurry_save(self, ino: InodeId) -> None:
-        """Like ``hurry``, but all such files together share the network equally with the hurried ones."""
+        """Like ``hurry``, but all such files together get half of each append of small files."""
 
     @property
     def progress(self) -> int:

@@ -58,17 +58,21 @@ RECENT: Final = 200  # entries whose folders count as used
 COPY_FILES: Final = 3  # a large copy has more files than this in one folder, not counting tiny ones
 COPY_BYTES: Final = 512 << 10  # these files have more dirty bytes than this
 TINY_BYTES: Final = 32 << 10  # so few dirty bytes are worth a wait even on a full network
-QUICK_BYTES: Final = 256 << 10  # recalled saves by rename overtake other uploads up to this total
+QUICK_BYTES: Final = (
+    256 << 10
+)  # the most bytes of saves by rename that the names or folders of a recall advance
+LOG_CHANGES: Final = 2  # of a late file that is opened for each line; one can be a further save
 UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
 
 _log = structlog.get_logger()
 
 
 class _Late(NamedTuple):
-    """A file that an answer could not commit, and its time at that answer or at the last one to a writer of it."""
+    """A file that an answer could not commit, its time at the last answer, and how many answers found it changed."""
 
     pending: Pending
     mtime_ns: int | None
+    changes: int = 0
 
 
 class KernelCaches(Protocol):
@@ -342,6 +346,7 @@ class Recalls:
             self._advance(asked, wanted)
             # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
+            self._count_changes()
             logs = self._logs(wanted) if is_patient else set()
             # Waiting for these would delay all other recalls. Their readers wait for the marks to end instead.
             late = self._backlog() - logs
@@ -357,7 +362,7 @@ class Recalls:
                 await store(leaving, kept, self._slow_files() | late)
             awaited = set[int]().union(*map(self.lent.lend, self._waiting(leaving)))
             dirty = self._dirty(leaving)
-            self._note_late(dirty - kept, set() if lets_read else wanted)
+            self._note_late(dirty - kept)
             kept |= dirty | awaited
             if len(kept | self._kept_before()) > KEPT_MAX:
                 # A folder covers its files, except those that were asked for, or whose move to it is not committed.
@@ -402,15 +407,18 @@ class Recalls:
         pendings = self._ledger.pendings
         return {ino: late for ino, late in self._late.items() if pendings.get(ino) is late.pending}
 
-    def _note_late(self, files: set[int], wanted: set[int]) -> None:
-        """Renews the times of ``wanted`` only: other recalls must not hide from a writer that a log has grown."""
-        pendings, late = self._ledger.pendings, self._still_late()
-        renewed = (files - late.keys()) | (wanted & late.keys())
-        self._late = late | {ino: _Late(pendings[ino], pendings[ino].mtime_ns) for ino in renewed}
+    def _note_late(self, files: Iterable[int]) -> None:
+        pendings = self._ledger.pendings
+        self._late = {ino: _Late(pendings[ino], pendings[ino].mtime_ns) for ino in files} | self._still_late()
+
+    def _count_changes(self) -> None:
+        for ino, (pending, mtime_ns, changes) in self._still_late().items():
+            if pending.mtime_ns != mtime_ns:
+                self._late[ino] = _Late(pending, pending.mtime_ns, changes + 1)
 
     def _logs(self, files: set[int]) -> set[int]:
-        """The tiny files among these that are open for writing, or have changed since ``_note_late`` saw them."""
-        again = {ino for ino, late in self._still_late().items() if late.pending.mtime_ns != late.mtime_ns}
+        """The tiny files among these that programs keep writing, perhaps with an open for each line."""
+        again = {ino for ino, late in self._still_late().items() if late.changes >= LOG_CHANGES}
         return self._tiny(files & (again | self._handles.written()))
 
     def _backlog(self) -> set[int]:

@@ -621,18 +621,18 @@ async def a_small_save_by_rename_for_a_guest_overtakes_the_files_of_a_recalled_f
     await a_small_save_by_rename_overtakes_the_files_of_a_recalled_folder(world, guests=("desktop",))
 
 
+async def _append_lines(device, every_s):
+    for number in range(10_000):
+        async with device.open("documents/log", os.O_WRONLY | os.O_CREAT) as log:
+            await log.write(b"line\n", number * 5)
+        await trio.sleep(every_s)
+
+
 @case
 async def a_writer_gets_a_late_log_that_is_opened_for_each_line(world):
     laptop, _, tablet = await _listed_during_the_upload(world)
-
-    async def append():
-        for number in range(10_000):
-            async with laptop.open("documents/log", os.O_WRONLY | os.O_CREAT) as log:
-                await log.write(b"line\n", number * 5)
-            await trio.sleep(0.5)
-
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(append)
+        nursery.start_soon(_append_lines, laptop, 0.5)
         for _ in range(2):
             await trio.sleep(3)
             assert (took_s := await _duration_s(tablet.write("documents/log", b"new"))) < 12, took_s
@@ -694,5 +694,30 @@ async def the_files_that_readers_wait_for_do_not_starve_a_save_that_a_guest_read
         await trio.sleep(3)
         for text in (b"one", b"two"):
             await _check_save_by_rename(laptop, tablet, text, trio.lowlevel.checkpoint)
+        nursery.cancel_scope.cancel()
+    laptop.link.bytes_per_s = 20e6
+
+
+@case
+async def a_writer_gets_a_log_that_grows_less_often_than_it_asks(world):
+    laptop, desktop, tablet = await _listed_during_the_upload(world)
+    laptop.link.bytes_per_s = 100e3
+
+    async def save(number):
+        while True:
+            await laptop.write(f"documents/{number}", VIDEO[number:100_000], syncs=True)
+
+    async def view(last):
+        for number in range(last, 100, -6):
+            await desktop.read(f"videos/a/{number}")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_append_lines, laptop, 2)
+        for number in range(3):
+            nursery.start_soon(save, number)
+        for number in range(6):
+            nursery.start_soon(view, PHOTOS - 1 - number)
+        await trio.sleep(3)
+        assert (took_s := await _duration_s(tablet.write("documents/log", b"new"))) < 15, took_s
         nursery.cancel_scope.cancel()
     laptop.link.bytes_per_s = 20e6

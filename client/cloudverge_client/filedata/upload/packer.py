@@ -50,7 +50,7 @@ class Priority(enum.IntEnum):
 
 
 class Parcel:
-    """The bytes of one append. ``hurried``: a task waits for it, or it ends a stream."""
+    """The bytes of one append. ``hurried``: a task waits for it, or it ends a stream. A file can be in two items."""
 
     __slots__ = ("body", "depth", "end", "flight", "hurried", "items", "length")
 
