@@ -62,6 +62,7 @@ _FOLDERS: Final = """
     select i.* from unnest($2::bigint[]) k(ino)
     cross join lateral (select ino, parent, mode from meta.inodes where space = $1 and ino = k.ino offset 0) i
 """
+_MARKED: Final = "select upload <> '' from meta.inodes where space = $1 and ino = $2"
 _STATE: Final = "select seq, used_bytes, used_inodes from meta.spaces where space = $1"
 
 
@@ -261,10 +262,18 @@ class Leasing:
         if not (names_part and leases.keepers(message.session)):
             return None
         ino, seq, folders = Scope(identity.root).inward(message.parts[0]), leases.seq, {}
+        is_awaited = False
         if leases.needs_folders(message.session, (ino,)):
             folders = await self._folders_of(identity.space, leases, (ino,))
+            is_held = bool(leases.rules.holders(folders.values(), message.session))
+            is_awaited = is_held and await self._is_marked(identity.space, ino)
             self.check_waiting(leases, identity, message)
-        return Part(ino, folders.get(ino), seq)
+        return Part(ino, folders.get(ino), seq, is_awaited)
+
+    async def _is_marked(self, space: SpaceId, ino: InodeId) -> bool:
+        """Whether this is a closed file that the servers have only in part."""
+        async with self._database.connection() as connection:
+            return bool(await connection.fetchval(_MARKED, space, ino))
 
     def _must_rest(self, identity: Identity) -> bool:
         return self._fencing.patience.is_used_up((identity.space, identity.user, identity.grant))

@@ -61,6 +61,7 @@ class Part(NamedTuple):
     ino: InodeId
     folder: InodeId | None
     seq: Seq
+    is_awaited: bool  # the holder of ``folder`` has not uploaded all of it
 
     @property
     def units(self) -> frozenset[InodeId]:
@@ -171,7 +172,7 @@ class SpaceLeases:
         if self.undeclared:
             return
         before, now_s = self.rules.version, time.monotonic()
-        if part.folder is not None:
+        if part.folder is not None and part.is_awaited:  # a recall for each file of ``ls -l`` would pile up
             self.rules.remind(me, part.ino, part.folder)
         if now_s >= self._reminded_s + REMIND_S:  # or the guest would go on like this after the upload
             self._reminded_s = now_s

@@ -721,3 +721,34 @@ async def a_writer_gets_a_log_that_grows_less_often_than_it_asks(world):
         assert (took_s := await _duration_s(tablet.write("documents/log", b"new"))) < 15, took_s
         nursery.cancel_scope.cancel()
     laptop.link.bytes_per_s = 20e6
+
+
+def _answer_like_a_released_mount(device):
+    """It tries each upload again for each recall, and keeps the folder of a pending rename."""
+    recalls, unit_known = device.space.vfs.leases._holder, device.space.vfs.guard.unit_known
+    recalls._backlog = recalls._slow_files = set
+    recalls.lent.lend = lambda held: set().union(*map(unit_known, held.met))
+
+
+@case
+async def the_lookups_of_a_guest_in_a_kept_folder_do_not_pile_up_recalls(world):
+    laptop, guest, tablet = await world.start(guests=("desktop",))
+    for number in range(60):
+        await laptop.write(f"videos/{number}", b"old")
+    await laptop.sync()
+    _answer_like_a_released_mount(laptop)
+    await laptop.space.on_device.handlers["limit"]({"limits": {"upload": 20 << 10}})
+    await laptop.write("videos/.film", VIDEO)
+    await laptop.rename("videos/.film", "videos/film")
+    await guest.listdir("videos")
+
+    async def look(first):
+        for number in range(first, 60, 4):
+            await guest.stat(f"videos/{number}")
+
+    with trio.move_on_after(20):
+        async with trio.open_nursery() as nursery:
+            for first in range(4):
+                nursery.start_soon(look, first)
+    await laptop.mkdir("documents/new")
+    assert (took_s := await _duration_s(tablet.write("documents/note", b"note"))) < 5, took_s
