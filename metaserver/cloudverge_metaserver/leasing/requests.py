@@ -49,6 +49,7 @@ Asking = Events | Acquire | Release | Lock | Locks
 
 REQUESTS_MAX: Final = 64  # of one session that wait
 FOLDER_READS_MAX: Final = 5
+UPLOAD_WAIT_S: Final = 2.0  # of an older mount for an incomplete file, like the answer of an older holder
 SPACES_MAX: Final = 10_000  # in memory; the one used longest ago is forgotten, which begins a new term for it
 
 _TERM: Final = "update meta.spaces set home_epoch = home_epoch + 1 where space = $1 returning home_epoch, seq"
@@ -182,7 +183,7 @@ class Leasing:
             return EventsReply(leases.term)
         leases.declare(message)
         member = leases.members[message.session]
-        member.names_parts, member.received = message.names_parts, message.version
+        member.knows_uploads, member.received = message.knows_uploads, message.version
         leases.heard_opened(member, _opened(identity, message))
         began_s = time.monotonic()
         while True:
@@ -242,6 +243,8 @@ class Leasing:
                 awaited = overdue | leases.late_for(wanted, me) if wanted.change else overdue
                 if part is not None:
                     leases.remind(me, part)
+                elif once and not (me in leases.members and leases.members[me].knows_uploads):
+                    await self._wait_for_upload(identity, leases, message, began_s + UPLOAD_WAIT_S)
                 names = () if identity.is_confined else leases.names_of(awaited)
                 return await self._reply(
                     identity, leases, message, Grant({}, {}), shown if once else (), names
@@ -269,6 +272,16 @@ class Leasing:
             is_awaited = is_held and await self._is_marked(identity.space, ino)
             self.check_waiting(leases, identity, message)
         return Part(ino, folders.get(ino), seq, is_awaited)
+
+    async def _wait_for_upload(
+        self, identity: Identity, leases: SpaceLeases, message: Acquire, until_s: float
+    ) -> None:
+        """An older mount ignores marks, and would read a file cut short that its holder has kept at once."""
+        if len(message.read) != 1 or not 0 < message.read[0] < NAME_UNITS:
+            return
+        while time.monotonic() < until_s and await self._is_marked(identity.space, message.read[0]):
+            await leases.news(QUIET_S, or_commit=True)
+        self.check_waiting(leases, identity, message)
 
     async def _is_marked(self, space: SpaceId, ino: InodeId) -> bool:
         """Whether this is a closed file that the servers have only in part."""

@@ -52,7 +52,7 @@ class Member:
     last_opened: frozenset[InodeId] = frozenset()
     must_report: bool = False  # its EVENTS is answered at once, because the next one has its open files
     received: int = 0  # the newest recall that has reached the mount
-    names_parts: bool = False  # a guest that knows ``Acquire.parts``
+    knows_uploads: bool = False  # the mount heeds the marks of files, and knows ``Acquire.parts``
 
 
 class Part(NamedTuple):
@@ -235,7 +235,7 @@ class SpaceLeases:
         if not uploading or (uploading == {me} and not is_awaited):
             return False
         older = {
-            session for session, member in self.members.items() if member.grant and not member.names_parts
+            session for session, member in self.members.items() if member.grant and not member.knows_uploads
         }
         return not older or older.isdisjoint(lease.session for lease in self.rules.leases.values())
 

@@ -69,7 +69,7 @@ class Events(Message, frozen=True):
     reads: bool = False
     wait_s: float = LEASE_WAIT_S
     opened: Units = ()
-    names_parts: bool = False  # a guest that knows ``Acquire.parts``
+    knows_uploads: bool = False  # the mount heeds the marks of files, and knows ``Acquire.parts``
 
 
 class EventsReply(Message, frozen=True):

@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.messages import WHOLE_SPACE
@@ -752,3 +753,17 @@ async def the_lookups_of_a_guest_in_a_kept_folder_do_not_pile_up_recalls(world):
                 nursery.start_soon(look, first)
     await laptop.mkdir("documents/new")
     assert (took_s := await _duration_s(tablet.write("documents/note", b"note"))) < 5, took_s
+
+
+@case
+async def a_released_mount_reads_small_late_files_whole(world):
+    laptop, desktop, _ = await world.start()
+    source = desktop.space.vfs.leases._source
+    events = source.events
+    source.events = lambda request: events(replace(request, knows_uploads=False))
+    desktop.space.vfs.view.upload_of = lambda row: None
+    await _copy_photos(laptop)
+    await desktop.listdir("videos/a")
+    await trio.sleep(3)
+    for number in range(PHOTOS - 1, 100, -17):
+        await _check_photo(desktop, number)
