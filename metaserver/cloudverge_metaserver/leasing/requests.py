@@ -262,7 +262,7 @@ class Leasing:
     async def _part_to_read(self, identity: Identity, leases: SpaceLeases, message: Acquire) -> Part | None:
         """What a guest needs if it cannot read the whole space."""
         names_part = identity.is_confined and not message.change and len(message.parts) == 1
-        if not (names_part and leases.keepers(message.session)):
+        if not (names_part and leases.reads_parts(message.session)):
             return None
         ino, seq, folders = Scope(identity.root).inward(message.parts[0]), leases.seq, {}
         is_awaited = False

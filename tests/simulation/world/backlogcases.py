@@ -741,10 +741,14 @@ async def the_lookups_of_a_guest_in_a_kept_folder_do_not_pile_up_recalls(world):
     await laptop.space.on_device.handlers["limit"]({"limits": {"upload": 20 << 10}})
     await laptop.write("videos/.film", VIDEO)
     await laptop.rename("videos/.film", "videos/film")
+    await _save_after_lookups(laptop, guest, tablet, 60)
+
+
+async def _save_after_lookups(laptop, guest, tablet, files):
     await guest.listdir("videos")
 
     async def look(first):
-        for number in range(first, 60, 4):
+        for number in range(first, files, 4):
             await guest.stat(f"videos/{number}")
 
     with trio.move_on_after(20):
@@ -755,15 +759,31 @@ async def the_lookups_of_a_guest_in_a_kept_folder_do_not_pile_up_recalls(world):
     assert (took_s := await _duration_s(tablet.write("documents/note", b"note"))) < 5, took_s
 
 
+def _announce_as_released(device):
+    source = device.space.vfs.leases._source
+    events = source.events
+    source.events = lambda request: events(replace(request, knows_uploads=False))
+
+
 @case
 async def a_released_mount_reads_small_late_files_whole(world):
     laptop, desktop, _ = await world.start()
-    source = desktop.space.vfs.leases._source
-    events = source.events
-    source.events = lambda request: events(replace(request, knows_uploads=False))
+    _announce_as_released(desktop)
     desktop.space.vfs.view.upload_of = lambda row: None
     await _copy_photos(laptop)
     await desktop.listdir("videos/a")
     await trio.sleep(3)
     for number in range(PHOTOS - 1, 100, -17):
         await _check_photo(desktop, number)
+
+
+@case
+async def the_lookups_of_a_guest_share_one_recall_of_the_files_of_a_released_mount(world):
+    laptop, guest, tablet = await world.start(guests=("desktop",))
+    _announce_as_released(laptop)
+    _answer_like_a_released_mount(laptop)
+    guest.space.vfs.view.upload_of = lambda row: None  # the laptop would set no marks
+    await laptop.space.on_device.handlers["limit"]({"limits": {"upload": 50 << 10}})
+    for number in range(24):
+        await laptop.write(f"videos/{number}", VIDEO[number:1_100_000])
+    await _save_after_lookups(laptop, guest, tablet, 24)
