@@ -49,6 +49,25 @@ async def test_a_connection_returns_to_the_pool_without_a_further_request(open_o
     assert last == "select pg_backend_pid()"
 
 
+async def test_arrays_need_no_lookup_of_their_types(open_one):
+    pool = await open_one(max_size=1)
+    arrays = {
+        "boolean": [True, None],
+        "bytea": [b"\0,\xff", b""],
+        "smallint": [-(2**15)],
+        "integer": [[1, 2], [3, 4]],
+        "bigint": [2**63 - 1],
+        "float8": [0.1],
+    }
+    for name, array in arrays.items():
+        assert await pool.fetchval(f"select $1::{name}[]", array) == array
+    assert await pool.fetchval("select array[(1, 'a'::text)]") == [(1, "a")]
+    lookups = "select count(*) from pg_prepared_statements where statement like $1"
+    assert await pool.fetchval(lookups, "%pg_type%") == 0
+    assert await pool.fetchval("select $1::float4[]", [0.5]) == [0.5]
+    assert await pool.fetchval(lookups, "%pg_type%") == 1, "other types are looked up"
+
+
 async def test_the_pool_works_again_after_a_crash_of_the_database(postgres, open_one):
     pool = await open_one()
     async with transaction(pool) as acquired:

@@ -23,6 +23,7 @@ import structlog
 
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_protocol.typed import text_of
+from cloudverge_wire.arraytypes import register_array_types
 from cloudverge_wire.dsn import for_asyncpg
 
 if TYPE_CHECKING:
@@ -95,6 +96,7 @@ async def connect(dsn: str, **options: Any) -> asyncpg.Connection:  # noqa: ANN4
     if chosen is None:
         assert error is not None
         raise error
+    register_array_types(chosen)
     return chosen
 
 
