@@ -47,6 +47,15 @@ async def test_files_are_applied_in_order_and_a_second_time_is_harmless(pool, pa
     assert await pool.fetchval("select count(*) from room.things where name = 'x'") == 1
 
 
+async def test_a_start_without_new_files_takes_the_lock_once(pool, package):
+    await migrate(pool, "a_room", "room")
+    queries = []
+    async with pool.acquire() as connection:
+        with connection.query_logger(queries.append):
+            await migrate(connection, "a_room", "room")
+    assert sum("advisory_xact_lock" in each.query for each in queries) == 1
+
+
 async def test_many_servers_starting_at_once_apply_each_file_once(pool, package):
     done = await asyncio.gather(*(migrate(pool, "a_room", "room") for _ in range(8)))
     assert sorted(name for names in done for name in names) == ["0001_things.sql", "0002_names.sql"]

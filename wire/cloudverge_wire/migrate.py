@@ -77,11 +77,12 @@ async def migrate(database: Database, package: str, schema: str) -> list[str]:
     """Bring ``schema`` up to date; returns the names of the files applied now. Raises ProtocolFault(VERSION)."""
     assert schema.isidentifier()
     migrations, done = load_migrations(package), []
-    for migration in migrations:
+    while True:
         async with locked(database) as connection:
-            if await _apply(connection, schema, migration, migrations):
-                done.append(migration.name)
-    return done
+            applied = await _apply_next(connection, schema, migrations)
+        if applied is None:
+            return done
+        done.append(applied.name)
 
 
 async def is_migrated(connection: asyncpg.Connection, package: str, schema: str) -> bool:
@@ -95,15 +96,17 @@ async def is_migrated(connection: asyncpg.Connection, package: str, schema: str)
     return len(rows) == len(known)
 
 
-async def _apply(
-    connection: asyncpg.Connection, schema: str, migration: Migration, all_known: Sequence[Migration]
-) -> bool:
+async def _apply_next(
+    connection: asyncpg.Connection, schema: str, all_known: Sequence[Migration]
+) -> Migration | None:
     await _make_schema(connection, schema)
     await connection.execute(f"set local search_path to {schema}, public")
     rows = await connection.fetch("select number, digest from migrations order by number")
     check_applied(all_known, [(row["number"], row["digest"]) for row in rows])
-    if any(row["number"] == migration.number for row in rows):
-        return False
+    numbers = {row["number"] for row in rows}
+    migration = next((each for each in all_known if each.number not in numbers), None)
+    if migration is None:
+        return None
     await connection.execute(migration.sql)
     await connection.execute(
         "insert into migrations (number, name, digest) values ($1, $2, $3)",
@@ -111,7 +114,7 @@ async def _apply(
         migration.name,
         migration.digest,
     )
-    return True
+    return migration
 
 
 async def _make_schema(connection: asyncpg.Connection, schema: str) -> None:
