@@ -81,6 +81,12 @@ async def http(anyio_backend):
     await server.close()
 
 
+async def test_each_answer_has_the_date_of_its_request(http, monkeypatch):
+    for now_s, date in [(0, "Thu, 01 Jan 1970 00:00:00 GMT"), (86401, "Fri, 02 Jan 1970 00:00:01 GMT")]:
+        monkeypatch.setattr("time.time", lambda now_s=now_s: now_s)
+        assert (await http.get("/open")).headers.get_list("date") == [date]
+
+
 INVALID_CREDENTIALS = [
     {},
     {"authorization": ""},

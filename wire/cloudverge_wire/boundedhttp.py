@@ -9,6 +9,7 @@ With ``abort``, an application can close a connection in the middle of its answe
 
 import asyncio
 from collections.abc import MutableMapping
+from email.utils import formatdate
 from typing import Any
 
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
@@ -54,6 +55,7 @@ class BoundedHttpProtocol(HttpToolsProtocol):
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
+        self.server_state.default_headers = [(b"date", formatdate(usegmt=True).encode())]
         self.scope["extensions"] = {_ABORT: {"call": self.transport.abort}}
         self._expect_head()
 

@@ -33,12 +33,16 @@ class _Uvicorn(uvicorn.Server):
     ) -> None:
         super().__init__(config)
         self._listener, self._tls, self._join_token = listener, tls, join_token
-        self.listening = asyncio.Event()
+        self.listening, self.closing = asyncio.Event(), asyncio.Event()
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         await super().startup(sockets)
         self._acceptor = Acceptor(self._listener, self._protocol, self._tls, self._join_token)
         self.listening.set()
+
+    async def main_loop(self) -> None:
+        """uvicorn's own wakes ten times a second, for its end and for the date. ``BoundedHttpProtocol`` sets that."""
+        await self.closing.wait()
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         self._acceptor.close()
@@ -57,13 +61,13 @@ class _Uvicorn(uvicorn.Server):
 class HttpServer:
     """A running HTTP listener at ``url``."""
 
-    def __init__(self, server: uvicorn.Server, task: "asyncio.Task[None]", url: str, port: int) -> None:
+    def __init__(self, server: _Uvicorn, task: "asyncio.Task[None]", url: str, port: int) -> None:
         self._server, self._task = server, task
         self.url, self.port = url, port
 
     async def close(self) -> None:
         """Stop within GRACE_S and a little more."""
-        self._server.should_exit = True
+        self._server.closing.set()
         await self._task
 
 
