@@ -7,7 +7,6 @@ pytest plugin and its threads do not affect the tests. It gets tokens through en
 import asyncio
 import contextlib
 import os
-import sys
 from pathlib import Path
 
 import pytest
@@ -15,6 +14,7 @@ import pytest
 from cloudverge_auth.app import make_api
 from cloudverge_auth.routes import PUBLIC
 from cloudverge_wire.httpserve import serve_http
+from tests.fixtures.contract import SCHEMATHESIS
 
 pytestmark = pytest.mark.anyio
 
@@ -38,7 +38,7 @@ async def schemathesis(folder: Path, url: str, token: str, *arguments: str) -> t
     config = folder / "schemathesis.toml"
     config.write_text(CONFIG)
     command = [
-        sys.executable, "-m", "schemathesis.cli", "--config-file", str(config), "run", f"{url}/openapi.json",
+        *SCHEMATHESIS, "--config-file", str(config), "run", f"{url}/openapi.json",
         "--checks", CHECKS, "--phases", "examples,coverage,fuzzing", "--max-examples", str(EXAMPLES), "--seed", "1",
         "--no-shrink", "--suppress-health-check", "all", "--warnings", "off", *arguments,
     ]  # fmt: skip

@@ -26,7 +26,7 @@ def case(function):
 
 
 def _photo(number):
-    return VIDEO[number:][:PHOTO_BYTES]
+    return VIDEO[number : number + PHOTO_BYTES]
 
 
 async def _copy_photos(laptop):

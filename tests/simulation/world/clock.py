@@ -68,8 +68,28 @@ def hash_by_age(*classes):
 
 
 class _Steps(trio.abc.Instrument):
+    runnable = 0  # with the running task. trio's own count lacks the rest of the running batch
+
+    def task_scheduled(self, task):
+        self.runnable += 1
+
     def after_task_step(self, task):
+        self.runnable -= 1
         spend(STEP_S)
+
+
+_steps = _Steps()
+
+
+def skip_to(at):
+    """Advance the clock if no other task would run until then; returns whether. It costs much less than a sleep."""
+    if _steps.runnable > 1:
+        return False
+    others, wait_s = trio.lowlevel.current_statistics(), at - now()
+    if others.run_sync_soon_queue_size or others.seconds_to_next_deadline <= wait_s:
+        return False
+    spend(wait_s)
+    return True
 
 
 def run(seed, main):
@@ -81,4 +101,4 @@ def run(seed, main):
     virtual = trio.testing.MockClock(autojump_threshold=0)
     virtual._real_clock = lambda: 0.0  # it would ask itself
     _running.append(virtual)
-    return trio.run(main, clock=_running[0], instruments=[_Steps()])
+    return trio.run(main, clock=_running[0], instruments=[_steps])

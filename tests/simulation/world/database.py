@@ -19,8 +19,8 @@ from tests.simulation.world import clock
 
 CLUSTER = "c" * 32
 LATENCY_S = 0.0003
-RESOLUTION_US = 1000
-LOOK_S = 0.005  # of real time, between two looks whether a statement waits for a lock
+RESOLUTION_US = 10_000  # each new time is one more statement
+LOOK_S = 0.02  # of real time, between two looks whether a statement waits for a lock
 READY, COPY_IN, COPY_DATA, FLUSH = b"Z", b"G", b"d", b"H\0\0\0\4"
 ENDS_OF_A_DESCRIPTION = (b"T", b"n", b"E")
 

@@ -29,7 +29,7 @@ class Scheduler:
 
     async def run(self):
         while True:
-            while self._due and self._due[0][0] <= clock.now():
+            while self._due and (self._due[0][0] <= clock.now() or clock.skip_to(self._due[0][0])):
                 _, _, callback, arguments = heapq.heappop(self._due)
                 callback(*arguments)
                 clock.spend(clock.STEP_S / 10)

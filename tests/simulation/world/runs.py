@@ -21,6 +21,7 @@ from cloudverge_client.journal.order import Held
 from cloudverge_client.servers.connection import Connection
 from cloudverge_client.space.memory import YOUNG_OBJECTS
 from cloudverge_wire.peer import Peer
+from tests.fixtures import lazyfields
 from tests.fixtures.postgres import PostgresServer, find_binaries
 from tests.simulation.world import (
     backlogcases,
@@ -90,6 +91,7 @@ def run_all(runs, *, is_traced, goes_on, checks_leases):
         postgres.template("simulation", database.prepare)
         for module in LOADED_LATE:
             importlib.import_module(module)
+        lazyfields.install()
         gc.freeze()  # or each fork would examine and copy all modules
         gc.set_threshold(YOUNG_OBJECTS)
         for scenario, seed in runs:
