@@ -316,6 +316,7 @@ class Leasing:
             inward = Scope(identity.root).inward
             units, kept = tuple(map(inward, message.units)), tuple(map(inward, message.kept))
             if recall is not None:
+                leases.members[me].answered_s = time.monotonic()
                 leases.keep(recall.units.intersection(kept), message.number)
             leases.rules.release(me, message.number, message.version, units, kept)
             to_writer = recall is not None and recall.kind is Kind.GIVE_UP

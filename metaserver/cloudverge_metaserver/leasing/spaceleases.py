@@ -25,7 +25,7 @@ from cloudverge_protocol.touched import inodes_met, names_met
 ABANDONED_S: Final = 3.0  # a mount repeats an unanswered request earlier than this
 OVERDUE_S: Final = 1.0  # other mounts do not wait longer for an answer if they need not
 RECEIPT_S: Final = 2.0  # readers wait this time for a holder to show that it has received a recall,
-ANSWER_S: Final = 5.0  # and this time for the answer of one that has
+ANSWER_S: Final = 5.0  # and this time for the next answer of one that has
 DECLARATIONS_S: Final = 15.0  # longer than a default session, shorter than the patience of a mount
 SILENT_S: Final = 30.0  # a mount asks for news more often than this
 QUIET_S: Final = 0.2  # between two replies that tell only changes
@@ -52,6 +52,7 @@ class Member:
     last_opened: frozenset[InodeId] = frozenset()
     must_report: bool = False  # its EVENTS is answered at once, because the next one has its open files
     received: int = 0  # the newest recall that has reached the mount
+    answered_s: float = float("-inf")  # its last answer to a recall; it answers one after the other
     knows_uploads: bool = False  # the mount heeds the marks of files, and knows ``Acquire.parts``
 
 
@@ -348,8 +349,10 @@ class SpaceLeases:
         held, now_s = self.rules.holders(units, me), time.monotonic()
         holders = {session for unit, session in held.items() if self._kept.get(unit, 0) <= since}
         for number, session in self.rules.recalls:
-            is_received = session in self.members and number <= self.members[session].received
-            if now_s >= self._asked_s[number] + (ANSWER_S if is_received else RECEIPT_S):
+            member, due_s = self.members.get(session), self._asked_s[number] + RECEIPT_S
+            if member is not None and number <= member.received:
+                due_s = max(self._asked_s[number], member.answered_s) + ANSWER_S
+            if now_s >= due_s:
                 holders.discard(session)
         return bool(holders)
 

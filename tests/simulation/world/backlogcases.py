@@ -1,5 +1,6 @@
 """The laptop has closed hundreds of files, and needs a minute for their upload."""
 
+import errno
 import os
 from contextlib import suppress
 from unittest.mock import patch
@@ -787,3 +788,31 @@ async def the_lookups_of_a_guest_share_one_recall_of_the_files_of_a_released_mou
     for number in range(24):
         await laptop.write(f"videos/{number}", VIDEO[number:1_100_000])
     await _save_after_lookups(laptop, guest, tablet, 24)
+
+
+@case
+async def a_listing_waits_for_a_holder_that_answers_one_recall_after_the_other(world):
+    laptop, desktop, tablet = await _listed_during_the_upload(world)
+    laptop.link.bytes_per_s = 100e3
+
+    async def log(device, number, every_s):
+        while True:
+            try:
+                async with device.open(f"videos/log{number}", os.O_WRONLY | os.O_CREAT | os.O_APPEND) as file:
+                    await file.write(b"line\n")
+            except OSError as error:
+                if error.errno != errno.EBUSY:  # the network is too full to hand four logs over in time
+                    raise
+            await trio.sleep(every_s)
+
+    async with trio.open_nursery() as nursery:
+        for device, every_s in ((laptop, 0.3), (desktop, 2)):
+            for number in range(4):
+                nursery.start_soon(log, device, number, every_s)
+            await trio.sleep(2)
+        for name in "abcdefg":
+            await laptop.mkdir(f"documents/{name}")
+            began = now()
+            assert name in await tablet.listdir("documents") or now() - began >= 5, name
+            await trio.sleep(2)
+        nursery.cancel_scope.cancel()
