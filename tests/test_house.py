@@ -61,6 +61,18 @@ def test_files_are_short():
     assert_sizes(sizes, LINES_PER_FILE, LONG_FILES)
 
 
+def test_no_statement_selects_rows_without_columns():
+    """asyncpg 0.32 writes past the end of such a row when it frees it. Use ``select 1``."""
+    found = [
+        f"{path}:{node.lineno}"
+        for path in SOURCES
+        if not path.is_relative_to(ROOT / "tests") and "select from" in (source := path.read_text())
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.Constant) and str(node.value).lstrip().startswith("select from")
+    ]
+    assert not found
+
+
 def test_functions_are_short():
     sizes = {name: size for path in SOURCES for name, size in functions(path).items()}
     assert_sizes(sizes, LINES_PER_FUNCTION, LONG_FUNCTIONS)

@@ -134,7 +134,7 @@ update families set ended_at = now(), end_reason = 'revoked' where device_id = $
 returning id
 """
 _LOCK_SPACES = """
-select from spaces where id in (
+select 1 from spaces where id in (
     select space_id from members where user_id = $1
     union select space_id from grants where ended_at is null and $1 in (given_by, to_user)
 ) order by id for no key update

@@ -147,7 +147,7 @@ from clock_timestamp() t where id = $1 returning purge_from
 _HAND_OVER = (
     "update spaces set former_owner_id = coalesce(former_owner_id, owner_id), owner_id = $2 where id = $1"
 )
-_LOCK_SPACES = "select from spaces where $1 in (owner_id, former_owner_id) order by id for no key update"
+_LOCK_SPACES = "select 1 from spaces where $1 in (owner_id, former_owner_id) order by id for no key update"
 # The last minute is left out, as for spaces: the metaserver must not begin to purge before the restore is committed.
 _RESTORE = """
 update users set disabled_at = nullif(disabled_at, deleted_at), deleted_at = null, purge_from = null,

@@ -189,7 +189,7 @@ async def end(pool: asyncpg.Pool, caller: Caller, grant: GrantId) -> None:
     """
     async with transaction(pool) as connected:
         space = await connected.fetchval("select space_id from grants where id = $1", grant)
-        await connected.execute("select from spaces where id = $1 for no key update", space)
+        await connected.execute("select 1 from spaces where id = $1 for no key update", space)
         row = await connected.fetchrow(_END, grant, caller.user)
         if row is None:
             raise Refused(Code.NOT_FOUND, "you have no grant, token or link with this number")

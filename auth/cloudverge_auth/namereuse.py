@@ -58,7 +58,7 @@ update users set name = name || ' (deleted, ' || id || ')', password_hash = '', 
 where id = $1 and purge_from <= cluster_time() and purged_at is null returning deleted_name
 """
 _LOCK_SPACES = """
-select from spaces
+select 1 from spaces
 where former_owner_id = $1 or id in (
     select space_id from members where user_id = $1 union select space_id from grants where $1 in (given_by, to_user)
 ) order by id for no key update

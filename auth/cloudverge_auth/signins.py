@@ -86,7 +86,7 @@ def _unauthorized() -> Denied:
 
 async def lock_user(connected: "PoolConnectionProxy", user: UserId) -> None:
     """Until the transaction ends, no other one can begin or end sign-ins of this user."""
-    await connected.execute("select from users where id = $1 for no key update", user)
+    await connected.execute("select 1 from users where id = $1 for no key update", user)
 
 
 async def lock_caller(connected: "PoolConnectionProxy", caller: Caller) -> datetime:

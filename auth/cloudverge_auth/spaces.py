@@ -128,7 +128,7 @@ async def look(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId,
 
 async def enter(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId, *roles: Role) -> Entered:
     """The same with the space locked: its roles and grants do not change until the transaction ends."""
-    await connected.execute("select from spaces where id = $1 for no key update", space)
+    await connected.execute("select 1 from spaces where id = $1 for no key update", space)
     # a separate statement, because it must see the changes for which the lock waited
     return await look(connected, caller, space, *roles)
 
@@ -239,7 +239,7 @@ async def _lock_deleted(
     connected: "PoolConnectionProxy", caller: Caller, space: SpaceId
 ) -> asyncpg.Record | None:
     """The deleted space, if the caller can restore it."""
-    await connected.execute("select from spaces where id = $1 for no key update", space)
+    await connected.execute("select 1 from spaces where id = $1 for no key update", space)
     return await connected.fetchrow(_DELETED, caller.user, space)
 
 

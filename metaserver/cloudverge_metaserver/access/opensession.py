@@ -69,7 +69,7 @@ _LEASES: Final = """
     where l.space = $1
 """
 _LOCK: Final = "update meta.spaces set revision = revision + 1 where space = $1"
-_HOLD_LEASES: Final = "select from meta.leases where space = $1 for update"
+_HOLD_LEASES: Final = "select 1 from meta.leases where space = $1 for update"
 _SESSION: Final = """
     with former as (
         update meta.incarnations i set former_device = ss.device, former_name = ss.device_name from meta.sessions ss

@@ -19,7 +19,7 @@ from cloudverge_protocol.ids import Epoch, SessionId, SpaceId
 
 REVOKED_S: Final = 3.0  # after a revocation, a session has this time to show a newer ticket
 
-_HOLD: Final = "select from meta.leases where space = $1 for update"
+_HOLD: Final = "select 1 from meta.leases where space = $1 for update"
 _ALIVE: Final = """
     select session from meta.leases where space = $1 and session = any($2::bigint[]) and (expires_at > clock_timestamp()
         or abs(extract(epoch from pg_catalog.now() - pg_postmaster_start_time())) < $3::float8)

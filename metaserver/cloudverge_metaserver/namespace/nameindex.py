@@ -96,7 +96,7 @@ class NameIndex:
     async def _step(self, space: SpaceId) -> bool:
         async with self._database.transaction() as connection:
             await connection.execute(_BEGIN, space)
-            await connection.execute("select from meta.name_indexed where space = $1 for update", space)
+            await connection.execute("select 1 from meta.name_indexed where space = $1 for update", space)
             state = await connection.fetchrow(_STATE, space)
             if state is None:  # nobody has opened this space yet
                 return True
