@@ -262,7 +262,7 @@ class Leasing:
     async def _part_to_read(self, identity: Identity, leases: SpaceLeases, message: Acquire) -> Part | None:
         """What a guest needs if it cannot read the whole space."""
         names_part = identity.is_confined and not message.change and len(message.parts) == 1
-        if not (names_part and leases.reads_parts(message.session)):
+        if not (names_part and leases.keepers(message.session)):
             return None
         ino, seq, folders = Scope(identity.root).inward(message.parts[0]), leases.seq, {}
         is_awaited = False
@@ -271,7 +271,8 @@ class Leasing:
             is_held = bool(leases.rules.holders(folders.values(), message.session))
             is_awaited = is_held and await self._is_marked(identity.space, ino)
             self.check_waiting(leases, identity, message)
-        return Part(ino, folders.get(ino), seq, is_awaited)
+        part = Part(ino, folders.get(ino), seq, is_awaited)
+        return part if leases.may_recall(message.session, part) else None
 
     async def _wait_for_upload(
         self, identity: Identity, leases: SpaceLeases, message: Acquire, until_s: float

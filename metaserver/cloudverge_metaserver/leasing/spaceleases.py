@@ -240,10 +240,10 @@ class SpaceLeases:
         }
         return not older or older.isdisjoint(lease.session for lease in self.rules.leases.values())
 
-    def reads_parts(self, me: SessionId) -> bool:
-        """Whether this guest recalls only what it reads. An older mount would need seconds for each such recall."""
-        keepers = [self.members.get(session) for session in self.keepers(me)]
-        return bool(keepers) and all(member is not None and member.knows_uploads for member in keepers)
+    def may_recall(self, me: SessionId, part: Part) -> bool:
+        """Whether this guest may recall just this part. An older holder would need seconds for each such recall."""
+        holders = map(self.members.get, self.rules.holders(part.units, me).values())
+        return all(member is not None and member.knows_uploads for member in holders)
 
     def keepers(self, me: SessionId) -> set[SessionId]:
         """The other mounts that hold a unit although they have answered its recall."""

@@ -816,3 +816,16 @@ async def a_listing_waits_for_a_holder_that_answers_one_recall_after_the_other(w
             assert name in await tablet.listdir("documents") or now() - began >= 5, name
             await trio.sleep(2)
         nursery.cancel_scope.cancel()
+
+
+@case
+async def the_upload_of_a_released_mount_does_not_delay_a_guest_that_waits_for_another_device(world):
+    laptop, guest, tablet = await world.start(guests=("desktop",))
+    _announce_as_released(tablet)
+    _answer_like_a_released_mount(tablet)
+    await tablet.space.on_device.handlers["limit"]({"limits": {"upload": 20 << 10}})
+    await tablet.write("documents/big", VIDEO)
+    await _copy_photos(laptop)
+    await guest.listdir("videos/a")
+    for number in (PHOTOS - 1, PHOTOS - 40, PHOTOS - 80):
+        assert (took_s := await _duration_s(_check_photo(guest, number))) < 6, took_s
