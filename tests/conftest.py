@@ -3,7 +3,7 @@
 asyncio tests are marked ``pytest.mark.anyio``, trio tests ``pytest.mark.trio``. Hypothesis runs the profile
 "dev", in CI (environment variable CI) the larger "ci"; HYPOTHESIS_PROFILE overrides.
 
-Starting a cluster costs 8 s of CPU. So all tests of a pytest worker share one, ``cluster``, and each has its own
+Starting a cluster costs seconds of CPU. So all tests of a pytest worker share one, ``cluster``, and each has its own
 users, mountpoints and caches there. ``make_cluster`` is for tests that need another kind of cluster, or that damage
 its data.
 """
