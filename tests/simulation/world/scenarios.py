@@ -72,14 +72,14 @@ async def crossing_leases(world):
         await action(*arguments)
 
     for device in await world.start():
-        device.link.bytes_per_s = 40e3
+        device.link.bytes_per_s = 30e3
     for _ in range(5):
         (one, other), (here, there) = world.chance.sample(world.programs(), 2), world.chance.sample(CLAIMS, 2)
         await one.deliver(here)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(soon, 0, 0.2, other.deliver, here)
-            nursery.start_soon(soon, 0, 0.5, one.deliver, there)
-            nursery.start_soon(soon, 0, 1, world.restart_metaserver)
+            nursery.start_soon(soon, 0, 0.05, other.deliver, here)
+            nursery.start_soon(soon, 0.05, 0.15, one.deliver, there)
+            nursery.start_soon(soon, 0.3, 0.6, world.restart_metaserver)
             nursery.start_soon(soon, 1, 3, other.deliver, there)
         await one.device.sync()
         await other.device.sync()
