@@ -76,7 +76,7 @@ async def locked(database: Database) -> AsyncIterator["asyncpg.Connection"]:
 async def migrate(database: Database, package: str, schema: str) -> list[str]:
     """Bring ``schema`` up to date; returns the names of the files applied now. Raises ProtocolFault(VERSION)."""
     assert schema.isidentifier()
-    migrations, done = load_migrations(package), []
+    migrations, done = load_migrations(package), list[str]()
     while True:
         async with locked(database) as connection:
             applied = await _apply_next(connection, schema, migrations)
