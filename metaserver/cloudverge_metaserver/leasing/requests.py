@@ -223,7 +223,9 @@ class Leasing:
                 overdue = set()
             must_rest = self._must_rest(identity)
             part = None if must_rest else await self._part_to_read(identity, leases, message)
-            wanted = Wanted(wanted.change, frozenset(message.read) if part is None else part.units)
+            wanted = Wanted(
+                wanted.change, frozenset(message.read) if part is None else leases.to_recall(me, part)
+            )
             shown = message.read if part is None else message.parts
             once = not wanted.change and (must_rest or leases.is_kept(wanted.read, me, since))
             if parts and not must_rest and leases.needs_parts(me):
@@ -271,8 +273,7 @@ class Leasing:
             is_held = bool(leases.rules.holders(folders.values(), message.session))
             is_awaited = is_held and await self._is_marked(identity.space, ino)
             self.check_waiting(leases, identity, message)
-        part = Part(ino, folders.get(ino), seq, is_awaited)
-        return part if leases.may_recall(message.session, part) else None
+        return Part(ino, folders.get(ino), seq, is_awaited)
 
     async def _wait_for_upload(
         self, identity: Identity, leases: SpaceLeases, message: Acquire, until_s: float

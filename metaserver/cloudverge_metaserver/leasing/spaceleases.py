@@ -240,10 +240,16 @@ class SpaceLeases:
         }
         return not older or older.isdisjoint(lease.session for lease in self.rules.leases.values())
 
-    def may_recall(self, me: SessionId, part: Part) -> bool:
-        """Whether this guest may recall just this part. An older holder would need seconds for each such recall."""
-        holders = map(self.members.get, self.rules.holders(part.units, me).values())
-        return all(member is not None and member.knows_uploads for member in holders)
+    def to_recall(self, me: SessionId, part: Part) -> frozenset[InodeId]:
+        """The part, and all units of an older mount that holds it. That would need seconds for each single recall."""
+        holders = self.rules.holders(part.units, me).values()
+        older = {each for each in holders if each not in self.members or not self.members[each].knows_uploads}
+        held = self.rules.holders((WHOLE_SPACE,), me) if older else {}
+        # ``try_acquire`` would recall only the owed units, and so miss a part that is not owed.
+        is_owed = not part.units.isdisjoint(self._owed)
+        return part.units.union(
+            unit for unit, session in held.items() if session in older and (is_owed or unit not in self._owed)
+        )
 
     def keepers(self, me: SessionId) -> set[SessionId]:
         """The other mounts that hold a unit although they have answered its recall."""

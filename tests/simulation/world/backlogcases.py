@@ -829,3 +829,32 @@ async def the_upload_of_a_released_mount_does_not_delay_a_guest_that_waits_for_a
     await guest.listdir("videos/a")
     for number in (PHOTOS - 1, PHOTOS - 40, PHOTOS - 80):
         assert (took_s := await _duration_s(_check_photo(guest, number))) < 6, took_s
+
+
+@case
+async def a_guest_that_watches_the_upload_of_a_released_mount_gets_the_files_of_a_new_one(world):
+    laptop, guest, tablet = await world.start(guests=("desktop",))
+    _announce_as_released(tablet)
+    _answer_like_a_released_mount(tablet)
+    view = guest.space.vfs.view
+
+    def without_the_tablets_marks(row, upload_of=view.upload_of):
+        upload = upload_of(row)
+        return None if upload and upload.device == "tablet" else upload
+
+    async def watch():
+        while True:
+            await guest.stat("documents/big")
+            await trio.sleep(0.5)
+
+    view.upload_of = without_the_tablets_marks
+    await tablet.space.on_device.handlers["limit"]({"limits": {"upload": 20 << 10}})
+    await tablet.write("documents/big", VIDEO)
+    await _copy_photos(laptop)
+    await guest.listdir("videos/a")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch)
+        await trio.sleep(1)
+        for number in range(PHOTOS - 1, PHOTOS - 48, -8):
+            assert (took_s := await _duration_s(_check_photo(guest, number))) < 6, took_s
+        nursery.cancel_scope.cancel()
