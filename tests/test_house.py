@@ -66,7 +66,7 @@ def test_no_statement_selects_rows_without_columns():
     found = [
         f"{path}:{node.lineno}"
         for path in SOURCES
-        if not path.is_relative_to(ROOT / "tests") and "select from" in (source := path.read_text())
+        if path.name != "test_house.py" and "select from" in (source := path.read_text())
         for node in ast.walk(ast.parse(source))
         if isinstance(node, ast.Constant) and str(node.value).lstrip().startswith("select from")
     ]

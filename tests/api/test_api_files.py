@@ -27,7 +27,7 @@ def fails(number: int):
 
 
 def open_sessions(user: Sharer) -> int:
-    query = "select from meta.sessions where user_name = $1 and closed_at is null"
+    query = "select 1 from meta.sessions where user_name = $1 and closed_at is null"
     return len(user.cluster.sql(query, user.name))
 
 

@@ -20,7 +20,7 @@ def job(ann, token, tmp_path):
 
 def unclosed(ann, token, table: str) -> int:
     """The number of sessions or incarnations of a token that the metaserver still keeps."""
-    query = f"""select from meta.incarnations incarnations join meta.sessions sessions using (session)
+    query = f"""select 1 from meta.incarnations incarnations join meta.sessions sessions using (session)
         where sessions.grant_id = $1 and {table}.closed_at is null group by {table}.{table[:-1]}"""
     return len(ann.cluster.sql(query, token["id"]))
 
@@ -141,7 +141,7 @@ def test_workers_use_pandas_beside_a_mount_and_close_their_sessions(
 @pytest.mark.slow
 def test_nobody_waits_for_the_workers_that_a_pool_has_killed(python, options, ann, space, mount, folder):
     """A device that must wait ends the lease of the dead one. So these leases stay only if nobody needs them."""
-    leases = "select from meta.leases where space = $1"
+    leases = "select 1 from meta.leases where space = $1"
     assert not list((mount / folder).iterdir())
     before = len(ann.cluster.sql(leases, ann.space))
     python(f"""

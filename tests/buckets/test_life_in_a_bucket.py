@@ -211,7 +211,7 @@ def test_with_the_bucket_away_reads_fail_and_writes_go_on_and_nothing_counts_as_
     said = doctor(site, cold, "old")
     assert (said.returncode, f"the bucket {NAME} does not answer" in said.stdout) == (4, True), said
     assert "--dead" in site.refusal("bucket", "remove", NAME)
-    assert site.cluster.sql("select from meta.objects where state <> 3") == []
+    assert site.cluster.sql("select 1 from meta.objects where state <> 3") == []
     site.line.is_away = False
     cold.umount()
     site.until_moved()

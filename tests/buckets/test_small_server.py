@@ -90,7 +90,7 @@ def test_full_disks_refuse_writers_and_keep_what_backups_need_until_chunks_may_l
         return len(site.files) * FILE_BYTES > 2 * DISK_BYTES
 
     wait_until(has_all, 2 * WITHIN_S, "twice the size of a disk is stored")
-    assert site.cluster.sql("select from meta.backups where name = 'daily' and keeps_until > meta.now()")
+    assert site.cluster.sql("select 1 from meta.backups where name = 'daily' and keeps_until > meta.now()")
     mount.umount()
     site.assert_reads(mount, site.files).umount()
 
@@ -110,7 +110,7 @@ def test_a_second_gateway_needs_the_key_and_serves_alone_after_a_rotation_of_key
         wait_until(lambda: trusted(cluster, node / "data") - old, WITHIN_S, "the gateway has the new key")
         cluster.kill("gateway-1")
         site.assert_reads(site.mount, {"0": site.files["0"]}).umount()
-        assert cluster.sql("select from meta.objects where state in (4, 5)") == []
+        assert cluster.sql("select 1 from meta.objects where state in (4, 5)") == []
         (number,) = [each["id"] for each in json.loads(site.cv("nodes", "--json")) if not each["name"]]
         assert "is removed" in site.cv("remove-node", number)
     finally:

@@ -102,7 +102,7 @@ def test_the_lock_of_a_device_that_is_killed_is_free_soon(make_cluster, start):
     ann.sync()
     assert has_lock(start(HOLD, ann / "f"))
     ann.kill()
-    assert not cluster.sql("select from meta.leases where expires_at > meta.now() + interval '2 s'")
+    assert not cluster.sql("select 1 from meta.leases where expires_at > meta.now() + interval '2 s'")
     assert has_lock(start(HOLD, bob / "f"))  # the simulation checks how soon
 
 

@@ -71,7 +71,7 @@ def test_a_backup_does_not_wait_for_an_upload_and_its_export_names_the_file(make
     cluster = make_cluster(1, 1)
     cluster.up()
     (cluster.mount(*SLOW) / "video").write_bytes(VIDEO)
-    wait_until(lambda: cluster.sql("select from meta.inodes where upload <> ''"), 30, "the close is known")
+    wait_until(lambda: cluster.sql("select 1 from meta.inodes where upload <> ''"), 30, "the close is known")
     program("cv", "backup", "--dir", cluster.home, "--to", place := cluster.new_path("backups"))
     done = try_program(
         "cv", "export", next(place.iterdir()), "--chunks", cluster.home, "--to", tmp_path / "out"
@@ -129,7 +129,7 @@ def test_a_snapshot_has_the_earlier_version_if_no_byte_of_an_overwrite_has_arriv
         file.flush()
         os.utime(file.fileno(), (1, 1))  # as rsync --inplace --times does
         os.fchmod(file.fileno(), 0o600)
-    wait_until(lambda: cluster.sql("select from meta.inodes where upload <> ''"), 30, "the close is known")
+    wait_until(lambda: cluster.sql("select 1 from meta.inodes where upload <> ''"), 30, "the close is known")
     mount.kill()
     cluster.up()
     program("cv", "snapshot", other.path, "early")

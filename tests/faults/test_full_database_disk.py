@@ -80,7 +80,7 @@ def test_growth_waits_on_its_device_and_a_deletion_behind_it_makes_room(small):
     with pytest.raises(OSError, match="No space left"):
         os.setxattr(mount / "kept", "user.note", b"more")
     assert "database is full" in try_program("cv", "snapshot", mount.path, "new").stderr
-    assert not small.sql("select from meta.dentries where name = 'waiting'")
+    assert not small.sql("select 1 from meta.dentries where name = 'waiting'")
     assert cv(small, "backup").returncode == 4
     signup = ("signup", "--cluster", small.home, "--user", "newcomer", "--password-stdin")
     assert "takes no new accounts" in try_program("cv", *signup, input="a long password\n").stderr

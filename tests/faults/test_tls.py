@@ -59,7 +59,7 @@ class Seen:
 
 def wait_for_heartbeat(cluster: Cluster) -> None:
     """Of each chunkserver."""
-    ((now,),), query = cluster.sql("select meta.now()"), "select from meta.servers where last_seen > $1"
+    ((now,),), query = cluster.sql("select meta.now()"), "select 1 from meta.servers where last_seen > $1"
     wait_until(lambda: len(cluster.sql(query, now)) >= len(cluster.chunkservers()), what="the heartbeats")
 
 

@@ -80,7 +80,7 @@ def test_a_folder_comes_back_completely_although_the_file_manager_is_killed(
     shutil.rmtree(mount / "one")
     mount.sync()
     assert os.listdir(trash / "files") == ["one"]
-    ino, names = inode_at(trash / "files" / "one"), "select from meta.dentries where space = $1 limit 1"
+    ino, names = inode_at(trash / "files" / "one"), "select 1 from meta.dentries where space = $1 limit 1"
     with subprocess.Popen(["mv", "-T", trash / "files" / "one", mount / "one"]) as moving:
         wait_until(lambda: cluster.sql(names, space_of(mount)), what="the restore has begun")
         moving.kill()

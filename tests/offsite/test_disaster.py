@@ -77,7 +77,7 @@ def back_up_during_work(told):
     try:
         (other / "doomed").unlink()
         other.sync()
-        found = "select from meta.unused_pages"
+        found = "select 1 from meta.unused_pages"
         wait_until(
             lambda: cluster.sql(found) or cluster.sql(STORED)[0][0] < 100 * MIB, 90, "cleaning has run", 0.5
         )

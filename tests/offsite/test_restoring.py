@@ -82,7 +82,7 @@ def test_a_restore_names_a_former_disk_and_takes_it_only_on_request(make_cluster
         assert "had a disk" not in done.stderr
         expect_restored(site, done, mount.user, tree)
         assert (cluster.home / "chunkserver-3").resolve() == disk / "chunkserver-3"
-        assert cluster.sql(f"select from meta.offsite where complete_at = to_timestamp({taken_at_s})")
+        assert cluster.sql(f"select 1 from meta.offsite where complete_at = to_timestamp({taken_at_s})")
     finally:
         subprocess.run(["umount", "-l", disk], check=True)
 

@@ -133,7 +133,7 @@ def assert_revoked(told):
     assert list(map(tuple, cluster.sql("select credential, public_key from auth.passkeys"))) == [
         (b"new", b"\0\\")
     ]
-    assert cluster.sql("select from auth.member_groups") == []
+    assert cluster.sql("select 1 from auth.member_groups") == []
     for ended in (told.stolen, told.leaked):
         assert status(cluster, "/v1/refresh", refresh_token=ended["refresh_token"]) in (401, 403)
     assert status(cluster, "/v1/refresh", refresh_token=told.phone["refresh_token"]) == 200
@@ -147,7 +147,7 @@ def assert_revoked(told):
     )
     assert dict(cluster.sql(roles, told.team)) == {ann: "owner", told.lowered.name: "reader"}
     assert dict(cluster.sql(roles, told.handed)) == {ann: "owner"}
-    assert cluster.sql("select from auth.spaces where purge_from is not null") == [], "no file is deleted"
+    assert cluster.sql("select 1 from auth.spaces where purge_from is not null") == [], "no file is deleted"
     assert set(RunningCluster(cluster.home).auth("GET", "log/check", dict).values()) == {0}
 
 
@@ -223,8 +223,8 @@ def test_a_database_from_an_older_backup_takes_no_right_away_that_it_has_never_k
 
     assert "no administrator is left" in restore(cluster, older)
     assert invitation.read_text() != used
-    assert len(cluster.sql("select from auth.open_invites where admin")) == 1
+    assert len(cluster.sql("select 1 from auth.open_invites where admin")) == 1
 
     restore(cluster, newer)
-    assert len(cluster.sql("select from auth.members where space_id = $1", team)) == 2
-    assert len(cluster.sql("select from auth.users where admin")) == 1
+    assert len(cluster.sql("select 1 from auth.members where space_id = $1", team)) == 2
+    assert len(cluster.sql("select 1 from auth.users where admin")) == 1

@@ -158,7 +158,7 @@ def test_a_restore_moves_replicas_with_other_contents_aside(make_cluster, has_di
     cluster.up()
     site = Site(cluster)
     put(cluster, "monday")
-    unsealed = "select from meta.chunks where live_bytes > 0 and state <> 2"
+    unsealed = "select 1 from meta.chunks where live_bytes > 0 and state <> 2"
     wait_until(lambda: not cluster.sql(unsealed), what="the chunk is sealed, so that it can get a digest")
     assert_consistent(lambda: cv(cluster, "fsck"))
     ((chunk,),) = cluster.sql(

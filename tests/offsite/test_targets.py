@@ -56,7 +56,9 @@ def test_a_change_sends_little_more_than_itself(site, mount):
     (site.cluster.home / "offsite" / "catalog.sqlite3").write_bytes(b"no database" * 1000)
     assert site.run()["sent_bytes"] < MIB / 2
     expect_equal(site.export(mount.user), tree_of(mount.path), "the export")
-    assert not site.cluster.sql("select from meta.backups where keeps_until > meta.now() + interval '1 min'")
+    assert not site.cluster.sql(
+        "select 1 from meta.backups where keeps_until > meta.now() + interval '1 min'"
+    )
 
 
 def test_a_wrong_key_or_none_opens_nothing(site, tmp_path):
@@ -102,7 +104,7 @@ def test_a_lost_object_is_named_and_sent_again(site, mount, fault):
     {"changed": flip, "swapped": lambda path: shutil.copy(other, path), "missing": os.unlink}[fault](one)
     said = f"{one} is {'missing' if fault == 'missing' else 'damaged'}"
     assert f"{said}; needed by {first}" in site.refusal("check", "--all")
-    assert site.cluster.sql("select from meta.offsite where trouble like 'a check has found damage%'")
+    assert site.cluster.sql("select 1 from meta.offsite where trouble like 'a check has found damage%'")
     to, done = site.try_export()
     assert (done.returncode, said in done.stderr, "large is damaged" in done.stderr) == (1, True, True), (
         done.stderr
@@ -202,7 +204,7 @@ def test_the_supervisor_s_daily_run_is_due_once_a_day(site):
     subprocess.run([sys.executable, "-m", "cloudverge_offsite.daily", folder.root], check=True)
     assert [offsite_is_due(folder, None, time.time() + s) for s in (700, day_s + 60)] == [False, True]
     assert len(site.listed()) == 1
-    assert site.cluster.sql("select from meta.offsite where complete_at > now() - interval '1 hour'")
+    assert site.cluster.sql("select 1 from meta.offsite where complete_at > now() - interval '1 hour'")
     site.offsite("off")
     assert not offsite_is_due(folder, None, time.time() + 2 * day_s)
 

@@ -101,7 +101,7 @@ def test_existing_files_spread_to_a_new_disk_and_follow_the_number_of_copies(clu
 
     assert "chunkserver-3" in said(cluster, "add-disk", plug(cluster, "disk"))
     expect_holders(cluster, 2, "chunkserver-3")
-    assert len(cluster.sql("select from meta.servers")) == 3
+    assert len(cluster.sql("select 1 from meta.servers")) == 3
 
 
 def test_a_backup_is_restored_after_all_holders_of_its_chunks_were_replaced(cluster):

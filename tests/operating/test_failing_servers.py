@@ -78,7 +78,7 @@ def test_backups_need_only_the_database_and_a_check_needs_no_mount(make_cluster,
     expect_problem(status, "chunkserver-1 is not running")
     clock.advance(HOUR_S)
     wait_until(lambda: list(cluster.home.glob("backups/2*")), 120, "the metadata is backed up")
-    ended = "select from meta.offsite where complete_at is not null and running_at is null and trouble = ''"
+    ended = "select 1 from meta.offsite where complete_at is not null and running_at is null and trouble = ''"
     wait_until(lambda: cluster.sql(ended), 120, "the off-site backup is complete", every_s=0.5)
 
     (cluster.home / "backups").rename(cluster.folder / "backups")
@@ -86,7 +86,7 @@ def test_backups_need_only_the_database_and_a_check_needs_no_mount(make_cluster,
     (cluster.home / "secrets" / "recovery-key").unlink()
     clock.advance(25 * HOUR_S)
     expect_problem(status, "the daily backup of the metadata failed")
-    wait_until(lambda: cluster.sql("select from meta.offsite where trouble like '%is missing%'"), 60, "why")
+    wait_until(lambda: cluster.sql("select 1 from meta.offsite where trouble like '%is missing%'"), 60, "why")
 
     cluster.down()
     expect_problem(status, "it is stopped: start it with cv up")

@@ -104,7 +104,7 @@ def three(lasting):
 
 def wait_for_heartbeats(cluster, table="servers"):
     ((since,),) = cluster.sql("select meta.clock_timestamp()")
-    unheard = f"select from meta.{table} where last_seen < $1"
+    unheard = f"select 1 from meta.{table} where last_seen < $1"
     wait_until(lambda: not cluster.sql(unheard, since), 60, f"all {table} have reported", every_s=0.2)
 
 
@@ -240,7 +240,7 @@ def test_the_next_leader_hears_the_chunkservers_runs_the_jobs_and_answers_operat
     with three.connect(third) as space, stopped(cluster, leader):
         space.remove("doomed")
         wait_for_heartbeats(cluster)
-        replicas = "select from meta.replicas where chunk = $1"
+        replicas = "select 1 from meta.replicas where chunk = $1"
         wait_until(lambda: not cluster.sql(replicas, chunk), 60, "the chunk is deleted", every_s=0.3)
         found = httpx.get(
             f"{cluster.server(third)['url']}/v1/servers/metaservers", headers=token, timeout=60

@@ -148,7 +148,7 @@ def test_a_restore_counts_files_whose_bytes_were_cleaned_after_the_backup(make_c
     cluster.up()
     store(cluster, "one", "two")
     wait_until(
-        lambda: not cluster.sql("select from meta.replicas where state <> 2"), 60, "the chunks are sealed"
+        lambda: not cluster.sql("select 1 from meta.replicas where state <> 2"), 60, "the chunks are sealed"
     )
     backup = cv(cluster, "backup").stdout.split()[-1]
     ((key,),) = cluster.sql("select private from meta.signing_keys")

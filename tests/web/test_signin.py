@@ -266,7 +266,7 @@ def test_commands_set_up_an_app_and_ask_for_its_code(site):
         "2fa", "recovery-codes", "--password-stdin", typed=f"{PASSWORD}\n{next_code(site, secret)}\n"
     )
     assert len(set(new.split()) - set(codes)) == 10
-    used = f"select from auth.families where ended_at is null and device_id in ({OF_USER})"
+    used = f"select 1 from auth.families where ended_at is null and device_id in ({OF_USER})"
     assert len(site.cluster.sql(used, "cal")) == 2, "a proof makes no sign-in that a backup would lack"
     site.boss.cv("admin", "user", "reset-2fa", "cal", "--password-stdin", typed=PASSWORD)
     assert "has no authenticator app" in desk.refused("2fa", "disable")

@@ -39,7 +39,7 @@ async def test_an_unlinked_open_file_is_an_orphan_until_it_is_reaped(mount, worl
     await mount.do(file, Unlink(1, b"f", file.ino, True, NOW_NS))
     assert await world.value("select incarnation from meta.orphans") == mount.opened.incarnation
     assert (await mount.do(Reap(file.ino))).refused_code == 0
-    assert await world.sql("select from meta.orphans") == []
+    assert await world.sql("select 1 from meta.orphans") == []
     assert await world.value("select count(*) from meta.inodes") == 1
 
 
