@@ -4,6 +4,7 @@ import argparse
 import itertools
 import os
 import random
+import signal
 import sys
 import time
 
@@ -22,6 +23,7 @@ def main():
     options = parser.parse_args()
     if sys.flags.hash_randomization:
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the database and the folders are removed
     clock.install()
     if options.without:
         mutations.take_out(options.without)
