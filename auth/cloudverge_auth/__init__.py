@@ -12,7 +12,8 @@ Reading order:
 4. Other ways in: ``factors``, ``steps``, ``passkeys``, ``browserlogin``; single sign-on: ``ssosettings``, ``oidc``,
    ``sso``, ``ssorefresh``
 5. Rights: ``spaces``, ``members``, ``groups``, ``userlookup``, ``grants``, ``links``, ``tickets``; their end:
-   ``expiry``, ``epochs``; the log: ``audit``; a stolen device: ``additions``; storage nodes: ``enrolment``
+   ``expiry``, ``epochs``, ``changes``; the log: ``audit``; a stolen device: ``additions``;
+   storage nodes: ``enrolment``
 6. ``routes/`` and ``bodies/`` (one module per subject), ``app`` (token checks), ``services`` (start and stop),
    ``growth`` (a full disk), ``settings``, ``__main__``
 """

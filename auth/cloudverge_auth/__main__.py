@@ -39,6 +39,7 @@ async def serve(settings: AuthSettings) -> AsyncIterator[Endpoints]:
             yield Endpoints(http=server.url)
         finally:
             watching.cancel()
+            services.changes.close()
             await server.close()
 
 

@@ -5,6 +5,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -15,6 +16,7 @@ from cryptography.x509 import GeneralName, load_pem_x509_certificate
 from cloudverge_auth import invites, namereuse, ssorefresh
 from cloudverge_auth.accounts import Accounts, Quota
 from cloudverge_auth.certificates import Authority
+from cloudverge_auth.changes import Changes
 from cloudverge_auth.links import Links
 from cloudverge_auth.passkeys import Passkeys, origin_of
 from cloudverge_auth.passwords import Passwords
@@ -25,9 +27,9 @@ from cloudverge_auth.signins import sweep_tokens
 from cloudverge_auth.sso import Sso
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_wire.certificatenames import general_name, names_in
-from cloudverge_wire.clusterclock import CHECK_EVERY_S, ClockKeeper
+from cloudverge_wire.clusterclock import ClockKeeper
 from cloudverge_wire.clusterid import ClusterIds, ensure_cluster, enter_history, raised
-from cloudverge_wire.database import close_pool, connection, database_errors, open_pool, read_dsn
+from cloudverge_wire.database import AWAY, close_pool, connection, database_errors, open_pool, read_dsn
 from cloudverge_wire.jointoken import read_join_token
 from cloudverge_wire.listen import is_loopback
 from cloudverge_wire.metrics import RequestMeter
@@ -64,6 +66,7 @@ class Services:
     now_s: Callable[[], float] = time.time
     meter: RequestMeter = field(default_factory=RequestMeter)
     one_address: str = ""
+    changes: Changes = field(default_factory=Changes)
 
     @property
     def passkeys(self) -> Passkeys:
@@ -85,7 +88,8 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
     join_token = _secret(settings.join_token_file, "join token")
     admin_invite = _read_invite(settings.admin_invite_file)
     ca_pem, authority = _read_ca(settings)
-    pool = await open_pool(read_dsn(settings.dsn_file), schema=SCHEMA, application="cloudverge-auth")
+    dsn, changes = read_dsn(settings.dsn_file), Changes()
+    pool = await open_pool(dsn, schema=SCHEMA, application="cloudverge-auth")
     tasks: list[asyncio.Task[None]] = []
     try:
         clock = ClockKeeper(SCHEMA)
@@ -96,8 +100,8 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
             log.info("the administrator invitation was added", path=str(settings.admin_invite_file))
         await passwords.prepare()
         tasks = [
-            asyncio.ensure_future(keys.keep_fresh(settings.key_days)),
-            asyncio.ensure_future(_keep_time(pool, clock)),
+            asyncio.ensure_future(keys.keep_fresh(settings.key_days, changes)),
+            asyncio.ensure_future(changes.run(dsn, partial(_keep_time, clock))),
             asyncio.ensure_future(_sweep(pool)),
             asyncio.ensure_future(ssorefresh.keep_fresh(pool)),
         ]
@@ -117,6 +121,7 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
             _own_hosts(settings),
             meter=RequestMeter(settings.tls_certificate),
             one_address=settings.url.rstrip("/"),
+            changes=changes,
         )
     finally:
         for task in tasks:
@@ -137,16 +142,13 @@ async def _prepare(pool: asyncpg.Pool, cluster_id: str, clock: ClockKeeper) -> C
     return ids
 
 
-async def _keep_time(pool: asyncpg.Pool, clock: ClockKeeper) -> None:
-    while True:
-        await asyncio.sleep(CHECK_EVERY_S)
-        try:
-            async with connection(pool) as connected:
-                await clock.check(connected)
-        except Unavailable:
-            continue
-        except asyncpg.PostgresError as error:  # if this task ended, the clock would stop
+async def _keep_time(clock: ClockKeeper, connected: asyncpg.Connection) -> None:
+    try:
+        await clock.check(connected)
+    except asyncpg.PostgresError as error:
+        if not isinstance(error, AWAY):
             log.error("the cluster clock was not moved on", why=str(error))
+        raise
 
 
 def _accounts(

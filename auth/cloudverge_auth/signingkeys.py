@@ -17,6 +17,7 @@ from typing import NamedTuple
 import asyncpg
 import structlog
 
+from cloudverge_auth.changes import Changes
 from cloudverge_auth.keys import KeyRing, SigningKey
 from cloudverge_auth.tokens import ACCESS_LIFE_S
 from cloudverge_protocol.errors import Code, Refused, Unavailable
@@ -128,20 +129,24 @@ class SigningKeys:
             rows = await connected.fetch(_IDS, RETIRED_FOR)
         return KeyIds(rows[0]["kid"], rows[-1]["kid"], [row["kid"] for row in rows if row["is_published"]])
 
-    async def keep_fresh(self, days: int) -> None:
-        """Load the keys regularly, and replace keys that are ``days`` old (0: never).
+    async def keep_fresh(self, days: int, changes: Changes) -> None:
+        """Load the keys when they may have changed, and replace keys that are ``days`` old (0: never).
 
         While the database is away, nothing changes.
         """
-        looked_s = time.monotonic()
+        looked_s, loaded = time.monotonic(), -1
         while True:
             await asyncio.sleep(RELOAD_S)
+            if len(self._ring.keys) == 1:  # during a rotation, time alone changes which keys are valid
+                await changes.wait(loaded, LOOK_AT_AGE_S)
+            count, loaded = changes.count, -1
             looks = time.monotonic() > looked_s + LOOK_AT_AGE_S
             try:
                 if looks:
                     looked_s = time.monotonic()
                     await self.rotate_if_older(timedelta(days=days)) if days else None
                 await self.load()
+                loaded = count
             except Unavailable:
                 if looks:
                     log.info("signing keys not reloaded: the database is away")

@@ -36,7 +36,8 @@ class KeyIds(BaseModel):
 class Revocations(BaseModel):
     """Everything that ended within three minutes: raised epochs, links, and spaces to delete.
 
-    ``owners``: the users for whose quotas the spaces with raised epochs count.
+    ``owners``: the users for whose quotas the spaces with raised epochs count. ``version`` changes with
+    the other fields.
     """
 
     spaces: dict[str, int]
@@ -44,6 +45,7 @@ class Revocations(BaseModel):
     links: list[int]
     deleted: list[int]
     keys: KeyIds | None = None
+    version: str | None = None
 
 
 class ReplacedFile(Body):

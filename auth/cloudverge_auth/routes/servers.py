@@ -3,7 +3,10 @@
 All except the enrolment need the join token. ``app`` has checked it.
 """
 
-from fastapi import APIRouter, Response
+from hashlib import sha256
+from typing import Annotated, Final
+
+from fastapi import APIRouter, Query, Response
 from prometheus_client import CONTENT_TYPE_LATEST
 
 from cloudverge_auth import audit, enrolment, epochs, invites, tickets
@@ -19,6 +22,8 @@ from cloudverge_protocol.ids import SpaceId
 from cloudverge_wire.jointoken import new_node_token
 from cloudverge_wire.openapi import text
 
+WAIT_MAX_S: Final = 20.0
+
 
 def make_server_routes(services: Services) -> APIRouter:
     """The routes that need the join token."""
@@ -26,15 +31,20 @@ def make_server_routes(services: Services) -> APIRouter:
     _add_links(router, services)
 
     @router.get("/v1/revocations", response_model_exclude_none=True)
-    async def revocations(keys: bool = False) -> bodies.Revocations:
-        """Everything that ended within the last three minutes, and the spaces to delete; with ``keys``, their ids."""
-        ids = bodies.KeyIds(**(await services.keys.ids())._asdict()) if keys else None
-        ended = await epochs.lately(services.pool)
-        spaces = {str(space): int(epoch) for space, epoch in ended.spaces.items()}
-        owners = {str(space): int(owner) for space, owner in ended.owners.items()}
-        return bodies.Revocations(
-            spaces=spaces, owners=owners, links=list(ended.links), deleted=list(ended.deleted), keys=ids
-        )
+    async def revocations(
+        keys: bool = False, version: str = "", wait_s: Annotated[float, Query(ge=0, le=WAIT_MAX_S)] = 0
+    ) -> bodies.Revocations:
+        """Everything that ended within the last three minutes, and the spaces to delete; with ``keys``, their ids.
+
+        With ``wait_s``, the answer has a version, and waits up to this time for another one than ``version``.
+        """
+        count = services.changes.count
+        answer = await _revocations(services, with_keys=keys)
+        if wait_s:
+            if _version_of(answer) == version and await services.changes.wait(count, wait_s):
+                answer = await _revocations(services, with_keys=keys)
+            answer.version = _version_of(answer)
+        return answer
 
     @router.post("/v1/spaces/{space}/purged", responses=refusals(404))
     async def purged(space: PathId) -> Fine:
@@ -55,6 +65,20 @@ def make_server_routes(services: Services) -> APIRouter:
         return bodies.InviteState(open=kind is not None)
 
     return router
+
+
+async def _revocations(services: Services, *, with_keys: bool) -> bodies.Revocations:
+    ids = bodies.KeyIds(**(await services.keys.ids())._asdict()) if with_keys else None
+    ended = await epochs.lately(services.pool)
+    spaces = {str(space): int(epoch) for space, epoch in sorted(ended.spaces.items())}
+    owners = {str(space): int(owner) for space, owner in sorted(ended.owners.items())}
+    return bodies.Revocations(
+        spaces=spaces, owners=owners, links=list(ended.links), deleted=list(ended.deleted), keys=ids
+    )
+
+
+def _version_of(answer: bodies.Revocations) -> str:
+    return sha256(answer.model_dump_json().encode()).hexdigest()
 
 
 def _add_links(router: APIRouter, services: Services) -> None:
