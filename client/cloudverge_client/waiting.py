@@ -60,8 +60,14 @@ class RetryPolicy:
             await self.pause(failures)
 
 
+def tick_within(pause_s: float) -> float:
+    """The end of a periodic pause, rounded down to a whole second. So an idle mount wakes once for all tasks."""
+    end = trio.current_time() + pause_s
+    return math.floor(end) if 1 <= pause_s < math.inf else end
+
+
 class Rounds:
-    """``async for _ in Rounds(5):`` repeats its block for ever, with a pause of five seconds before each round.
+    """``async for _ in Rounds(5):`` repeats its block for ever, with a pause of up to five seconds before each round.
 
     With ``rest``, a pause is at least this many times as long as the last round.
     """
@@ -76,7 +82,7 @@ class Rounds:
     async def __anext__(self) -> None:
         if not self._at_once:
             rest_s = self._rest * (trio.current_time() - self._began_at)
-            await trio.sleep(max(self._pause_s, rest_s))
+            await trio.sleep_until(max(tick_within(self._pause_s), trio.current_time() + rest_s))
         self._began_at, self._at_once = trio.current_time(), False
 
 

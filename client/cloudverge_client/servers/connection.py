@@ -21,6 +21,7 @@ from cloudverge_client.servers.congestion import Congestion
 from cloudverge_client.servers.dialing import dial
 from cloudverge_client.servers.tlserrors import tls_expected
 from cloudverge_client.servers.transport import Transport, speaks_tls
+from cloudverge_client.waiting import tick_within
 from cloudverge_protocol import codec
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Unavailable, make_error
@@ -28,7 +29,7 @@ from cloudverge_protocol.frames import Frame, FrameReader
 from cloudverge_protocol.messages import ErrorReply, FrameType, Hello, HelloReply, Message
 
 STRETCH = 4
-WATCH_EVERY_S = 0.5
+WATCH_EVERY_S = 1.0
 WATCH_IDLE_S = 5.0  # the watchdog ends after this time without a call
 HelloSource = Callable[[], Awaitable[Hello]]
 
@@ -172,7 +173,7 @@ class Connection:
                     self._give_up(request_id, waiter)
                 else:
                     next_look = min(next_look, left)
-            await trio.sleep(max(0.005, next_look))
+            await trio.sleep_until(tick_within(max(0.005, next_look)))
         self._is_watched = False
 
     def _patience_left_s(self, waiter: _Waiter, now: float) -> float:

@@ -33,7 +33,7 @@ from cloudverge_client.servers.inodenumbers import IdSupply
 from cloudverge_client.servers.lease import Lease, boottime, holder_lives
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.servers.tlserrors import Untrusted
-from cloudverge_client.waiting import RetryPolicy, is_unavailable
+from cloudverge_client.waiting import RetryPolicy, is_unavailable, tick_within
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import ID_MAX, EntryNumber, Epoch, Incarnation, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages import Ids, SessionOpen, SessionRef, SessionRenewed, SessionReply
@@ -275,7 +275,7 @@ class Session:
 
     async def _keep_lease(self) -> None:
         while True:
-            with trio.move_on_after(self._pause_s()):
+            with trio.move_on_at(tick_within(self._pause_s())):
                 await self._doubted.wait()
             try:
                 await (self._reopen() if self.trouble or self._resumed else self._renew())

@@ -24,6 +24,7 @@ from cloudverge_client.status import (
     place_of_saved,
     problems_in,
 )
+from cloudverge_client.waiting import tick_within
 
 EVERY_S: Final = 5.0
 RETRY_S: Final = 60.0  # after nobody took a notification
@@ -174,7 +175,7 @@ class Notifier:
             if teller.told != stored:
                 stored = set(teller.told)
                 self._store(stored)
-            await trio.sleep(pause_s)
+            await trio.sleep_until(tick_within(pause_s))
 
     def _load(self) -> set[str]:
         with suppress(OSError, ValueError):
