@@ -64,6 +64,11 @@ class DamageList:
         if self._bad.pop(chunk, None) is not None:
             self._saved = False
 
+    @property
+    def is_saved(self) -> bool:
+        """Whether ``save`` has nothing to do."""
+        return self._saved or self._path is None
+
     def save(self) -> None:
         """Write the list to the file if it has changed. Errors are ignored."""
         if self._saved or self._path is None:

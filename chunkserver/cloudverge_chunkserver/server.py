@@ -202,8 +202,9 @@ class ChunkServer(Member):
         known = len(self.store.damage)
         while True:
             await asyncio.sleep(SAVE_S)
-            await self.workers.run(self.store.damage.save)
-            await self.workers.run(self.home.marks.save)
+            for file in (self.store.damage, self.home.marks):
+                if not file.is_saved:  # an idle server wakes no thread
+                    await self.workers.run(file.save)
             if len(self.store.damage) > known:
                 poke()
             known = len(self.store.damage)

@@ -44,6 +44,7 @@ _CONFIGURATION = {
     "shared_buffers": "96MB",
     "dynamic_shared_memory_type": "mmap",  # systemd-logind empties a user's part of /dev/shm at the last logout
     "wal_level": "replica",  # so that pg_basebackup and standbys work
+    "wal_writer_delay": "10s",  # only heartbeats commit without writing the WAL themselves
     "max_wal_senders": "4",
     "max_logical_replication_workers": "0",
     "max_parallel_workers_per_gather": "0",

@@ -12,6 +12,7 @@ import ssl
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
@@ -21,11 +22,14 @@ from starlette.types import ASGIApp
 
 from cloudverge_metaserver.access import ownkeys
 from cloudverge_metaserver.access.authserver import Authority
+from cloudverge_metaserver.access.idlerows import IdleRows
+from cloudverge_metaserver.access.idlesessions import IdleSessions
 from cloudverge_metaserver.access.keys import PublishedKeys
 from cloudverge_metaserver.access.ownkeys import KeySet, OwnKeys, load_keys
 from cloudverge_metaserver.access.revocations import POLL_S, Revocations
 from cloudverge_metaserver.access.sessions import Sessions
 from cloudverge_metaserver.access.tickets import TicketDesk
+from cloudverge_metaserver.activity import LONGEST_PAUSE_S, Activity
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.api.forwarding import Forwarding
 from cloudverge_metaserver.api.frameport import FRAME_BYTES, USER_BYTES, FrameRoutes, caller_of
@@ -114,7 +118,7 @@ CLEAN_EVERY_S: Final = 10.0
 _Work = Callable[[], Coroutine[object, object, None]]
 
 
-async def _continued(stack: AsyncExitStack, joined: Joined) -> Continuity:
+async def _continued(stack: AsyncExitStack, joined: Joined, activity: Activity) -> Continuity:
     """Stay active, check that the database is no older copy, and write marks until the end."""
     roster, path = joined.roster, joined.settings.mark_file
     _keep_running(stack, joined.lock.run, roster.watch)
@@ -124,6 +128,7 @@ async def _continued(stack: AsyncExitStack, joined: Joined) -> Continuity:
 
     async def write_mark() -> bool:
         if len(roster.members) > 1:
+            activity.note()  # the others do not report theirs
             await (continuity.cover_others() if roster.leads else continuity.trust_leader())
         return await continuity.run()
 
@@ -132,8 +137,15 @@ async def _continued(stack: AsyncExitStack, joined: Joined) -> Continuity:
             await asyncio.wait_for(continuity.run(), LAST_MARK_WITHIN_S)
 
     stack.push_async_callback(write_last_mark)
-    _keep_running(stack, Job("mark", write_mark, MARK_EVERY_S).loop)
+    _keep_running(stack, Job("mark", write_mark, MARK_EVERY_S, activity=activity).loop)
     return continuity
+
+
+def _activity(settings: MetaSettings, roster: Roster) -> Activity:
+    """Jobs must notice a silent chunkserver well before it counts as lost."""
+    activity = Activity(min(LONGEST_PAUSE_S, settings.lost_after_s / 4))
+    roster.on_changed.append(activity.note)
+    return activity
 
 
 def _stop() -> None:
@@ -168,13 +180,14 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
     async with AsyncExitStack() as stack:
         joined = await join(stack, settings, partial(_report_standby, settings), _stop)
         settings, roster, ids, database = joined.settings, joined.roster, joined.ids, joined.database
-        continuity = await _continued(stack, joined)
+        activity = _activity(settings, roster)
+        continuity = await _continued(stack, joined, activity)
         signing = await load_keys(database)
         as_client = client_tls(settings.tls_ca) if settings.tls_ca else None
         authority, wake = await _authority(stack, joined, join_token), Wakeups()
         revocations = Revocations(authority, wake.purge.set)
         desk = TicketDesk(signing.signer, ids.cluster)
-        servers = Servers(database, settings.lost_after_s, wake.copies_changed, settings.replicas)
+        servers = Servers(database, settings.lost_after_s, wake.copies_changed, settings.replicas, activity)
         audit = AuditLog(database, Auditor(database, settings.audit_days, authority.replaced))
         links = _links(stack, joined, desk, servers, as_client)
         barring = Barring(revocations, database, servers, links, desk)
@@ -184,7 +197,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         suspicions = Suspicions(database, links, desk, sealer, wake.repair.set)
         repairer = Repairer(database, servers, links, desk, sealer, settings.settle_s)
         health = FileHealth(database, links, desk, Paths(database), servers)
-        leasing, peers = _together(stack, joined, barring, as_client)
+        leasing, peers = _together(stack, joined, barring, activity, as_client)
         revocations.on_raised.append(leasing.revoked)
         cluster = Cluster(
             ids, database, keys, signing.ring, desk, servers, join_token, settings.replicas, suspicions.suspect,
@@ -192,9 +205,10 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
             lease_metrics=leasing.meter.text, registered=wake.inventory.set, repaired_bytes_per_s=repairer.bytes_per_s,
             meter=RequestMeter(settings.tls_certificate), certify=authority.certify, continuity=continuity,
             bar=barring.bar_servers, metaservers=partial(_several, roster), disk=_database_disk(settings),
+            activity=activity,
         )  # fmt: skip
         marks = DeviceMarks(database, continuity, join_token)
-        routes = _frame_routes(settings, cluster, leasing, barring, marks, wake)
+        routes = _frame_routes(stack, joined, cluster, leasing, barring, marks, wake)
         _add_handlers(routes, database, settings, sealer, suspicions)
         contents = Contents(database, links, desk, suspicions.suspect)
         own_keys = _rotating(stack, cluster, signing, revocations)
@@ -259,7 +273,7 @@ def _when_leading(roster: Roster, *jobs: Job) -> list[_Work]:
 
 
 def _together(
-    stack: AsyncExitStack, joined: Joined, barring: Barring, tls: ssl.SSLContext | None
+    stack: AsyncExitStack, joined: Joined, barring: Barring, activity: Activity, tls: ssl.SSLContext | None
 ) -> tuple[Leasing, Peers]:
     """Share the spaces with the other metaservers."""
     roster, database = joined.roster, joined.database
@@ -271,8 +285,8 @@ def _together(
     leasing = Leasing(database, joined.settings.lease_s, barring.check, is_home)
     peers = Peers(roster, Homes(database, roster, leasing), Leader(roster, tls), joined.dsn)
     stack.push_async_callback(peers.leader.close)
-    welcome = Job("welcome", Welcoming(roster, tls).run, REACH_EVERY_S)
-    _keep_running(stack, Job("homes", peers.homes.run, homes.EVERY_S).loop, welcome.loop)
+    welcome = Job("welcome", Welcoming(roster, tls).run, REACH_EVERY_S, activity=activity)
+    _keep_running(stack, Job("homes", peers.homes.run, homes.EVERY_S, activity=activity).loop, welcome.loop)
     return leasing, peers
 
 
@@ -293,8 +307,12 @@ async def _announce(settings: MetaSettings, roster: Roster, endpoints: Endpoints
 def _rotating(stack: AsyncExitStack, cluster: Cluster, signing: KeySet, revocations: Revocations) -> OwnKeys:
     """Keep our keys and those of auth up to date."""
     own = OwnKeys(cluster.database, signing, lambda: revocations.keys, cluster.use_keys)
-    of_auth = Job("auth's keys", lambda: cluster.keys.follow(revocations.keys), POLL_S)
-    _keep_running(stack, Job("keys", own.run, ownkeys.EVERY_S).loop, of_auth.loop)
+    of_auth = Job(
+        "auth's keys", lambda: cluster.keys.follow(revocations.keys), POLL_S, activity=cluster.activity
+    )
+    ours = Job("keys", own.run, ownkeys.EVERY_S)
+    revocations.on_keys.extend((of_auth.kicked.set, ours.kicked.set))
+    _keep_running(stack, ours.loop, of_auth.loop)
     return own
 
 
@@ -313,20 +331,27 @@ def _database_disk(settings: MetaSettings) -> DatabaseDisk:
 
 
 def _frame_routes(
-    settings: MetaSettings,
+    stack: AsyncExitStack,
+    joined: Joined,
     cluster: Cluster,
     leasing: Leasing,
     barring: Barring,
     marks: DeviceMarks,
     wake: Wakeups,
 ) -> FrameRoutes:
-    database = cluster.database
+    database, settings, roster = cluster.database, joined.settings, joined.roster
+    sessions = Sessions(database, settings.lease_s, settings.replicas, marks)
+    rows = IdleRows(database, roster.run, settings.lease_s)
+    idle = IdleSessions(sessions.renew, rows, roster, cluster.activity, settings.lease_s)
+    roster.on_changed.append(idle.look_for_abandoned)
+    _keep_running(stack, idle.run)
     routes = FrameRoutes(
         database,
-        Sessions(database, settings.lease_s, settings.replicas, marks),
+        sessions,
         Chunks(database, cluster.servers, cluster.desk, wake.free_space),
         Reading(database),
         leasing,
+        idle=idle,
         check=barring.check,
         meter=cluster.meter,
         disk=cluster.disk,
@@ -393,7 +418,7 @@ def _jobs(
     listing = Inventory(database, links, desk, servers)
     lost = lostchunks.LostChunks(database, servers, links, desk)
     buckets = bucketjob.BucketJob(database, servers, Calls(links, desk), wake.moved)
-    return (
+    jobs = (
         Job("purge", purger.run, 5.0, kicked=wake.purge),
         Job("seal", Abandoned(database, sealer).run, 2.0, kicked=wake.seal),
         Job("reap", Reaper(database).run, 10.0, kicked=wake.reap),
@@ -410,6 +435,7 @@ def _jobs(
         Job("buckets", buckets.run, bucketjob.EVERY_S, database),
         Job("prune", Pruner(database).run, 3600.0),
     )
+    return tuple(replace(job, activity=cluster.activity) for job in jobs)
 
 
 def _hello(desk: TicketDesk, ids: ClusterIds) -> Hello:

@@ -69,6 +69,11 @@ class MarkFile:
         """Remember a newer mark, for the next ``save``."""
         self.seen = self.seen.after(mark)
 
+    @property
+    def is_saved(self) -> bool:
+        """Whether ``save`` has nothing to do."""
+        return self.seen == self._saved
+
     def save(self) -> None:
         """Write the file if there is news. Waits for the disk; any thread may call it."""
         with self._saving:

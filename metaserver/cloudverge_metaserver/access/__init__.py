@@ -2,5 +2,6 @@
 
 Reading order: ``leases``, ``opensession`` and ``sessions``; ``admission`` (may this session change the space now?);
 ``quotas``, ``newestquotas``, ``freespace`` and ``growth``; ``subtree``, ``subtreenumbers`` and ``guestpast`` (sessions
-that are confined to one folder); ``keys``, ``ownkeys``, ``tickets``; ``authserver``, ``revocations``; ``roles``.
+that are confined to one folder); ``keys``, ``ownkeys``, ``tickets``; ``authserver``, ``revocations``; ``roles``;
+``idlerows`` and ``idlesessions`` (renewals in memory).
 """

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, TypeVar
+from urllib.parse import urlencode
 
 import httpx
 import msgspec
@@ -20,6 +21,8 @@ from cloudverge_protocol.refusals import read_answer
 from cloudverge_wire.listen import client_tls, trust_for
 
 ASK_WITHIN_S: Final = 5.0
+WAIT_S: Final = 5.0  # short, because a dead connection looks like a waiting one
+LATE_S: Final = 1.0
 REPLACED_AT_ONCE: Final = 1000
 
 T = TypeVar("T")
@@ -44,6 +47,7 @@ class Ended(msgspec.Struct, frozen=True):
     links: tuple[int, ...] = ()
     deleted: tuple[int, ...] = ()
     keys: AuthKeys | None = None  # None: auth is of an older version
+    version: str = ""  # of this answer, if auth can wait for another one
 
 
 class OpenedLink(msgspec.Struct, frozen=True):
@@ -87,6 +91,11 @@ class Authority:
         """Everything that ended in the last three minutes."""
         return await self._ask(self._own, "GET", "/v1/revocations?keys=true", None, Ended)
 
+    async def ended_after(self, version: str) -> Ended:
+        """The same, as soon as it differs from this version, or after ``WAIT_S``. An older auth answers at once."""
+        path = "/v1/revocations?" + urlencode({"keys": "true", "version": version, "wait_s": WAIT_S})
+        return await self._ask(self._own, "GET", path, None, Ended, WAIT_S + LATE_S)
+
     async def history(self) -> str:
         """The history id of auth's database; "" if it does not say."""
         return (await self._ask(self._own, "GET", "/v1/keys", None, _History)).history
@@ -128,10 +137,11 @@ class Authority:
         path: str,
         body: dict[str, object] | None,
         reply: type[T],
+        within_s: float = ASK_WITHIN_S,
     ) -> T:
         try:
-            async with asyncio.timeout(ASK_WITHIN_S):
-                answer = await client.request(method, path, json=body)
+            async with asyncio.timeout(within_s):
+                answer = await client.request(method, path, json=body, timeout=within_s)
         except (TimeoutError, httpx.TimeoutException):
             raise Unavailable(Code.TIMEOUT, f"auth at {self._url} did not answer in time") from None
         except httpx.HTTPError as error:

@@ -26,6 +26,7 @@ from cloudverge_metaserver.access.admission import (
     sharer_of,
     terms_of,
 )
+from cloudverge_metaserver.access.idlerows import EXPIRY
 from cloudverge_metaserver.access.leases import Held, fence, in_the_way, in_use, wait_to_open
 from cloudverge_metaserver.access.quotas import alone_of, attribute_use, promise, tell
 from cloudverge_metaserver.access.subtree import check_root
@@ -62,12 +63,12 @@ _STATE: Final = """
     select membership_epoch, abs(extract(epoch from pg_catalog.now() - pg_postmaster_start_time()))::float8 as up_s
     from meta.spaces where space = $1
 """
-_LEASES: Final = """
+_LEASES: Final = f"""
     select l.session, l.incarnation, ss.user_name, ss.device_name, ss.mountpoint,
-        extract(epoch from l.expires_at - clock_timestamp())::float8 as left_s, l.shares
+        extract(epoch from {EXPIRY} - clock_timestamp())::float8 as left_s, l.shares
     from meta.leases l join meta.sessions ss on ss.session = l.session
     where l.space = $1
-"""
+"""  # noqa: S608  # our own text
 _LOCK: Final = "update meta.spaces set revision = revision + 1 where space = $1"
 _HOLD_LEASES: Final = "select 1 from meta.leases where space = $1 for update"
 _SESSION: Final = """

@@ -23,7 +23,7 @@ from cloudverge_wire.linkcookie import LIFE_S, LinkCookies
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-EVERY_S: Final = 1.0
+EVERY_S: Final = 2.5  # its query also moves the cluster clock on, and must come within ``database.STALL_S``
 KEY_LIFE: Final = timedelta(days=30)
 PUBLISH_AHEAD_S: Final = 180
 RETIRED_FOR_S: Final = LIFE_S + 60

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 import asyncpg
 
+from cloudverge_metaserver.access.idlerows import EXPIRY
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import SessionId, SpaceId, UserId
 
@@ -28,12 +29,13 @@ LEAST_INODES: Final = 256
 NO_SESSION: Final = SessionId(0)
 
 _ALONE: Final = "select pg_advisory_xact_lock(hashtextextended('cloudverge owner', $1))"
-_STANDING: Final = """
+_STANDING: Final = f"""
     select s.used_bytes, s.used_inodes, s.quota_bytes, s.quota_inodes, s.owner, s.owner_quota_bytes,
-        s.owner_quota_inodes, others.*, promised.*, s.used_bytes - l.grown_bytes as base_bytes,
-        s.used_inodes - l.grown_inodes as base_inodes, l.promised_bytes as kept_bytes, l.promised_inodes as kept_inodes
+        s.owner_quota_inodes, others.*, promised.*, s.used_bytes - own.grown_bytes as base_bytes,
+        s.used_inodes - own.grown_inodes as base_inodes, own.promised_bytes as kept_bytes,
+        own.promised_inodes as kept_inodes
     from meta.spaces s
-    left join meta.leases l on l.space = s.space and l.session = $2
+    left join meta.leases own on own.space = s.space and own.session = $2
     left join lateral (
         select coalesce(sum(o.used_bytes), 0)::bigint as others_bytes,
             coalesce(sum(o.used_inodes), 0)::bigint as others_inodes
@@ -41,18 +43,18 @@ _STANDING: Final = """
     ) others on s.owner_quota_bytes + s.owner_quota_inodes > 0
     left join lateral (
         select count(*) as active,
-            coalesce(sum(greatest(0, p.promised_bytes - p.grown_bytes)), 0)::bigint as reserved_bytes,
-            coalesce(sum(greatest(0, p.promised_inodes - p.grown_inodes)), 0)::bigint as reserved_inodes,
-            coalesce(sum(greatest(0, p.promised_bytes - p.grown_bytes)) filter (where p.space = s.space), 0)::bigint
+            coalesce(sum(greatest(0, l.promised_bytes - l.grown_bytes)), 0)::bigint as reserved_bytes,
+            coalesce(sum(greatest(0, l.promised_inodes - l.grown_inodes)), 0)::bigint as reserved_inodes,
+            coalesce(sum(greatest(0, l.promised_bytes - l.grown_bytes)) filter (where l.space = s.space), 0)::bigint
                 as here_bytes,
-            coalesce(sum(greatest(0, p.promised_inodes - p.grown_inodes)) filter (where p.space = s.space), 0)::bigint
+            coalesce(sum(greatest(0, l.promised_inodes - l.grown_inodes)) filter (where l.space = s.space), 0)::bigint
                 as here_inodes
         from (select s.space union select o.space from meta.spaces o where o.owner = s.owner
             and s.owner_quota_bytes + s.owner_quota_inodes > 0) k
-        join meta.leases p on p.space = k.space and p.session <> $2 and p.expires_at > clock_timestamp()
+        join meta.leases l on l.space = k.space and l.session <> $2 and {EXPIRY} > clock_timestamp()
     ) promised on s.quota_bytes + s.quota_inodes + s.owner_quota_bytes + s.owner_quota_inodes > 0
     where s.space = $1
-"""
+"""  # noqa: S608  # our own text
 _PROMISE: Final = """
     update meta.leases set promised_bytes = $3, promised_inodes = $4 where space = $1 and session = $2
 """

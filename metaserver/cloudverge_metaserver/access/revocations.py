@@ -1,4 +1,6 @@
-"""Recent revocations, fetched from auth twice a second and kept in memory.
+"""Recent revocations, kept in memory. Auth answers a long poll as soon as they change.
+
+After an error, and with an auth that does not wait, they are fetched twice a second.
 
 Auth lists everything that ended in the last three minutes. There is no cursor, so nothing is missed, whatever the
 order of its commits, and a process that has just started learns everything that still matters. An entry is forgotten
@@ -41,6 +43,7 @@ class Revocations:
         self.keys: AuthKeys | None = None  # in auth's last answer
         self.learned_at_s = float("-inf")  # of the monotonic clock: the last answer
         self.on_raised: list[OnRaised] = []
+        self.on_keys: list[Callable[[], None]] = []  # called when ``keys`` has changed
         self._on_deleted = on_deleted
         self._owed: dict[OnRaised, dict[SpaceId, Epoch]] = {}
         self._news = asyncio.Event()
@@ -62,7 +65,9 @@ class Revocations:
 
     async def poll(self) -> None:
         """Ask auth once; raises Unavailable."""
-        ended = await self._authority.ended()
+        self._take(await self._authority.ended())
+
+    def _take(self, ended: Ended) -> None:
         self.learned_at_s = now_s = time.monotonic()
         raised = self._note(ended, now_s)
         self._forget(now_s)
@@ -72,7 +77,10 @@ class Revocations:
 
     def _note(self, ended: Ended, now_s: float) -> dict[SpaceId, Epoch]:
         raised = {}
+        has_new_keys = ended.keys != self.keys
         self.owners, self.keys = ended.owners, ended.keys
+        for callback in self.on_keys if has_new_keys else ():
+            callback()
         for number, epoch in ended.spaces.items():
             space, known = SpaceId(number), self.epoch_of(SpaceId(number))
             if epoch > known:
@@ -96,18 +104,21 @@ class Revocations:
             tasks.create_task(self._tell_on())
 
     async def _poll_on(self) -> None:
+        version = ""
         while True:
+            asked_s, reachable = time.monotonic(), False
             try:
-                await self.poll()
-                reachable = True
+                ended = await self._authority.ended_after(version)
+                self._take(ended)
+                version, reachable = ended.version, True
             except CloudVergeError as error:
-                reachable = False
                 if self._reachable:
                     _log.warning("revocations cannot be fetched from auth", reason=error.message)
             except Exception:
                 _log.exception("failed", job="revocations")
             self._reachable = reachable
-            await asyncio.sleep(POLL_S)
+            version = version if reachable else ""
+            await asyncio.sleep(asked_s + POLL_S - time.monotonic())
 
     async def _tell_on(self) -> None:
         while True:

@@ -13,6 +13,7 @@ from cloudverge_auth.keys import KeyRing
 from cloudverge_metaserver.access.keys import PublishedKeys
 from cloudverge_metaserver.access.ownkeys import KeySet
 from cloudverge_metaserver.access.tickets import TicketDesk
+from cloudverge_metaserver.activity import LONGEST_PAUSE_S, Activity
 from cloudverge_metaserver.chunks.buckets import Bucket, all_buckets
 from cloudverge_metaserver.chunks.counts import count_chunks
 from cloudverge_metaserver.chunks.servers import HEARTBEAT_S, Servers
@@ -63,9 +64,11 @@ class Cluster:
     bar: Callable[[tuple[ServerId, ...]], Awaitable[None]]  # has removed servers refused
     metaservers: Callable[[], tuple[Member, ...]]  # all that serve, if they are several
     disk: DatabaseDisk
+    activity: Activity
 
     def __post_init__(self) -> None:
         self._hosts = SharedQuery(self._read_hosts)
+        self._last_hosts: tuple[int, float, Hosts] | None = None  # with the activity before, and its end
         self.counts = SharedQuery(partial(count_chunks, self.database))
         self._database_key: dict[str, str] = {}
         self._heartbeat_s = HEARTBEAT_S
@@ -77,14 +80,20 @@ class Cluster:
         self._heartbeat_s = HURRIED_HEARTBEAT_S if present.is_changing else HEARTBEAT_S
 
     async def _read_hosts(self) -> Hosts:
+        activity, now_s, last = self.activity.count, time.monotonic(), self._last_hosts
+        if last is not None and last[0] == activity and now_s < last[1]:
+            return last[2]
         async with self.database.connection() as connection:
             rows = await connection.fetch(_HOSTS)
         of_server = {row["server"]: row["host"] for row in rows if not row["is_removed"]}
         removed = tuple(ServerId(row["server"]) for row in rows if row["is_removed"])
-        return Hosts(of_server, sha256(repr(of_server).encode()).hexdigest()[:16], removed)
+        hosts = Hosts(of_server, sha256(repr(of_server).encode()).hexdigest()[:16], removed)
+        self._last_hosts = activity, now_s + LONGEST_PAUSE_S, hosts
+        return hosts
 
     async def announce_removal(self) -> None:
         """Tell the chunkservers now, and not only with their next heartbeat."""
+        self.activity.note()
         self._hosts = SharedQuery(self._read_hosts)
         await self.bar((await self._hosts.get()).removed)
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.growth import within_disk
+from cloudverge_metaserver.access.idlesessions import IdleSessions
 from cloudverge_metaserver.access.newestquotas import NewestQuotas
 from cloudverge_metaserver.access.roles import check_frame
 from cloudverge_metaserver.access.sessions import Sessions
@@ -22,7 +23,7 @@ from cloudverge_metaserver.leasing.filelocks import FileLocking
 from cloudverge_metaserver.leasing.requests import Leasing
 from cloudverge_metaserver.namespace.feed import Feeding
 from cloudverge_metaserver.namespace.read import Reading
-from cloudverge_protocol.errors import Code, ProtocolFault
+from cloudverge_protocol.errors import Code, Denied, ProtocolFault
 from cloudverge_protocol.ids import SpaceId, UserId
 from cloudverge_protocol.messages import (
     Batch,
@@ -55,6 +56,11 @@ RENEWALS_AT_ONCE: Final = 2  # in addition: a lease must not expire while other 
 RELEASES_AT_ONCE: Final = 8  # in addition: other requests may wait for them
 REPORTS_AT_ONCE: Final = 2  # in addition: a report of very many locks takes its time
 WAITING_AT_ONCE: Final = 4096  # in addition: requests that wait for other mounts; a user can have hundreds
+# All other requests may change a space, or end a session. Renewals decide that by their contents.
+_CHANGE_NOTHING: Final = frozenset({
+    FrameType.SESSION_RENEW, FrameType.EVENTS, FrameType.TICKETS, FrameType.TREE, FrameType.LOAD, FrameType.FEED,
+    FrameType.CHUNK_LOCATE,
+})  # fmt: skip
 
 
 def caller_of(identity: object) -> tuple[UserId, int]:
@@ -74,13 +80,14 @@ class FrameRoutes:
         reading: Reading,
         leasing: Leasing,
         *,
+        idle: IdleSessions,
         check: Callable[[Identity], None],
         meter: RequestMeter,
         disk: DatabaseDisk,
         committed: Callable[[SpaceId, int], None],
         sessions_changed: Callable[[], None],
     ) -> None:
-        self._disk, self._meter = disk, meter
+        self._disk, self._meter, self._idle = disk, meter, idle
         self._committed, self._sessions_changed = committed, sessions_changed
         self._database, self._sessions, self._leasing, self._check = database, sessions, leasing, check
         self._kept = KeptSpaces()
@@ -99,7 +106,7 @@ class FrameRoutes:
         locking = FileLocking(leasing)
         self._handlers: dict[FrameType, Handler] = {
             FrameType.SESSION_OPEN: self._open,
-            FrameType.SESSION_RENEW: sessions.renew,
+            FrameType.SESSION_RENEW: idle.renew,
             FrameType.SESSION_CLOSE: self._close,
             FrameType.INCARNATION_CLOSE: self._close_old,
             FrameType.IDS: sessions.ids,
@@ -138,9 +145,19 @@ class FrameRoutes:
         message = within_disk(self._disk, message)
         if handler is None:
             assert isinstance(message, Batch)
-            return self._meter.measured(kind.name, self._commit(identity, message))
+            return self._change(identity, kind, self._commit(identity, message))
         turn = self._own_turns.get(kind, self._turns).of(caller_of(identity))
-        return self._meter.measured(kind.name, _answer(handler, identity, message, turn))
+        answer = _answer(handler, identity, message, turn)
+        if kind in _CHANGE_NOTHING:
+            return self._meter.measured(kind.name, answer)
+        return self._change(identity, kind, answer)
+
+    async def _change(self, identity: Identity, kind: FrameType, answer: Awaitable[Answer]) -> Answer:
+        self._idle.begin_change(identity)
+        try:
+            return await self._meter.measured(kind.name, answer)
+        finally:
+            self._idle.end_change(identity)
 
     async def _commit(self, identity: Identity, batch: Batch) -> Answer:
         caller = caller_of(identity)
@@ -155,7 +172,12 @@ class FrameRoutes:
         return reply, ()
 
     async def _open(self, identity: Identity, message: SessionOpen) -> SessionReply:
-        reply = await self._sessions.open(identity, message)
+        try:
+            reply = await self._sessions.open(identity, message)
+        except Denied as error:  # the mount tells a dead device from a living one by the end of its lease
+            if error.code != Code.SPACE_IN_USE or not await self._idle.store_expiries(identity.space):
+                raise
+            reply = await self._sessions.open(identity, message)
         self._sessions_changed()
         return reply
 

@@ -6,6 +6,7 @@ from typing import Final
 from fastapi import APIRouter, Request, Response
 from prometheus_client import CONTENT_TYPE_LATEST
 
+from cloudverge_metaserver.access.idlerows import EXPIRY
 from cloudverge_metaserver.api.bodies import (
     Bytes64,
     CheckBody,
@@ -39,12 +40,13 @@ CHECK: Final = "/v1/check"
 COPIES: Final = "/v1/servers/copies"
 ADDRESSES: Final = "/v1/servers/addresses"
 
-_ACTIVE: Final = """
+_ACTIVE: Final = f"""
     select s.user_name as user, s.device_name as device, s.mountpoint from meta.sessions s
-    where s.read_at > clock_timestamp() - interval '10 s' and s.closed_at is null
-        or exists (select from meta.leases l where l.session = s.session and l.expires_at > clock_timestamp())
+    where s.closed_at is null and (s.read_at > clock_timestamp() - interval '10 s'
+            or s.read_at is not null and exists (select from meta.idle_sessions i where i.session = s.session))
+        or exists (select from meta.leases l where l.session = s.session and {EXPIRY} > clock_timestamp())
     order by s.user_name, s.device_name, s.mountpoint
-"""
+"""  # noqa: S608  # our own text
 
 
 async def active_mounts(database: Database) -> list[MountOut]:

@@ -14,6 +14,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.roles import role_of
+from cloudverge_metaserver.activity import Activity
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.api.frameport import caller_of
 from cloudverge_metaserver.api.metaserverroutes import Peers, make_metaserver_routes
@@ -110,6 +111,23 @@ class _BelieveWeb:
         await self._app(scope, receive, send)
 
 
+class _NoteActivity:
+    """Requests that may change something end the quiet of the cluster. Heartbeats decide that by their contents."""
+
+    def __init__(self, app: ASGIApp, activity: Activity) -> None:
+        self._app, self._activity = app, activity
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] != "http" or scope["method"] == "GET" or scope["path"].endswith("/heartbeat"):
+            await self._app(scope, receive, send)
+            return
+        self._activity.note()  # it may wait for a job
+        try:
+            await self._app(scope, receive, send)
+        finally:
+            self._activity.note()
+
+
 class LinksOnly:
     """The application for the browsers' address: only links. Other paths get the page for links that do not exist."""
 
@@ -150,7 +168,7 @@ def make_app(cluster: Cluster, people: ForPeople, peers: Peers | None = None) ->
             return StorageNode(node)
         return own_server_of(token, cluster.join_token) or await cluster.keys.identify(token)
 
-    api = MeasureHttp(make_api(cluster, people, peers), cluster.meter)
+    api = _NoteActivity(MeasureHttp(make_api(cluster, people, peers), cluster.meter), cluster.activity)
     limited = _LimitStrangers(ToLeader(api, peers.leader, _FOR_LEADER) if peers else api)
     app = RequireRight(limited, _RULES, _refusal)
     return RequireToken(

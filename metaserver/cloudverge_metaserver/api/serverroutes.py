@@ -58,6 +58,7 @@ def make_server_routes(cluster: Cluster) -> APIRouter:
             )
         )
         cluster.servers.admit(server)
+        cluster.activity.note()  # the list of hosts has changed
         cluster.registered()
         certificate = await _certified(cluster, node, body)
         return {**await cluster.greeting(server), "certificate": certificate}

@@ -9,10 +9,11 @@ A server is *silent* after three missed heartbeats, and *lost* after a longer ti
 Only the time counts during which the metaserver and its database could have heard it.
 """
 
+import math
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
 from hashlib import sha256
 from typing import Final
 
@@ -20,6 +21,7 @@ import asyncpg
 import structlog
 
 from cloudverge_metaserver.access.freespace import BUCKET_HAS_ROOM, Room, shares
+from cloudverge_metaserver.activity import Activity
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
@@ -40,7 +42,8 @@ FULL_SHARE: Final = 0.15  # of its size that a server needs free, to have room f
 WAIT_WHILE_FREEING_S: Final = 60.0
 GIVE_WAY_ANYWAY_S: Final = 15.0
 LOST_AFTER_S: Final = 300.0  # a server that was restarted or updated comes back sooner
-RECENT_S: Final = 10.0  # background jobs read all servers more often
+RECENT_S: Final = 10.0  # background jobs read all servers more often, unless the cluster is quiet
+FREE_NOISE: Final = 0.01  # of the free space: other programs change it all the time
 _log = structlog.get_logger("cloudverge.metaserver")
 _NOT_REGISTERED: Final = "this chunkserver is not registered: register it first"
 _REGISTER: Final = """
@@ -151,6 +154,14 @@ class Heartbeat:
     bucket_owner: str = ""
     bucket_trouble: str = ""
 
+    def is_like(self, other: "Heartbeat") -> bool:
+        """Whether the two differ at most by a little free space."""
+        pairs = (self.free_bytes, other.free_bytes), (self.disk_free_bytes, other.disk_free_bytes)
+        is_near = all(math.isclose(*pair, rel_tol=FREE_NOISE) for pair in pairs)
+        return is_near and other == replace(
+            self, free_bytes=other.free_bytes, disk_free_bytes=other.disk_free_bytes
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class ServerRow:
@@ -183,8 +194,15 @@ class Servers:
     """The list of chunkservers in the database. ``copies``: the number of servers that new contents need."""
 
     def __init__(
-        self, database: Database, lost_after_s: float, copies_changed: Callable[[], None], copies: int = 1
+        self,
+        database: Database,
+        lost_after_s: float,
+        copies_changed: Callable[[], None],
+        copies: int = 1,
+        activity: Activity | None = None,
     ) -> None:
+        self._activity = activity or Activity()
+        self._noted: dict[ServerId, Heartbeat] = {}  # the last one that counted as activity
         self._database, self._lost_after_s, self.copies = database, lost_after_s, copies
         self._freed_at_s = -HEARD_AFTER_S
         self._full_since_s: float | None = None
@@ -284,6 +302,9 @@ class Servers:
         if known is None:
             raise Refused(Code.NOT_FOUND, _NOT_REGISTERED)
         self._beating.add(server)
+        if server not in self._noted or not said.is_like(self._noted[server]):
+            self._noted[server] = said
+            self._activity.note()
 
     async def all(self) -> list[ServerRow]:
         """Every server with a disk."""
@@ -393,6 +414,10 @@ class Servers:
             bool(record["disk"]) and (silent or record["server"] not in self._beating),
         )
         lost = is_lost(unheard_s, steady_s, self._lost_after_s)
+        if silent:
+            self._noted.pop(state.server, None)  # its return is news
+            if not lost:
+                self._activity.note()  # repair must begin on time
         return ServerRow(
             state,
             record["uuid"],

@@ -13,6 +13,7 @@ import os
 import secrets
 import signal
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import asyncpg
@@ -32,6 +33,7 @@ _TRY: Final = (  # also true if it has the lock
 CONNECTION_NAME: Final = "cloudverge-lock-"  # and the run
 ANSWER_WITHIN_S: Final = 5.0
 AGAIN_S: Final = 0.5
+PROBE_EVERY_S: Final = 5.0  # a connection can end without a word
 REFUSALS_MAX: Final = 5  # PostgreSQL may still have to end our old connection
 # PostgreSQL notices within 16 s that the machine of the active metaserver is dead.
 _SETTINGS: Final = {
@@ -53,6 +55,7 @@ class ActiveLock:
         self._dsn, self._on_waiting, self._key = dsn, on_waiting, name
         self._name = f"{CONNECTION_NAME}{run or secrets.token_hex(8)}"  # of our connections
         self._connection: asyncpg.Connection | None = None
+        self._closed = asyncio.Event()
 
     async def take(self) -> None:
         """Wait until no other metaserver is active, for as long as it takes. Raises Unavailable."""
@@ -70,7 +73,13 @@ class ActiveLock:
         """Hold the lock. End this process if another metaserver has become active; its supervisor starts it again."""
         refusals = 0
         while refusals < REFUSALS_MAX:
-            await asyncio.sleep(AGAIN_S)
+            if refusals or self._connection is None:
+                await asyncio.sleep(AGAIN_S)
+            else:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(PROBE_EVERY_S):
+                        await self._closed.wait()
+            self._closed.clear()
             try:
                 refusals = 0 if await self._has() else refusals + 1
             except Unavailable:
@@ -93,6 +102,7 @@ class ActiveLock:
                     self._connection = await connect(
                         self._dsn, timeout=ANSWER_WITHIN_S, server_settings=settings
                     )
+                    self._connection.add_termination_listener(lambda _: self._closed.set())
                     await self._connection.execute(_END_OLD, self._name, timeout=ANSWER_WITHIN_S)
                 return bool(await self._connection.fetchval(_TRY, self._key, timeout=ANSWER_WITHIN_S))
         except Unavailable:

@@ -28,12 +28,14 @@ from cloudverge_wire.database import connect, database_errors
 _log = structlog.get_logger("cloudverge.metaserver")
 
 BEAT_S: Final = 0.5
+ALONE_BEATS: Final = 4  # nobody judges a metaserver that is alone, and one that joins notifies it
 SILENT_S: Final = 4.0  # a mount must find the new home well within its lease
 STARTING_S: Final = 60.0  # the same for one without work: on a busy machine, its start blocks it for long
 VOUCH_WITHIN_S: Final = 20.0  # another one may need longer to give up on the old primary
 ANSWER_WITHIN_S: Final = 5.0
 _END_EVERY_S: Final = 0.02
 _END_TRIES: Final = 50
+_CHANNEL: Final = "cloudverge_roster"
 _SETTINGS: Final = {"synchronous_commit": "local"}  # a missing standby must not look like a dead metaserver
 
 _OF_RUN: Final = "application_name like 'cloudverge-%-' || {}"
@@ -107,8 +109,10 @@ class Roster:
         self._beaten_s = self._regular_since_s = float("-inf")
         self._is_out = False
         self._changed = asyncio.Event()
+        self._beat_now = asyncio.Event()
         self.members: tuple[Member, ...] = ()  # by rank. The same object until something changes
         self.on_gone: list[Callable[[Member], None]] = []
+        self.on_changed: list[Callable[[], None]] = []
 
     @property
     def leader(self) -> Member | None:
@@ -153,6 +157,7 @@ class Roster:
                 Code.UNAVAILABLE, "the last metaserver of this name has not ended yet: try again"
             )
         await self._ask(_JOIN, self.run, self._name)
+        await self._ask(f"notify {_CHANNEL}")
         await self.beat()
 
     async def announce(self, http_url: str, frames: str) -> None:
@@ -186,7 +191,7 @@ class Roster:
     async def watch(self) -> None:
         """Show that we are alive, and expel those that are not, until cancelled."""
         while not self._is_out:
-            await asyncio.sleep(BEAT_S)
+            await self._pause()
             try:
                 await self._judge(await self.beat())
             except (Unavailable, asyncpg.PostgresError) as error:
@@ -208,6 +213,15 @@ class Roster:
         else:
             self._note(tuple(Member(*row[:5]) for row in rows))
         return rows
+
+    async def _pause(self) -> None:
+        if len(self.members) > 1 or self._connection is None:
+            await asyncio.sleep(BEAT_S)
+        else:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(ALONE_BEATS * BEAT_S):
+                    await self._beat_now.wait()
+        self._beat_now.clear()
 
     async def _judge(self, rows: list[asyncpg.Record]) -> None:
         """Only a metaserver that has reached the database all the time can know that another one could have."""
@@ -240,6 +254,8 @@ class Roster:
         for gone in (member for member in before if self.member(member.run) is None):
             for callback in self.on_gone:
                 callback(gone)
+        for tell in self.on_changed:
+            tell()
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -259,6 +275,9 @@ class Roster:
                         self._connection = await connect(
                             self._dsn, timeout=ANSWER_WITHIN_S, server_settings=settings
                         )
+                        self._connection.add_termination_listener(lambda _: self._beat_now.set())
+                        async with asyncio.timeout(ANSWER_WITHIN_S):
+                            await self._connection.add_listener(_CHANNEL, lambda *_: self._beat_now.set())
                     return await self._connection.fetch(text, *arguments, timeout=ANSWER_WITHIN_S)
             except BaseException:
                 self._close()

@@ -9,6 +9,7 @@ import time
 from collections.abc import Collection
 from typing import Final
 
+from cloudverge_metaserver.access.idlerows import EXPIRY
 from cloudverge_metaserver.access.leases import fence
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
@@ -20,10 +21,10 @@ from cloudverge_protocol.ids import Epoch, SessionId, SpaceId
 REVOKED_S: Final = 3.0  # after a revocation, a session has this time to show a newer ticket
 
 _HOLD: Final = "select 1 from meta.leases where space = $1 for update"
-_ALIVE: Final = """
-    select session from meta.leases where space = $1 and session = any($2::bigint[]) and (expires_at > clock_timestamp()
+_ALIVE: Final = f"""
+    select session from meta.leases l where space = $1 and session = any($2::bigint[]) and ({EXPIRY} > clock_timestamp()
         or abs(extract(epoch from pg_catalog.now() - pg_postmaster_start_time())) < $3::float8)
-"""
+"""  # noqa: S608  # our own text
 _GUESTS: Final = """
     select l.session, ss.user_id, ss.grant_id from meta.leases l join meta.sessions ss on ss.session = l.session
     where l.space = $1 and l.session = any($2::bigint[]) and ss.grant_id <> 0

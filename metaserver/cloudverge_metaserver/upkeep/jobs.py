@@ -9,12 +9,14 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
 import structlog
 
+from cloudverge_metaserver.access.idlerows import EXPIRY
+from cloudverge_metaserver.activity import Activity
 from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.wakeups import Wakeup
@@ -28,19 +30,19 @@ AGAIN_AFTER_S: Final = 5.0
 AWAY_AFTER_S: Final = 600.0  # an active mount seals its chunks itself after this time without writes
 PAUSE_S: Final = 0.2  # between passes that follow each other
 
-_ABANDONED: Final = """
+_ABANDONED: Final = f"""
     select c.space, c.chunk from meta.chunks c join meta.incarnations i on i.incarnation = c.incarnation
     where c.state in (1, 3)
         and (c.state = 3 or c.sealing or c.pinned_by is null or i.fenced_at is not null or exists (
             select from meta.leases l where l.space = c.space and l.session = c.session
-                and extract(epoch from clock_timestamp() - l.expires_at) > $3::float8
+                and extract(epoch from clock_timestamp() - {EXPIRY}) > $3::float8
         ) or exists (
             select from meta.replicas r join meta.servers s on s.server = r.server
             where r.chunk = c.chunk and s.draining and s.removed_at is null
         ))
         and (c.tried_at is null or c.tried_at < clock_timestamp() - $1::float8 * interval '1 s')
     order by c.tried_at nulls first limit $2
-"""
+"""  # noqa: S608  # our own text
 
 
 @dataclass
@@ -52,16 +54,18 @@ class Job:
     every_s: float
     exclusive_on: Database | None = None  # only one metaserver at a time does this work for this database
     kicked: Wakeup = field(default_factory=Wakeup)
+    activity: Activity | None = None  # with it, the job runs less often while the cluster is quiet
 
     async def loop(self) -> None:
         """Run passes until cancelled."""
         while True:
             pause_s = await self._pass()
-            try:
+            if self.activity is not None:
+                await self.activity.pause(pause_s, self.kicked)
+                continue
+            with suppress(TimeoutError):
                 async with asyncio.timeout(pause_s):
                     await self.kicked.wait()
-            except TimeoutError:
-                pass
 
     def _alone(self) -> AbstractAsyncContextManager[bool]:
         """Whether this metaserver may do the work now."""
@@ -72,18 +76,22 @@ class Job:
     async def _pass(self) -> float:
         """Run once; returns the pause until the next pass."""
         self.kicked.clear()
+        may_have_more = True
         try:
             async with self._alone() as is_mine:
                 if not is_mine:
                     return min(AGAIN_AFTER_S, self.every_s)
                 self.kicked.is_running = True
-                return PAUSE_S if await self.run() else self.every_s
+                may_have_more = await self.run()
+                return PAUSE_S if may_have_more else self.every_s
         except CloudVergeError as error:
             _log.info("put off", job=self.name, reason=error.message)
         except Exception:
             _log.exception("failed", job=self.name)
         finally:
             self.kicked.is_running = False
+            if may_have_more and self.activity is not None:
+                self.activity.note()
         return self.every_s
 
 

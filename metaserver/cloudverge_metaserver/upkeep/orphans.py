@@ -13,6 +13,7 @@ from typing import Final
 import structlog
 
 from cloudverge_metaserver.access.admission import LastMoment
+from cloudverge_metaserver.access.idlerows import EXPIRY
 from cloudverge_metaserver.access.leases import fence, release_incarnation
 from cloudverge_metaserver.commit.apply import Applied
 from cloudverge_metaserver.commit.history import replaced
@@ -35,13 +36,13 @@ RENEWED_WITHIN_S: Final = 600.0  # after a start, all devices that are there hav
 AT_ONCE: Final = 500
 NOBODY: Final = SessionId(0)
 
-_AWAY: Final = """
-    select space, session from meta.leases where expires_at < clock_timestamp() - $1::float8 * interval '1 s' limit $2
-"""
-_STILL_AWAY: Final = """
-    select session from meta.leases
-    where space = $2 and session = $3 and expires_at < clock_timestamp() - $1::float8 * interval '1 s' for update
-"""
+_AWAY: Final = f"""
+    select space, session from meta.leases l where {EXPIRY} < clock_timestamp() - $1::float8 * interval '1 s' limit $2
+"""  # noqa: S608  # our own text
+_STILL_AWAY: Final = f"""
+    select session from meta.leases l
+    where space = $2 and session = $3 and {EXPIRY} < clock_timestamp() - $1::float8 * interval '1 s' for update
+"""  # noqa: S608  # our own text
 _EXPIRED: Final = """
     select space, session, incarnation from meta.incarnations
     where released_at is null and fenced_at < clock_timestamp() - $1::float8 * interval '1 s' limit $2

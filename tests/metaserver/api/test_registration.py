@@ -19,6 +19,7 @@ import pytest
 from cloudverge_auth.keys import SigningKey
 from cloudverge_embedded.nodes import Repairs, in_words
 from cloudverge_metaserver.access.tickets import TicketDesk
+from cloudverge_metaserver.activity import Activity
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.api.routes import make_app
 from cloudverge_protocol.errors import Code, Unavailable
@@ -92,6 +93,7 @@ async def http(world) -> AsyncIterator[httpx.AsyncClient]:
         bar=AsyncMock(),
         metaservers=tuple,
         disk=DatabaseDisk(),
+        activity=Activity(),
     )
     nobody: Any = SimpleNamespace(
         gateway=None, revocations=None, paths=None, log=None, health=None, finding=None

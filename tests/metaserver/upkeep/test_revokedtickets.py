@@ -34,6 +34,9 @@ class Auth:
     async def ended(self) -> Ended:
         return Ended(spaces=dict(self.spaces), owners=dict(self.owners))
 
+    async def ended_after(self, version):
+        return await self.ended()
+
 
 @dataclass
 class Told:

@@ -34,7 +34,7 @@ RESTART_S = 1.0  # as a supervisor does
 
 class Cluster:
     def __init__(self, folder, network, database, metaservers):
-        self._folder, self._network, self._database = folder, network, database
+        self._folder, self._network, self.database = folder, network, database
         self._key = SigningKey.from_bytes(os.urandom(32))
         self._disks, self._apps, self._starts = defaultdict(MemDisk), {}, {}
         self._all_processes, self.processes = [], {}
@@ -130,7 +130,7 @@ class Cluster:
 
     def _connect(self, process, port, protocol):
         if port == DATABASE_PORT:
-            return DatabaseSocket(self._database, process, protocol)
+            return DatabaseSocket(self.database, process, protocol)
         return self._network.connect_server(process, port, protocol)
 
     def _accept(self, listener, make, tls, join_token):
@@ -145,7 +145,9 @@ class Cluster:
     async def _request(self, request):
         if request.url.port == AUTH_PORT:
             keys = self._key.ring().to_json() | {"cluster": CLUSTER}
-            nothing_revoked = {"spaces": {}, "links": [], "deleted": []}
+            nothing_revoked = {"spaces": {}, "links": [], "deleted": [], "version": "first"}
+            if request.url.params.get("version"):
+                await asyncio.sleep(float(request.url.params["wait_s"]))
             return httpx.Response(200, json=keys if request.url.path == "/v1/keys" else nothing_revoked)
         process, app = self._apps.get(request.url.port, (None, None))
         if process is None or process.is_dead:

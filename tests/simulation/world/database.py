@@ -41,6 +41,17 @@ _VIRTUAL = f"""
     create function pg_catalog.pg_terminate_backend(pid integer) returns boolean language sql
         return real_terminate_backend(pid, 60000);
 """
+_RECORD_WRITES = """
+    create table public.written (name text);
+    create function public.record_write() returns trigger language plpgsql
+        as 'begin insert into public.written values (tg_table_name); return null; end';
+    do $$ declare name text; begin
+        for name in select tablename from pg_tables where schemaname = 'meta' loop
+            execute format('create or replace trigger record_write after insert or update or delete on meta.%I
+                for each row execute function public.record_write()', name);
+        end loop;
+    end $$
+"""
 
 
 async def prepare(dsn):
@@ -80,6 +91,7 @@ class Database:
         self.path, self.name = path, name
         self.waiting = {}  # the connections that expect an answer
         self._time_us = 0
+        self.statements = 0
         self._own = _Backend(path)
         startup = f"user\0{USER}\0database\0{name}\0synchronous_commit\0off\0\0".encode()
         self._exchange(struct.pack("!II", len(startup) + 8, 3 << 16) + startup)
@@ -92,17 +104,21 @@ class Database:
         assert not any(each.startswith(b"E") for each in found), found
         return found
 
-    def _has_rows(self, query):
+    def has_rows(self, query):
         request = b"Q" + struct.pack("!I", len(query) + 5) + query.encode() + b"\0"
         return any(each.startswith(b"D") for each in self._exchange(request))
+
+    def record_writes(self):
+        """From now on, each changed row of the metaserver adds the name of its table to ``public.written``."""
+        self.has_rows(_RECORD_WRITES)
 
     def set_time(self):
         if (now_us := time.time_ns() // 1000) >= self._time_us + RESOLUTION_US:
             self._time_us = now_us
-            self._has_rows(f"select setval('public.virtual_us', {now_us})")
+            self.has_rows(f"select setval('public.virtual_us', {now_us})")
 
     def is_blocked(self, pid):
-        return self._has_rows(f"select unnest(pg_blocking_pids({pid}))")
+        return self.has_rows(f"select unnest(pg_blocking_pids({pid}))")
 
     def settle(self):
         """Take all answers that can come now. Each can have released a lock."""
@@ -146,6 +162,7 @@ class DatabaseSocket(asyncio.Transport):
                 self._answer += messages
         if not self._pid:
             self._pid = next(int.from_bytes(each[5:9]) for each in self._answer if each.startswith(b"K"))
+        self._database.statements += self._answer[-1].startswith(READY)
         self._process.call_later(LATENCY_S, self._deliver, b"".join(self._answer))
         self._answer, self._is_blocked = [], False
         del self._database.waiting[self]

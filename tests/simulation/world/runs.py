@@ -7,6 +7,7 @@ import hashlib
 import importlib
 import logging
 import os
+import signal
 import sys
 import tempfile
 import traceback
@@ -31,6 +32,7 @@ from tests.simulation.world import (
     database,
     databasecases,
     device,
+    idlecases,
     leasecheck,
     pincases,
 )
@@ -38,7 +40,14 @@ from tests.simulation.world.oracle import Violation
 from tests.simulation.world.scenarios import SCENARIOS
 from tests.simulation.world.world import World
 
-CASES = cases.CASES | backlogcases.CASES | claimcases.CASES | databasecases.CASES | pincases.CASES
+CASES = (
+    cases.CASES
+    | backlogcases.CASES
+    | claimcases.CASES
+    | databasecases.CASES
+    | pincases.CASES
+    | idlecases.CASES
+)
 STUCK_AFTER_S = 900
 HUNG_AFTER_S = 240  # of real time, in which the virtual time must advance by PROGRESS_S
 PROGRESS_S = 10
@@ -104,12 +113,21 @@ def run_all(runs, *, is_traced, goes_on, checks_leases):
                         f"{postgres.socket_dir}/.s.PGSQL.{postgres.port}", dsn.split("/")[-1]
                     )
                     _run(scenario, seed, Path(folder), opened, Trace(is_traced), checks_leases)
-                have_passed &= os.waitpid(child, 0)[1] == 0
+                have_passed &= _has_passed(child)
             if not have_passed and not goes_on:
                 break
     finally:
         postgres.remove()
     return have_passed
+
+
+def _has_passed(child):
+    try:
+        return os.waitpid(child, 0)[1] == 0
+    except BaseException:
+        os.kill(child, signal.SIGKILL)
+        os.waitpid(child, 0)
+        raise
 
 
 def _run(scenario, seed, folder, opened, trace, checks_leases):

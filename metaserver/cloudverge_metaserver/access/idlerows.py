@@ -1,0 +1,63 @@
+"""The table ``meta.idle_sessions``: sessions whose stored expiry does not count, because they are renewed in memory.
+
+Deleting a row stores the true expiry in the same statement, so no query ever believes an old one.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.roster import SILENT_S
+from cloudverge_protocol.ids import SpaceId
+from cloudverge_protocol.messages import SessionRef
+
+# SQL for the latest time at which the lease ``l`` may expire. Queries must use it instead of the column.
+EXPIRY: Final = """greatest(l.expires_at, (
+    select clock_timestamp() + max(idle.lease_s) * interval '1 s' from meta.idle_sessions idle
+    where idle.session = l.session and idle.incarnation = l.incarnation group by idle.session
+))"""
+
+_ADD: Final = "insert into meta.idle_sessions values ($1, $2, $3, $4, $5, $6)"
+_END: Final = """
+    with ended as (
+        delete from meta.idle_sessions where run = $1 and number = $2
+        returning *, clock_timestamp() + $3::float8 * interval '1 s' as renewed_at
+    )
+    update meta.leases l set expires_at = greatest(l.expires_at, e.renewed_at + e.lease_s * interval '1 s')
+    from ended e where l.space = e.space and l.session = e.session and l.incarnation = e.incarnation
+"""
+_NOT_OF_OTHERS: Final = """
+    select run, number from meta.idle_sessions i
+    where run = $1 or not exists (select from meta.metaservers m where m.run = i.run)
+"""
+
+
+class IdleRows:
+    """The rows of the metaserver ``run``. All methods raise Unavailable."""
+
+    def __init__(self, database: Database, run: str, lease_s: float) -> None:
+        self._database, self._run, self._lease_s = database, run, lease_s
+
+    async def add(self, number: int, space: SpaceId, ref: SessionRef) -> None:
+        """From now on, the session does not expire."""
+        async with self._database.connection() as connection:
+            await connection.execute(
+                _ADD, self._run, number, space, ref.session, ref.incarnation, self._lease_s
+            )
+
+    async def end(self, number: int, unheard_s: float) -> None:
+        """Let the session expire. ``unheard_s``: the time since its last renewal."""
+        async with self._database.connection() as connection:
+            await connection.execute(_END, self._run, number, -unheard_s)
+
+    async def end_abandoned(self, is_in_use: Callable[[int], bool]) -> None:
+        """End the rows of metaservers that are gone, and own ones whose insertion or deletion has failed.
+
+        A metaserver that was replaced without its knowledge goes on renewing for up to ``SILENT_S``.
+        """
+        async with self._database.connection() as connection:
+            for run, number in await connection.fetch(_NOT_OF_OTHERS, self._run):
+                if run != self._run:
+                    await connection.execute(_END, run, number, SILENT_S)
+                elif not is_in_use(number):
+                    await connection.execute(_END, run, number, 0.0)

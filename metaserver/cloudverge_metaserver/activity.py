@@ -1,0 +1,51 @@
+"""Knows how long nothing has happened in the cluster, so that background jobs can look for work less often.
+
+A job is never skipped, only delayed. So work that nobody reports here, such as a retention that ends or a row that
+another program changes, is late by ``longest_pause_s`` at most.
+"""
+
+import asyncio
+import time
+from contextlib import suppress
+from typing import Final
+
+QUIET_AFTER_S: Final = 30.0
+PAUSE_SHARE: Final = 0.25  # of the quiet time, so that a short deadline is not missed by much
+LONGEST_PAUSE_S: Final = 60.0
+OVERSLEPT_S: Final = 5.0
+
+
+class Activity:
+    """``count`` grows with each ``note``."""
+
+    def __init__(self, longest_pause_s: float = LONGEST_PAUSE_S) -> None:
+        self._longest_pause_s = longest_pause_s
+        self.count = 0
+        self._last_s = time.monotonic()
+        self._extended: dict[asyncio.Timeout, float] = {}  # pauses, with their usual lengths
+
+    def note(self) -> None:
+        """Something has happened that may give work to a job, or change the answer to a renewal."""
+        self.count += 1
+        self._last_s = time.monotonic()
+        while self._extended:
+            pause, usual_s = self._extended.popitem()
+            if not pause.expired() and (end_s := pause.when()) is not None:
+                pause.reschedule(min(end_s, asyncio.get_running_loop().time() + usual_s))
+
+    async def pause(self, usual_s: float, kicked: asyncio.Event) -> None:
+        """Wait for ``usual_s``, or longer while the cluster is quiet, or until ``kicked`` is set."""
+        began_s = time.monotonic()
+        quiet_s = began_s - self._last_s - QUIET_AFTER_S
+        pause_s = max(usual_s, min(self._longest_pause_s, PAUSE_SHARE * quiet_s))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(pause_s) as pause:
+                if pause_s > usual_s:
+                    self._extended[pause] = usual_s
+                try:
+                    await kicked.wait()
+                finally:
+                    self._extended.pop(pause, None)
+        # Much may have become due while this process was stopped.
+        if kicked.is_set() or time.monotonic() > began_s + pause_s + OVERSLEPT_S:
+            self.note()

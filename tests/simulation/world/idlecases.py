@@ -1,0 +1,56 @@
+"""Cases about clusters and devices that have been idle."""
+
+import os
+
+import trio
+
+from tests.simulation.world.cases import _takes
+from tests.simulation.world.programs import LOCK
+
+STATEMENTS_A_MINUTE = 220  # 60 are the heartbeats of three chunkservers
+IDLE_AFTER_S = 45
+CASES = {}
+
+
+def case(function):
+    CASES[function.__name__] = function
+    return function
+
+
+@case
+async def an_idle_cluster_stays_within_its_budget_and_its_jobs_wake_with_the_next_save(world):
+    laptop, desktop, _ = await world.start()
+    database = world.cluster.database
+    await trio.sleep(330)
+    database.record_writes()
+    before = database.statements
+    await trio.sleep(60)
+    assert database.statements - before <= STATEMENTS_A_MINUTE, database.statements - before
+    assert database.has_rows("select 1 from written having array_agg(distinct name) = '{clock,servers}'")
+    with _takes(0, 2):
+        await laptop.write("videos/new", b"after the quiet", syncs=True)
+        assert await desktop.read("videos/new") == b"after the quiet"
+    await trio.sleep(12)
+    assert database.has_rows("select 1 from meta.audited join meta.spaces using (space, seq)")
+
+
+@case
+async def the_lock_of_an_idle_device_lasts_as_long_as_its_last_renewal(world, restarts=False, within_s=11.5):
+    laptop, desktop, _ = await world.start()
+    async with laptop.open(LOCK, os.O_RDWR) as first, desktop.open(LOCK, os.O_RDWR) as second:
+        await first.flock()
+        await trio.sleep(IDLE_AFTER_S)
+        assert world.cluster.database.has_rows(
+            "select 1 from meta.leases having max(expires_at) < meta.now()"
+        )
+        laptop.link.is_cut = True
+        if restarts:
+            world.cluster.restart("metaserver-1")
+        with _takes(8, within_s):
+            await second.flock()
+        assert laptop.space.session.offline
+
+
+@case
+async def the_lock_of_an_idle_device_that_is_lost_in_a_restart_ends(world):
+    await the_lock_of_an_idle_device_lasts_as_long_as_its_last_renewal(world, restarts=True, within_s=17)
