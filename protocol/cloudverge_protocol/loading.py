@@ -33,6 +33,6 @@ def load(module: str, without: Iterable[str] = _UNUSED) -> ModuleType:
 
 
 def load_server(module: str) -> ModuleType:
-    """``load`` for a program that runs on asyncio alone."""
-    load("httpcore", without=("trio",))
+    """``load`` for a program that runs on asyncio alone, and makes no requests with HTTP/2."""
+    load("httpcore", without=("trio", "h2"))
     return load(module)
