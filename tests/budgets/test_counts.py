@@ -10,6 +10,7 @@ import json
 import os
 import re
 import signal
+import sqlite3
 import subprocess
 import sys
 import tarfile
@@ -34,6 +35,10 @@ WRITE_COPIES_IN_MOUNT = 1.4
 READ_COPIES_IN_MOUNT = 0.7
 COPIES_IN_SERVERS = 0.8
 STATEMENTS_A_SAVE = 2
+ROUNDS = 30
+# Each of the three fsyncs is an append and a batch, and locks need no message. A busy machine sends more batches.
+MESSAGES_A_COMMIT = 10
+MESSAGES_A_HANDOVER = 16  # of both mounts
 
 # How often these run depends on the time between two requests.
 WAITING = ("/requestloop.py:", "/polling.py:")
@@ -98,6 +103,10 @@ def copies_of_stream(cluster):
     copies.update({name: (total - before[name]) / (STREAM_MIB * MIB) for name, total in totals().items()})
 
 
+def messages_in(calls):
+    return sum(count for name, count in calls.items() if name.endswith(":encode_frame"))
+
+
 def archive(path):
     """Like a source tree: most files are small, and some need several writes."""
     with tarfile.open(path, "w") as tar:
@@ -125,11 +134,32 @@ def test_unpacking_a_file_takes_few_requests_and_calls(counted, mount, tmp_path)
         for name, count in calls.items()
         if "/cloudverge_" in name and not any(part in name for part in WAITING)
     )
-    messages = sum(count for name, count in calls.items() if name.endswith(":encode_frame"))
+    messages = messages_in(calls)
     assert ours > requests > FILES
     within(MESSAGES_A_FILE, messages / FILES, "messages to servers for each file")
     within(REQUESTS_A_FILE, requests / FILES, "FUSE requests for each file")
     within(CALLS_A_FILE, (ours - CALLS_A_MESSAGE * messages) / FILES, "Python calls for each file")
+
+
+def test_a_commit_of_sqlite_on_the_only_mount_takes_few_messages(counted, mount):
+    with (
+        python_calls(counted, mount) as calls,
+        contextlib.closing(sqlite3.connect(mount / "database", isolation_level=None)) as database,
+    ):
+        database.execute("create table numbers (number)")
+        for number in range(ROUNDS - 1):
+            database.execute("insert into numbers values (?)", (number,))
+    within(MESSAGES_A_COMMIT, messages_in(calls) / ROUNDS, "messages for each commit")
+
+
+def test_a_save_that_another_mount_reads_takes_few_messages(counted, mount):
+    other = counted.mount(user=mount.user)
+    (mount / "both").mkdir()
+    with python_calls(counted, mount) as writing, python_calls(counted, other) as reading:
+        for name in map(str, range(ROUNDS)):
+            (mount / "both" / name).write_text(name)
+            assert (other / "both" / name).read_text() == name
+    within(MESSAGES_A_HANDOVER, messages_in(writing + reading) / ROUNDS, "messages for each handover")
 
 
 def test_a_stream_is_seldom_copied(counted, mount):

@@ -220,6 +220,8 @@ class SharedLocks:
 
     async def _request(self, key: Key, claim: Claim, *, waits: bool) -> bool:
         """Ask the metaserver. Returns False if the lock is taken, or if this mount decides alone now."""
+        # A request keeps this mount from deciding alone, and sqlite sends the next one before each report is answered.
+        await self._report_done()
         number, is_settled = 0, False
         self._asking += 1
         try:
