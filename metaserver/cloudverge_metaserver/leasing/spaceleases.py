@@ -159,7 +159,7 @@ class SpaceLeases:
                 self.rules.abandon(*key)
         before = self.rules.version
         # A mount that keeps a file may need its folder to finish. So a request takes nothing while it waits for that.
-        owed = {unit: session for unit, session in self._owed.items() if self._has(session, unit)}
+        owed = self._still_owed()
         if first := frozenset(unit for unit in wanted.all if owed.get(unit, me) != me):
             wanted = Wanted(wanted.change & first, wanted.read & first)
         grant = self.rules.acquire(me, request, wanted, is_urgent=me in owed.values())
@@ -244,16 +244,22 @@ class SpaceLeases:
         """The part, and all units of an older mount that holds it. That would need seconds for each single recall."""
         holders = self.rules.holders(part.units, me).values()
         older = {each for each in holders if each not in self.members or not self.members[each].knows_uploads}
-        held = self.rules.holders((WHOLE_SPACE,), me) if older else {}
+        if not older:
+            return part.units
+        held = self.rules.holders((WHOLE_SPACE,), me)
+        owed = {unit for unit, session in self._still_owed().items() if session != me}
         # ``try_acquire`` would recall only the owed units, and so miss a part that is not owed.
-        is_owed = not part.units.isdisjoint(self._owed)
+        is_owed = not part.units.isdisjoint(owed)
         return part.units.union(
-            unit for unit, session in held.items() if session in older and (is_owed or unit not in self._owed)
+            unit for unit, session in held.items() if session in older and (is_owed or unit not in owed)
         )
 
     def keepers(self, me: SessionId) -> set[SessionId]:
         """The other mounts that hold a unit although they have answered its recall."""
-        return {session for unit, session in self._owed.items() if self._has(session, unit)} - {me}
+        return set(self._still_owed().values()) - {me}
+
+    def _still_owed(self) -> dict[InodeId, SessionId]:
+        return {unit: session for unit, session in self._owed.items() if self._has(session, unit)}
 
     def _has(self, session: SessionId, unit: InodeId) -> bool:
         lease = self.rules.lease_of(unit)
