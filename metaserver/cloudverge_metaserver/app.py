@@ -190,7 +190,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         servers = Servers(database, settings.lost_after_s, wake.copies_changed, settings.replicas, activity)
         audit = AuditLog(database, Auditor(database, settings.audit_days, authority.replaced))
         links = _links(stack, joined, desk, servers, as_client)
-        barring = Barring(revocations, database, servers, links, desk)
+        barring = Barring(revocations, database, servers, links, desk, activity.note)
         keys = await _keys_of_auth(stack, joined, barring, as_client)
         await _first_revocations(revocations)
         sealer = Sealer(database, links, desk)
@@ -344,6 +344,7 @@ def _frame_routes(
     rows = IdleRows(database, roster.run, settings.lease_s)
     idle = IdleSessions(sessions.renew, rows, roster, cluster.activity, settings.lease_s)
     roster.on_changed.append(idle.look_for_abandoned)
+    roster.on_break.extend((database.note_break, idle.distrust_rows))
     _keep_running(stack, idle.run)
     routes = FrameRoutes(
         database,
@@ -427,12 +428,12 @@ def _jobs(
         Job("thin", Thinning(database, servers, settings.retention).run, 10.0, database, wake.thin),
         Job("repair", repair, 5.0, database, wake.repair),
         Job("copies", copies.run, copycount.EVERY_S, kicked=wake.copies),
-        Job("digests", compare.run, comparing.EVERY_S, database),
+        Job("digests", compare.run, comparing.EVERY_S, database, keeps_pace=compare.is_within_round),
         Job("inventory", listing.run, inventory.EVERY_S, database, wake.inventory),
         Job("audit", audit.auditor.run, 1.0),
         Job("names", NameIndex(database).run, nameindex.EVERY_S),
         Job("lost chunks", lost.run, lostchunks.EVERY_S, database),
-        Job("buckets", buckets.run, bucketjob.EVERY_S, database),
+        Job("buckets", buckets.run, bucketjob.EVERY_S, database, keeps_pace=lambda: buckets.has_buckets),
         Job("prune", Pruner(database).run, 3600.0),
     )
     return tuple(replace(job, activity=cluster.activity) for job in jobs)

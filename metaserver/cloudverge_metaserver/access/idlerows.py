@@ -3,13 +3,15 @@
 Deleting a row stores the true expiry in the same statement, so no query ever believes an old one.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.roster import SILENT_S
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.messages import SessionRef
+
+ROWS_AT_ONCE: Final = 500
 
 # SQL for the latest time at which the lease ``l`` may expire. Queries must use it instead of the column.
 EXPIRY: Final = """greatest(l.expires_at, (
@@ -20,11 +22,13 @@ EXPIRY: Final = """greatest(l.expires_at, (
 _ADD: Final = "insert into meta.idle_sessions values ($1, $2, $3, $4, $5, $6)"
 _END: Final = """
     with ended as (
-        delete from meta.idle_sessions where run = $1 and number = $2
-        returning *, clock_timestamp() + $3::float8 * interval '1 s' as renewed_at
+        delete from meta.idle_sessions i using unnest($1::text[], $2::bigint[], $3::float8[]) k(run, number, unheard_s)
+        where i.ctid = (select ctid from meta.idle_sessions where run = k.run and number = k.number)
+        returning space, session, incarnation, lease_s - unheard_s as left_s
     )
-    update meta.leases l set expires_at = greatest(l.expires_at, e.renewed_at + e.lease_s * interval '1 s')
-    from ended e where l.space = e.space and l.session = e.session and l.incarnation = e.incarnation
+    update meta.leases l set expires_at = greatest(l.expires_at, (select clock_timestamp()) + e.left_s * interval '1 s')
+    from (select space, session, incarnation, max(left_s) as left_s from ended group by 1, 2, 3) e
+    where l.space = e.space and l.session = e.session and l.incarnation = e.incarnation
 """
 _NOT_OF_OTHERS: Final = """
     select run, number from meta.idle_sessions i
@@ -45,10 +49,9 @@ class IdleRows:
                 _ADD, self._run, number, space, ref.session, ref.incarnation, self._lease_s
             )
 
-    async def end(self, number: int, unheard_s: float) -> None:
-        """Let the session expire. ``unheard_s``: the time since its last renewal."""
-        async with self._database.connection() as connection:
-            await connection.execute(_END, self._run, number, -unheard_s)
+    async def end(self, unheard_s: Mapping[int, float]) -> None:
+        """Let sessions expire. ``unheard_s``: the time since the last renewal, by the number of the row."""
+        await self._end([(self._run, *each) for each in unheard_s.items()])
 
     async def end_abandoned(self, is_in_use: Callable[[int], bool]) -> None:
         """End the rows of metaservers that are gone, and own ones whose insertion or deletion has failed.
@@ -56,8 +59,11 @@ class IdleRows:
         A metaserver that was replaced without its knowledge goes on renewing for up to ``SILENT_S``.
         """
         async with self._database.connection() as connection:
-            for run, number in await connection.fetch(_NOT_OF_OTHERS, self._run):
-                if run != self._run:
-                    await connection.execute(_END, run, number, SILENT_S)
-                elif not is_in_use(number):
-                    await connection.execute(_END, run, number, 0.0)
+            rows = await connection.fetch(_NOT_OF_OTHERS, self._run)
+        own = [(run, number, 0.0) for run, number in rows if run == self._run and not is_in_use(number)]
+        await self._end(own + [(run, number, -SILENT_S) for run, number in rows if run != self._run])
+
+    async def _end(self, rows: Sequence[tuple[str, int, float]]) -> None:
+        for start in range(0, len(rows), ROWS_AT_ONCE):
+            async with self._database.connection() as connection:
+                await connection.execute(_END, *zip(*rows[start : start + ROWS_AT_ONCE], strict=True))

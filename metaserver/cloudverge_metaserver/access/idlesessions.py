@@ -78,6 +78,12 @@ def _shares_quota(identity: Identity) -> bool:
     return bool(identity.owner_quota_bytes or identity.owner_quota_inodes)
 
 
+def _lacks_quota(message: SessionRef, renewed: SessionRenewed) -> bool:
+    """Whether other sessions keep this one from getting its claim."""
+    lacks_bytes = renewed.promised_bytes < min(message.claim_bytes, renewed.quota_bytes)
+    return lacks_bytes or renewed.promised_inodes < min(message.claim_inodes, renewed.quota_inodes)
+
+
 class IdleSessions:
     """Keep ``run`` running. ``renew``: a renewal in the database."""
 
@@ -108,6 +114,13 @@ class IdleSessions:
 
     def look_for_abandoned(self) -> None:
         """A metaserver may have gone."""
+        self._abandoned.set()
+
+    def distrust_rows(self) -> None:
+        """A failover may have lost rows, so all sessions need new ones. Nobody may be fenced for a lease from now."""
+        self._rows_in_use.clear()
+        for session in self._sessions.values():
+            session.row = 0
         self._abandoned.set()
 
     async def renew(self, identity: Identity, message: SessionRef) -> SessionRenewed:
@@ -161,12 +174,20 @@ class IdleSessions:
         last, members = session.answer, self._roster.members
         # Other metaservers do not tell this one about the owner's other spaces.
         sees_changes = len(members) == 1 or not _shares_quota(identity)
-        if last is None or last.versions != versions or last.members is not members or not sees_changes:
+        # What another session holds of a quota can become free by time alone.
+        is_waiting = last is not None and _lacks_quota(message, last.renewed)
+        if (
+            last is None
+            or last.versions != versions
+            or last.members is not members
+            or not sees_changes
+            or is_waiting
+        ):
             session.repeats = 0
         elif self._may_repeat(session, last):
             session.heard_s = uptime_s()
             return last.renewed
-        session.answer = None
+        session.answer = last and last._replace(row=0)  # if the database fails or refuses, it is not repeated
         session.repeats += 1
         if session.repeats >= IDLE_AFTER_RENEWALS and not session.row:
             await self._add_row(session, identity.space, message)
@@ -195,11 +216,11 @@ class IdleSessions:
         self._rows_in_use.add(number)
         try:
             await self._rows.add(number, space, message)
-            if not session.is_forgotten and not session.row:
+            if number in self._rows_in_use and not session.is_forgotten and not session.row:
                 session.row = number
         finally:
             if session.row != number:
-                self._rows_in_use.remove(number)
+                self._rows_in_use.discard(number)
                 self._abandoned.set()
 
     async def _forget(self, keys: list[tuple[int, ...]]) -> None:
@@ -208,10 +229,9 @@ class IdleSessions:
             session.is_forgotten = True
             self._rows_in_use.discard(session.row)
         try:
-            for session in sessions:
-                if session.row:
-                    await self._rows.end(session.row, uptime_s() - session.heard_s)
-                self._changed(session.request[0])  # its part of the quota is free
+            await self._rows.end({each.row: uptime_s() - each.heard_s for each in sessions if each.row})
         except BaseException:
             self._abandoned.set()
             raise
+        for session in sessions:
+            self._changed(session.request[0])  # its part of the quota is free

@@ -88,7 +88,7 @@ class Revocations:
             self._epochs[space] = (max(known, Epoch(epoch)), now_s)
         self._links.update(dict.fromkeys(ended.links, now_s))
         before, self.deleted = self.deleted, frozenset(map(SpaceId, ended.deleted))
-        if self.deleted - before:
+        if self.deleted != before:  # also after a purge, which has freed a part of a quota
             self._on_deleted()
         return raised
 

@@ -38,6 +38,7 @@ _END_TRIES: Final = 50
 _CHANNEL: Final = "cloudverge_roster"
 _SETTINGS: Final = {"synchronous_commit": "local"}  # a missing standby must not look like a dead metaserver
 
+_INSTANCE: Final = f"{TIMELINE} || extract(epoch from pg_postmaster_start_time())::text"
 _OF_RUN: Final = "application_name like 'cloudverge-%-' || {}"
 # The lock makes the order of ranks that of their commits.
 _NEXT_RANK: Final = (
@@ -71,7 +72,8 @@ _END: Final = f"""
 """  # noqa: S608
 _DELETE: Final = f"delete from meta.metaservers where run = $1 and timeline = {TIMELINE}"  # noqa: S608
 _STANDING: Final = f"""
-    select bool_or(run = $1 and not is_expelled) as is_member, bool_and(timeline = {TIMELINE}) as have_vouched
+    select bool_or(run = $1 and not is_expelled) as is_member, bool_and(timeline = {TIMELINE}) as have_vouched,
+        {_INSTANCE}
     from meta.metaservers
 """  # noqa: S608
 _VOUCH: Final = f"""
@@ -106,6 +108,7 @@ class Roster:
         self._connection: asyncpg.Connection | None = None
         self._asking = asyncio.Lock()
         self._settings = ""
+        self._instance = ""  # changes with each failover and restart of PostgreSQL
         self._beaten_s = self._regular_since_s = float("-inf")
         self._is_out = False
         self._changed = asyncio.Event()
@@ -113,6 +116,7 @@ class Roster:
         self.members: tuple[Member, ...] = ()  # by rank. The same object until something changes
         self.on_gone: list[Callable[[Member], None]] = []
         self.on_changed: list[Callable[[], None]] = []
+        self.on_break: list[Callable[[], None]] = []  # before a database is used that may have lost commits
 
     @property
     def leader(self) -> Member | None:
@@ -150,6 +154,7 @@ class Roster:
         ``settings``: the shared ones with which it works. It stops when they change.
         """
         self._settings = settings
+        ((self._instance,),) = await self._ask(f"select {_INSTANCE}")
         for (former,) in await self._ask(_FORMER, self.run, self._name):
             await self._expel(former)
         if await self._ask(_FORMER, self.run, self._name):
@@ -181,7 +186,10 @@ class Roster:
     async def admit(self, connection: Connection) -> None:
         """Raise Unavailable unless this new connection may be used. Its database must lack nothing of ours."""
         await connection.execute(_VOUCH, self.run)
-        ((is_member, have_vouched),) = await connection.fetch(_STANDING, self.run)
+        ((is_member, have_vouched, instance),) = await connection.fetch(_STANDING, self.run)
+        if instance != self._instance:
+            self._instance = instance
+            self._tell_of_break()
         if not is_member:
             raise Unavailable(Code.UNAVAILABLE, "this metaserver has been replaced: try again")
         if not have_vouched:
@@ -259,6 +267,10 @@ class Roster:
         self._changed.set()
         self._changed = asyncio.Event()
 
+    def _tell_of_break(self) -> None:
+        for tell in self.on_break:
+            tell()
+
     def _end(self, why: str) -> None:
         if not self._is_out:
             self._is_out = True
@@ -275,6 +287,7 @@ class Roster:
                         self._connection = await connect(
                             self._dsn, timeout=ANSWER_WITHIN_S, server_settings=settings
                         )
+                        self._tell_of_break()
                         self._connection.add_termination_listener(lambda _: self._beat_now.set())
                         async with asyncio.timeout(ANSWER_WITHIN_S):
                             await self._connection.add_listener(_CHANNEL, lambda *_: self._beat_now.set())

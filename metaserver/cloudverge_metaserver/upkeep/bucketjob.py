@@ -61,10 +61,12 @@ class BucketJob:
             Returning(database, calls, marks),
         )
         self._rewritten_at_s = -math.inf
+        self.has_buckets = False
 
     async def run(self) -> bool:
         """Do a little of each kind of work for each bucket; returns whether there may be more."""
         buckets = await all_buckets(self._database, self._servers)
+        self.has_buckets = bool(buckets)
         if not buckets:
             return False
         pressure = pressure_on(await self._servers.all())

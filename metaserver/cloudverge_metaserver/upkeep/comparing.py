@@ -44,6 +44,10 @@ class Comparing:
             await self._look_at_differing()
         return len(chunks) == AT_ONCE and any(done)
 
+    def is_within_round(self) -> bool:
+        """Whether more chunks wait than one pass takes."""
+        return self._up_to < ID_MAX or bool(self._differing_after)
+
     async def _look_at_differing(self) -> None:
         before = await self._count()
         chunks = await self._chunks(_DIFFERING, self._differing_after, NEWEST) if before else []

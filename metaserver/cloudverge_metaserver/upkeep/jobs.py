@@ -55,12 +55,13 @@ class Job:
     exclusive_on: Database | None = None  # only one metaserver at a time does this work for this database
     kicked: Wakeup = field(default_factory=Wakeup)
     activity: Activity | None = None  # with it, the job runs less often while the cluster is quiet
+    keeps_pace: Callable[[], bool] = lambda: False  # nevertheless, because a pass does only a fixed amount
 
     async def loop(self) -> None:
         """Run passes until cancelled."""
         while True:
             pause_s = await self._pass()
-            if self.activity is not None:
+            if self.activity is not None and not self.keeps_pace():
                 await self.activity.pause(pause_s, self.kicked)
                 continue
             with suppress(TimeoutError):
@@ -75,8 +76,8 @@ class Job:
 
     async def _pass(self) -> float:
         """Run once; returns the pause until the next pass."""
+        was_kicked, may_have_more = self.kicked.is_set(), True
         self.kicked.clear()
-        may_have_more = True
         try:
             async with self._alone() as is_mine:
                 if not is_mine:
@@ -90,7 +91,7 @@ class Job:
             _log.exception("failed", job=self.name)
         finally:
             self.kicked.is_running = False
-            if may_have_more and self.activity is not None:
+            if (was_kicked or may_have_more) and self.activity is not None:
                 self.activity.note()
         return self.every_s
 

@@ -7,6 +7,7 @@ with each heartbeat, so that a server that was away knows as soon as it returns.
 
 import asyncio
 import time
+from collections.abc import Callable
 from typing import Final
 
 import structlog
@@ -41,7 +42,9 @@ class Barring:
         servers: Servers,
         links: Links,
         desk: TicketDesk,
+        owners_changed: Callable[[], None],
     ) -> None:
+        self._owners_changed = owners_changed
         self._revocations, self._database = revocations, database
         self._servers, self._links, self._desk = servers, links, desk
         revocations.on_raised += [self._tell_chunkservers, self._keep]
@@ -56,6 +59,7 @@ class Barring:
         owners = [self._revocations.owners.get(space) for space in raised]
         async with self._database.connection() as connection:
             await connection.execute(_RAISE, list(raised.keys()), list(raised.values()), owners)
+        self._owners_changed()
 
     async def bar_servers(self, removed: tuple[ServerId, ...]) -> None:
         """Have the chunkservers refuse the tickets that these servers hold."""

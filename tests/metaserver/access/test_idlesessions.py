@@ -176,3 +176,12 @@ async def test_a_row_whose_insertion_got_no_answer_keeps_no_session_alive(world,
     running.cancel()
     del home.rows.add
     assert await home.becomes_idle(mount)
+
+
+async def test_a_session_that_waits_for_the_quota_of_another_one_keeps_asking(world, home, make_identity):
+    who = replace(make_identity(), owner=1, quota_bytes=GIB)
+    await home.renew(await world.open(who, shares=True))
+    second = await world.open(who, shares=True)
+    assert not await home.becomes_idle(second, second.claim(1000, 0))
+    await home.age_stored_expiry()
+    assert (await home.renew(second, second.claim(1000, 0))).promised_bytes >= 1000

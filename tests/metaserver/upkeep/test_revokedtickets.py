@@ -75,7 +75,9 @@ class Bar:
 def bar(world) -> Bar:
     auth, told, desk = Auth(), Told(), TicketDesk(SigningKey.generate(), CLUSTER)
     revocations = Revocations(auth, ignore)
-    return Bar(auth, told, revocations, Barring(revocations, world.database, world.servers, told, desk), desk)
+    return Bar(
+        auth, told, revocations, Barring(revocations, world.database, world.servers, told, desk, ignore), desk
+    )
 
 
 @pytest.fixture

@@ -5,6 +5,7 @@ import os
 import trio
 
 from tests.simulation.world.cases import _takes
+from tests.simulation.world.database import DatabaseSocket
 from tests.simulation.world.programs import LOCK
 
 STATEMENTS_A_MINUTE = 220  # 60 are the heartbeats of three chunkservers
@@ -54,3 +55,21 @@ async def the_lock_of_an_idle_device_lasts_as_long_as_its_last_renewal(world, re
 @case
 async def the_lock_of_an_idle_device_that_is_lost_in_a_restart_ends(world):
     await the_lock_of_an_idle_device_lasts_as_long_as_its_last_renewal(world, restarts=True, within_s=17)
+
+
+@case
+async def the_lock_of_an_idle_device_outlasts_a_failover_that_loses_its_last_commits(world):
+    laptop, desktop, _ = await world.start()
+    database = world.cluster.database
+    async with laptop.open(LOCK, os.O_RDWR) as first, desktop.open(LOCK, os.O_RDWR) as second:
+        await first.flock()
+        await trio.sleep(IDLE_AFTER_S)
+        assert database.has_rows("delete from meta.idle_sessions returning 1")
+        for each in list(world.cluster.processes["metaserver-1"].resources):
+            if isinstance(each, DatabaseSocket):
+                each.close()
+        await trio.sleep(20)
+        assert database.has_rows("select 1 from meta.idle_sessions having count(*) = 3")
+        with trio.move_on_after(15) as waiting:
+            await second.flock()
+        assert waiting.cancelled_caught
