@@ -56,6 +56,15 @@ RENEWALS_AT_ONCE: Final = 2  # in addition: a lease must not expire while other 
 RELEASES_AT_ONCE: Final = 8  # in addition: other requests may wait for them
 REPORTS_AT_ONCE: Final = 2  # in addition: a report of very many locks takes its time
 WAITING_AT_ONCE: Final = 4096  # in addition: requests that wait for other mounts; a user can have hundreds
+_OWN_TURNS: Final = {
+    FrameType.CHUNK_SEAL: SEALS_AT_ONCE,
+    FrameType.SESSION_RENEW: RENEWALS_AT_ONCE,
+    FrameType.EVENTS: WAITING_AT_ONCE,
+    FrameType.ACQUIRE: WAITING_AT_ONCE,
+    FrameType.RELEASE: RELEASES_AT_ONCE,
+    FrameType.LOCK: WAITING_AT_ONCE,
+    FrameType.LOCKS: REPORTS_AT_ONCE,
+}
 # All other requests may change a space, or end a session. Renewals decide that by their contents.
 _CHANGE_NOTHING: Final = frozenset({
     FrameType.SESSION_RENEW, FrameType.EVENTS, FrameType.TICKETS, FrameType.TREE, FrameType.LOAD, FrameType.FEED,
@@ -94,15 +103,7 @@ class FrameRoutes:
         self._quotas = NewestQuotas()
         self._turns = Turns(AT_ONCE)
         self._saves = Turns(SAVES_AT_ONCE)
-        self._own_turns = {
-            FrameType.CHUNK_SEAL: Turns(SEALS_AT_ONCE),
-            FrameType.SESSION_RENEW: Turns(RENEWALS_AT_ONCE),
-            FrameType.EVENTS: Turns(WAITING_AT_ONCE),
-            FrameType.ACQUIRE: Turns(WAITING_AT_ONCE),
-            FrameType.RELEASE: Turns(RELEASES_AT_ONCE),
-            FrameType.LOCK: Turns(WAITING_AT_ONCE),
-            FrameType.LOCKS: Turns(REPORTS_AT_ONCE),
-        }
+        self._own_turns = {kind: Turns(at_once) for kind, at_once in _OWN_TURNS.items()}
         locking = FileLocking(leasing)
         self._handlers: dict[FrameType, Handler] = {
             FrameType.SESSION_OPEN: self._open,

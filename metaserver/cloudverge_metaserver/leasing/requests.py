@@ -223,9 +223,8 @@ class Leasing:
                 overdue = set()
             must_rest = self._must_rest(identity)
             part = None if must_rest else await self._part_to_read(identity, leases, message)
-            wanted = Wanted(
-                wanted.change, frozenset(message.read) if part is None else leases.to_recall(me, part)
-            )
+            to_read = frozenset(message.read) if part is None else leases.to_recall(me, part)
+            wanted = Wanted(wanted.change, to_read)
             shown = message.read if part is None else message.parts
             once = not wanted.change and (must_rest or leases.is_kept(wanted.read, me, since))
             if parts and not must_rest and leases.needs_parts(me):
