@@ -90,6 +90,8 @@ def truncate(extents: Extents, size: int) -> Extents:
     """The parts of the extents below ``size``."""
     if not extents or extents[-1].end <= size:
         return extents
+    if isinstance(extents, PackedExtents) and extents.before(size, 0) > len(extents) // 2:
+        return cut(extents, size, extents[-1].end)  # it costs a step for what goes, and clip for what stays
     return clip(extents, 0, size)
 
 
@@ -201,6 +203,8 @@ def sums_by_chunk(extents: Extents, known: dict[tuple[int, int], Extent]) -> Ext
 
 def bytes_in(extents: Extents) -> int:
     """The number of mapped bytes, without holes."""
+    if isinstance(extents, PackedExtents):
+        return extents.mapped_bytes()
     return sum(length for _, length in chunk_bytes(extents))
 
 

@@ -11,6 +11,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from operator import itemgetter
 from typing import Final, overload
 
 from cloudverge_protocol.ids import REGION_BYTES, ChunkId
@@ -26,11 +27,12 @@ Row = tuple[int, int, int, int]
 class PackedExtents:
     """The extents of the region that begins at ``base``; at least one."""
 
-    __slots__ = ("_base", "_columns", "gained", "origin")
+    __slots__ = ("_base", "_columns", "_mapped", "gained", "origin")
 
     def __init__(self, base: int, columns: Iterable["array[int]"]) -> None:
         self._base = base
         self._columns = tuple(columns)
+        self._mapped: int | None = None  # see ``mapped_bytes``
         self.origin: object = None
         self.gained = Counter[int]()  # used bytes of each chunk, compared to the origin
 
@@ -84,15 +86,21 @@ class PackedExtents:
             column[low:high] = array(column.typecode, [row[index] for row in rows])
         return self._successor(columns, changes)
 
-    def _successor(
-        self, columns: Iterable["array[int]"], changes: Iterable[tuple[int, int]]
-    ) -> "PackedExtents":
+    def _successor(self, columns: Iterable["array[int]"], changes: list[tuple[int, int]]) -> "PackedExtents":
         result = PackedExtents(self._base, columns)
+        if self._mapped is not None:
+            result._mapped = self._mapped + sum(map(itemgetter(1), changes))
         if self.origin is not None:
             result.origin, result.gained = self.origin, self.gained.copy()
             for chunk, change in changes:
                 result.gained[chunk] += change
         return result
+
+    def mapped_bytes(self) -> int:
+        """The sum of all lengths. Lists that are made from this one afterwards only add their changes to it."""
+        if self._mapped is None:
+            self._mapped = sum(self._columns[1])
+        return self._mapped
 
     def bytes_within(self, start: int, end: int) -> int:
         """The number of mapped bytes in the file range [start, end), which is not empty."""

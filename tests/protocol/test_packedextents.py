@@ -94,3 +94,18 @@ def test_a_hole_in_a_long_list_leaves_it_packed_and_counts_the_freed_bytes(few, 
     gained = Counter(chunk for chunk, _ in bytes_of(expected).values())
     gained.subtract(chunk for chunk, _ in bytes_of(old).values())
     assert after.gained == gained
+
+
+@given(lists(), lists(), st.integers(0, PAGES))
+def test_a_long_list_knows_its_bytes_after_writes_and_truncations(few, new, size) -> None:
+    front = tuple(Extent(BASE + 2 * n, 1, ChunkId(4), 0) for n in range(arithmetic.LONG + 1))
+    distance = 2 * len(front)
+    old, new = (*front, *arithmetic.shift(few, distance)), arithmetic.shift(new, distance)
+    packed = PackedExtents.of(old)
+    assert arithmetic.bytes_in(packed) == len(bytes_of(old))
+    after, expected = (
+        arithmetic.truncate(arithmetic.splice(each, new), BASE + distance + size) for each in (packed, old)
+    )
+    assert isinstance(after, PackedExtents)
+    assert bytes_of(after) == bytes_of(expected)
+    assert arithmetic.bytes_in(after) == len(bytes_of(expected))

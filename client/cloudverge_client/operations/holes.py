@@ -27,6 +27,7 @@ from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.openfiles import FileHandle, Handles
 from cloudverge_client.operations.runner import Runner
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.extents import find
 from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId, region_of
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.operations import PunchHole
@@ -101,10 +102,13 @@ class Holes:
         return found
 
     def _stored_ranges(self, ino: InodeId, offset: int) -> Iterator[Range]:
-        """The ranges of all extents from the region of ``offset`` on. Regions without extents are skipped."""
+        """The ranges of all extents that end after ``offset``. Regions without extents are skipped."""
         local = self._ledger.local
         for region in sorted(each for each in local.regions(ino) if each >= region_of(offset)):
-            yield from ((extent.offset, extent.end) for extent in local.extents(ino, region))
+            extents = local.extents(ino, region)
+            for index in range(find(extents, offset), len(extents)):  # a slice would unpack all of them
+                extent = extents[index]
+                yield extent.offset, extent.end
 
     # --- making ------------------------------------------------------------------------------------------
 

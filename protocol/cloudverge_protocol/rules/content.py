@@ -92,7 +92,7 @@ def _beyond(ws: WorkingSet, ino: InodeId, size: int) -> dict[int, Extents]:
             old = ws.extents(ino, region)
             kept = arithmetic.truncate(old, size)
             if kept is not old:
-                after[region] = kept
+                after[region] = arithmetic.pack(kept)
     return after
 
 
@@ -180,7 +180,7 @@ def clone_range(op: CloneRange, ws: WorkingSet) -> None:
     }
     cloned = arithmetic.shift(_extents_within(ws, op), op.dst_offset - op.src_offset)
     for region, new in arithmetic.by_region(cloned).items():
-        after[region] = arithmetic.splice(after.get(region, ()), new)
+        after[region] = arithmetic.splice(arithmetic.pack(after.get(region, ())), new)
     size, mode = max(dst.size, end), with_permissions(dst, op.mode)
     holes = _holes(dst, size, _gained(ws, op.dst, after))
     for region, extents in after.items():

@@ -1,5 +1,6 @@
 """Holes of open files through the vfs: what fallocate makes of a file, and where lseek finds data."""
 
+import cProfile
 import os
 from random import Random
 
@@ -249,3 +250,19 @@ async def test_the_used_blocks_of_a_file_match_its_stored_and_dirty_bytes(mounts
     await assert_same(vfs, mounts.server, mounts.disk)
     await mounts.again()
     await assert_same(mounts.vfs, mounts.server, mounts.disk)
+
+
+async def test_a_seek_takes_no_more_calls_after_many_holes(mounts) -> None:
+    vfs = await mounts.start()
+    _, fh = await opened(mounts, b"x" * 1000)
+    await mounts.settle()
+    for offset in range(0, 600, 2):
+        await vfs.fallocate(fh, PUNCH | KEEP, offset, 1)
+    await mounts.settle()
+    calls = []
+    for offset in (10, 590):
+        with cProfile.Profile() as profile:
+            assert await vfs.lseek(fh, offset, os.SEEK_DATA) == offset + 1
+            assert await vfs.lseek(fh, offset + 1, os.SEEK_HOLE) == offset + 2
+        calls.append(sum(each.callcount for each in profile.getstats()))
+    assert calls[1] <= 1.5 * calls[0]
