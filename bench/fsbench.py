@@ -20,6 +20,8 @@ What to know when you read the numbers
    system puts off until after fsync/close is not in it.
  * rss_peak_* is the largest resident size (VmHWM) of the process that serves the mount, within that
    group.  It needs --cgroup.  The kernel's page cache and the client's cache folder are not in it.
+ * *_wire and *_packets count all traffic on loopback, with headers: also that between the servers,
+   and that of other programs on the machine.  They need --cgroup.
  * spin_ms in the JSON is a fixed pure-Python loop, timed before each repeat: it shows a disturbed run.
 """
 
@@ -36,10 +38,11 @@ import subprocess
 import sys
 import tarfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from asuser import become
-from measure import DATA, RAM, TREE, MiB, TooLong, sh, spin
+from measure import DATA, RAM, TREE, MiB, TooLong, fuse_servers, loopback_traffic, sh, spin
 from report import fmt
 from workloads import GROUP_METRICS, GROUPS, SCALES
 
@@ -111,14 +114,7 @@ class Bench:
 
     def clients(self):
         """The /proc folders of the processes under test that have /dev/fuse open."""
-        found = []
-        for pid in Path(self.a.cgroup, "cgroup.procs").read_text().split() if self.a.cgroup else ():
-            with contextlib.suppress(OSError):
-                for fd in Path("/proc", pid, "fd").iterdir():
-                    with contextlib.suppress(FileNotFoundError):  # closed meanwhile
-                        if os.readlink(fd) == "/dev/fuse":
-                            found.append(Path("/proc", pid))
-        return found
+        return fuse_servers(Path(self.a.cgroup, "cgroup.procs").read_text().split() if self.a.cgroup else ())
 
     def reset_rss_peak(self):
         for client in self.clients():
@@ -137,6 +133,16 @@ class Bench:
         m.s = time.perf_counter() - t0
         if c0 is not None:
             m.cpu = self.cpu() - c0
+
+    @contextlib.contextmanager
+    def traffic(self) -> Iterator[argparse.Namespace]:
+        """The bytes and packets on the client's loopback meanwhile, or None."""
+        m, clients = argparse.Namespace(bytes=None, packets=None), self.clients()
+        before = loopback_traffic(clients[0]) if clients else None
+        yield m
+        if before:
+            after = loopback_traffic(clients[0])
+            m.bytes, m.packets = after[0] - before[0], after[1] - before[1]
 
     def timed(self, cmd):
         with self.clock() as m:

@@ -1,8 +1,10 @@
 """What every workload needs: constants, running commands, writing and reading files, the disturbance probe."""
 
+import contextlib
 import os
 import subprocess
 import time
+from collections.abc import Iterable
 from pathlib import Path
 
 MiB = 1 << 20
@@ -60,6 +62,24 @@ def read_file(path, expect=None):
     if expect is not None and n != len(expect):
         raise RuntimeError(f"WRONG SIZE read back from {path}: {n} instead of {len(expect)}")
     return n
+
+
+def fuse_servers(pids: Iterable[int | str]) -> list[Path]:
+    """The /proc folders of those processes that have /dev/fuse open."""
+    found = []
+    for pid in pids:
+        with contextlib.suppress(OSError):
+            for fd in Path(f"/proc/{pid}/fd").iterdir():
+                with contextlib.suppress(FileNotFoundError):  # closed meanwhile
+                    if os.readlink(fd) == "/dev/fuse":
+                        found.append(Path(f"/proc/{pid}"))
+    return found
+
+
+def loopback_traffic(process: Path) -> tuple[int, int]:
+    """Bytes and packets so far, in the network namespace of the process with this /proc folder."""
+    size, packets, *_ = (process / "net/dev").read_text().partition(" lo:")[2].split()
+    return int(size), int(packets)
 
 
 def spin():

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""metaservers.py [--only scaling|costs]: what further metaservers add, and what a save and an idle device cost.
+"""metaservers.py [--only scaling|costs|idle]: what further metaservers add, and what a save and an idle device cost.
 
 scaling  Saves a second with one metaserver and with three, each limited to a tenth of a core (root, cgroups).
 costs    CPU time of each kind of server for a save and for an idle device, without a limit. The sizing table uses it.
+idle     Only that for an idle device. The last line has it as JSON.
 
 A save is what a mount sends for create, write 4 KiB, fsync: an append to two chunkservers, then a batch with their
 receipts. This program sends these frames itself, because real mounts would need the cores that the servers need.
@@ -46,6 +47,8 @@ DEVICES_OF_EACH = 6
 MEASURE_S = 20  # with the set-up, less than the life of a ticket
 WARM_UP_S = 4
 IDLE_S = 80  # twice the time after which a device fetches a new ticket
+SETTLE_S = 360  # background jobs slow down gradually
+LEAST_SETTLE_S = 20  # a device that has just started is not idle yet
 RENEW_S = 2
 SAVE_BYTES = 4096
 TARGET = 2.5
@@ -188,10 +191,10 @@ async def saving(report: Report, tokens: list[str], *, is_limited: bool) -> tupl
     return saves / MEASURE_S, {kind: (after[kind] - before[kind]) / saves for kind in KINDS}
 
 
-def sign_up(home: Path, report: Report) -> list[str]:
+def sign_up(home: Path, report: Report, spaces: int) -> list[str]:
     """The access tokens of new users, who can also use the Python API."""
     tokens = []
-    for user in (f"user{number}" for number in range(SPACES)):
+    for user in (f"user{number}" for number in range(spaces)):
         answer = httpx.post(
             f"{report['auth_url']}/v1/signup", json={"user": user, "password": PASSWORD}, trust_env=False
         )
@@ -204,7 +207,7 @@ def sign_up(home: Path, report: Report) -> list[str]:
 
 
 def in_words(costs: dict[str, float], unit: str) -> str:
-    return ", ".join(f"{kind} {cost:.2f}" for kind, cost in costs.items()) + f" {unit}"
+    return ", ".join(f"{kind} {cost:.3f}" for kind, cost in costs.items()) + f" {unit}"
 
 
 def scaling(home: Path, tokens: list[str]) -> bool:
@@ -220,41 +223,47 @@ def scaling(home: Path, tokens: list[str]) -> bool:
     return ratio >= TARGET
 
 
-def costs(home: Path, tokens: list[str]) -> None:
+def save_costs(home: Path, tokens: list[str]) -> None:
     report = up(home, 1)
     rate, of_save = uvloop.run(saving(report, tokens, is_limited=False))
     print(
         f"one metaserver without a limit: {rate:.0f} saves/s; {in_words(of_save, 'ms of CPU for each')}",
         flush=True,
     )
-    time.sleep(IDLE_S)  # for the log of changes, and vacuum
-    (metaserver,), devices = pids_of(report, "metaserver"), SPACES * DEVICES_OF_EACH
-    alone, kib = idle(report), resident_kib(metaserver)
+
+
+def idle_costs(home: Path, spaces: int, settle_s: float, measure_s: float) -> dict[str, float]:
+    """CPU ms a second of each kind of server for one device: the cluster with devices, less the cluster without."""
+    report = up(home, 1)
+    time.sleep(settle_s)  # also for the log of changes, and vacuum
+    (metaserver,), devices = pids_of(report, "metaserver"), spaces * DEVICES_OF_EACH
+    alone, kib = idle(report, measure_s), resident_kib(metaserver)
     print(
         f"no device: {in_words(alone, 'ms of CPU a second')}; the metaserver has {kib >> 10} MiB", flush=True
     )
-    command = [sys.executable, __file__, "--idle-in", str(home)]
+    command = [sys.executable, __file__, "--idle-in", str(home), "--spaces", str(spaces)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as clients:
         assert clients.stdout is not None
         assert clients.stdout.readline()
-        time.sleep(WARM_UP_S)
-        of_device = {kind: (cost - alone[kind]) / devices for kind, cost in idle(report).items()}
+        time.sleep(settle_s)
+        of_device = {kind: (cost - alone[kind]) / devices for kind, cost in idle(report, measure_s).items()}
         grown = (resident_kib(metaserver) - kib) / devices
     print(
         f"each of {devices} idle devices: {in_words(of_device, 'ms of CPU a second')}; {grown:.0f} KiB of metaserver"
     )
+    return of_device
 
 
-def idle(report: Report) -> dict[str, float]:
+def idle(report: Report, seconds: float) -> dict[str, float]:
     before = cpu_ms(report)
-    time.sleep(IDLE_S)
-    return {kind: (used - before[kind]) / IDLE_S for kind, used in cpu_ms(report).items()}
+    time.sleep(seconds)
+    return {kind: (used - before[kind]) / seconds for kind, used in cpu_ms(report).items()}
 
 
-async def stay_idle(home: Path) -> None:
+async def stay_idle(home: Path, spaces: int) -> None:
     """Keep the spaces open until stdin ends."""
     async with AsyncExitStack() as stack:
-        for user, device in product(range(SPACES), range(DEVICES_OF_EACH)):
+        for user, device in product(range(spaces), range(DEVICES_OF_EACH)):
             cache = home.parent / f"cache-{user}-{device}"
             await stack.enter_async_context(open_space(cluster=home, user=f"user{user}", cache_dir=cache))
         print("open", flush=True)
@@ -265,21 +274,33 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--only", choices=("scaling", "costs"))
+    parser.add_argument("--only", choices=("scaling", "costs", "idle"))
+    parser.add_argument("--spaces", type=int, default=SPACES, help=f"each has {DEVICES_OF_EACH} idle devices")
+    parser.add_argument(
+        "--settle",
+        type=float,
+        default=SETTLE_S,
+        help=f"seconds before each idle measurement, at least {LEAST_SETTLE_S}",
+    )
+    parser.add_argument("--measure", type=float, default=IDLE_S, help="seconds of each idle measurement")
     parser.add_argument("--idle-in", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.idle_in:
-        trio.run(stay_idle, options.idle_in)
+        trio.run(stay_idle, options.idle_in, options.spaces)
         return 0
     folder, is_met = Path(tempfile.mkdtemp(prefix="cv-bench-")), True
     folder.chmod(0o711)
     home = folder / "cluster"
     try:
-        tokens = sign_up(home, up(home, 1))
-        if options.only != "costs":
+        tokens = sign_up(home, up(home, 1), options.spaces)
+        if options.only in (None, "scaling"):
             is_met = scaling(home, tokens)
+        if options.only in (None, "costs"):
+            save_costs(home, tokens)
         if options.only != "scaling":
-            costs(home, tokens)
+            of_device = idle_costs(home, options.spaces, max(options.settle, LEAST_SETTLE_S), options.measure)
+            if options.only == "idle":
+                print(json.dumps(of_device))
     finally:
         subprocess.run([CV, "down", "--force", "--dir", home], stdout=subprocess.DEVNULL)
         shutil.rmtree(folder)

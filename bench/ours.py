@@ -14,7 +14,8 @@ from measure import DATA, sh
 from peer import HERE, Peer, is_mounted, out, wait
 
 BIN = Path(sys.executable).parent
-RELEASE = "b9b78ce"
+RELEASE = "df46313"
+REMOTE_CACHE = "cache=2G"  # the default of a mount whose servers are on another machine
 SYSTEM_PYTHON = (
     f"/usr/bin/python3.{sys.version_info.minor}"  # must fit the compiled packages of this environment
 )
@@ -62,7 +63,7 @@ class CloudVerge(Peer):
 
     def mount(self, m, *more):
         where = ("--cluster", self.cluster, "--cache-dir", self.cache(m))
-        options = ",".join([*self.options, f"fuse={self.binding}"])
+        options = ",".join([*self.options, REMOTE_CACHE, f"fuse={self.binding}"])
         self.call(*self.program("cvmount"), *where, "-o", options, *more, m)
 
     def ready(self):

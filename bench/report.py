@@ -1,6 +1,7 @@
 """One Markdown table from saved results: medians over all rounds, their range, and ratios to a reference.
 
-A system's result files are NAME.rK.json, one a round. The best of each row is bold; systems whose name
+A system's result files are NAME.rK.json, one a round, and NAME.rK.GROUP.json for the groups of idle.py.
+The best of each row is bold; systems whose name
 starts with ``floor-`` or ``limit-``, and our own variants (``cloudverge-``), do not compete. With a subject (our own
 system) each row also gives the ratio of its median to that of the best competitor, above 1 where the subject is better.
 """
@@ -23,8 +24,8 @@ def collect(folder):
     values, errors, notes = defaultdict(lambda: defaultdict(list)), defaultdict(dict), {}
     for path in sorted(Path(folder).glob("*.json")):
         run = json.loads(path.read_text())
-        system = re.sub(r"\.r\d+$", "", path.stem)
-        notes[system] = (
+        system = re.sub(r"\.r\d+(\.\w+)?$", "", path.stem)
+        notes[re.sub(r"\.r\d+", "", path.stem)] = (
             f"{run['when']}, kernel {run['kernel']}, {run['cpus']} CPUs, {run['scale']}: {run['note']}"
         )
         for metric, result in run["results"].items():

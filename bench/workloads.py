@@ -10,21 +10,25 @@ import time
 from pathlib import Path
 
 from measure import PATIENCE, GiB, MiB, TooLong, percentile, read_file, sh, write_file
+from programs import w_copy, w_holes, w_shuffled, w_sqlite
 
 # sub: the folders of the source tree that are used. Those of "medium" have 977 files, and about as many for each
-# folder as the whole tree. crowd: the numbers of mounts.
+# folder as the whole tree. crowd: the numbers of mounts. stored and spaces: see idle.py.
 SCALES = {
     "full": dict(
         seq=512 * MiB, rnd=256 * MiB, fio_s=6, fsyncs=200, md=5000, ren=2000, par=64 * MiB, vis=100,
         sub=("",), crowd=(4, 40),
+        copy=GiB, samples=3000, holes=3200, stored=500 * MiB, spaces=30,
     ),
     "medium": dict(
         seq=256 * MiB, rnd=128 * MiB, fio_s=4, fsyncs=200, md=2000, ren=1000, par=64 * MiB, vis=40,
         sub=("django/conf", "django/contrib/admin"), crowd=(4, 40),
+        copy=GiB, samples=3000, holes=3200, stored=500 * MiB, spaces=30,
     ),
     "small": dict(
         seq=64 * MiB, rnd=32 * MiB, fio_s=3, fsyncs=50, md=500, ren=200, par=8 * MiB, vis=20,
         sub=("django/db",), crowd=(2, 4),
+        copy=64 * MiB, samples=200, holes=400, stored=50 * MiB, spaces=2,
     ),
 }  # fmt: skip
 # group: {metric: (unit, bigger is better)}
@@ -43,6 +47,15 @@ GROUP_METRICS = {
         "rand_write_4k": ("IOPS", True),
     },
     "fsync": {"fsync_4k_p50": ("ms", False), "fsync_4k_p99": ("ms", False)},
+    "copy": {
+        "cp_fsync": ("MB/s", True),
+        "cp_read_cold": ("MB/s", True),
+        "read_4k_cold": ("reads/s", True),
+        "read_4k_wire": ("KB/read", False),
+    },
+    "shuffled": {"shuffled_read_cold": ("files/s", True)},
+    "sqlite": {"sqlite_commits": ("commits/s", True), "sqlite_packets": ("packets/commit", False)},
+    "holes": {"cpu_holes_first": ("CPU s", False), "cpu_holes_next": ("CPU s", False)},
     "tree": {
         "untar": ("files/s", True),
         "untar_durable": ("files/s", True),
@@ -68,6 +81,8 @@ GROUP_METRICS = {
         "visible_new_p99": ("ms", False),
         "visible_update_p50": ("ms", False),
         "visible_update_p99": ("ms", False),
+        "handover_new_p50": ("ms", False),
+        "handover_update_p50": ("ms", False),
         "new_not_at_once": ("%", False),
         "stale_reads": ("%", False),
     },
@@ -75,6 +90,15 @@ GROUP_METRICS = {
         **{f"saves_{n}_mounts": ("saves/s", True) for n in (2, 4, 40)},
         **{f"cpu_meta_{n}_mounts": ("CPU ms/save", False) for n in (4, 40)},
     },
+    "idle": {
+        "idle_wakeups": ("1/s", False),
+        "idle_wakeups_mount": ("1/s", False),
+        "idle_disk_writes": ("KiB/min", False),
+        "idle_pss": ("MiB", False),
+        "disk_used": ("x stored", False),
+        "disk_added": ("x stored", False),
+    },
+    "idle_device": {"cpu_idle_device": ("CPU ms/s", False)},
 }
 
 
@@ -304,7 +328,10 @@ def await_folder(path, seconds=30):
 
 
 def visibility(b, r):
-    """A writes and closes; how long until B, polling every 0.2 ms, reads exactly that?"""
+    """A writes and closes; how long until B, polling every 0.2 ms, reads exactly that?
+
+    visible_* count from A's close, handover_* from its open.
+    """
     n = b.p["vis"]
     other, patience = Path(b.a.second) / b.dir.relative_to(b.mount) / f"two-{r}", PATIENCE
     (b.dir / f"two-{r}").mkdir()
@@ -324,16 +351,19 @@ def visibility(b, r):
                 return t * 1000, first, wrong
             time.sleep(0.0002)
 
+    def hand_over(here: Path, there: Path, data: bytes) -> tuple[float, bool, bool, float]:
+        opened = time.perf_counter()
+        write_file(here, data, fsync=False)
+        return *until(there, data), (time.perf_counter() - opened) * 1000
+
     await_folder(other)
     new, upd, stop = [], [], time.monotonic() + b.a.budget / 2
     for i in range(n):
         a, o = b.dir / f"two-{r}" / f"f{i}", other / f"f{i}"
         o.exists()  # B has looked for it: a negative entry may be cached
         v1, v2 = (f"{r} {i} {v} ".encode() * 600 for v in (1, 2))
-        write_file(a, v1, fsync=False)
-        new.append(until(o, v1))
-        write_file(a, v2, fsync=False)  # B has just read v1: same size, other content
-        upd.append(until(o, v2))
+        new.append(hand_over(a, o, v1))
+        upd.append(hand_over(a, o, v2))  # B has just read v1: same size, other content
         if time.monotonic() > stop:
             break
     ms = lambda xs: [x[0] for x in xs]
@@ -342,6 +372,8 @@ def visibility(b, r):
         visible_new_p99=percentile(ms(new), 99),
         visible_update_p50=percentile(ms(upd), 50),
         visible_update_p99=percentile(ms(upd), 99),
+        handover_new_p50=percentile([x[3] for x in new], 50),
+        handover_update_p50=percentile([x[3] for x in upd], 50),
         new_not_at_once=100 * sum(not x[1] for x in new) / len(new),
         stale_reads=100 * sum(x[2] or x[0] > patience * 1000 for x in upd) / len(upd),
     )
@@ -356,6 +388,10 @@ GROUPS = dict(
     seq=w_seq,
     rand=w_rand,
     fsync=w_fsync,
+    copy=w_copy,
+    shuffled=w_shuffled,
+    sqlite=w_sqlite,
+    holes=w_holes,
     tree=w_tree,
     rsync=w_rsync,
     git=w_git,
