@@ -84,8 +84,16 @@ def handler_for(
     return handler
 
 
+def is_exact(message: Read, right: ChunkTicket, view: View) -> bool:
+    """Whether to answer with ``exact_reply``. Only a reply of whole blocks can tell of unused or missing bytes."""
+    if right.ranges:
+        return True
+    wanted = Span(message.offset, message.length)
+    return message.exact and wanted.start + wanted.size <= view.length and not unused_in(view, wanted)
+
+
 def exact_reply(message: Read, view: View, span: Span, good: memoryview) -> tuple[ReadReply, memoryview]:
-    """The answer for a range ticket: only the wanted bytes of the verified blocks in ``span``."""
+    """An answer with only the wanted bytes of the verified blocks in ``span``."""
     if unused_in(view, Span(message.offset, message.length)):
         raise ChunkFault(
             Code.MOVED, f"chunk {message.chunk} has an old version of the file, which was removed"
@@ -219,7 +227,7 @@ class Service:
 
     def _checked(self, message: Read, right: ChunkTicket, view: View, span: Span, data: memoryview) -> Answer:
         good = self._store.checked(message.chunk, view, span, data)
-        if right.ranges:
+        if is_exact(message, right, view):
             reply, good = exact_reply(message, view, span, good)
             self.read_bytes += len(good)
             return reply, (good,)

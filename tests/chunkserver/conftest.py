@@ -138,10 +138,10 @@ class Client:
         return reply
 
     async def read(
-        self, chunk: int, offset: int, length: int, *, ticket: str | None = None
+        self, chunk: int, offset: int, length: int, *, ticket: str | None = None, exact: bool = False
     ) -> tuple[ReadReply, bytes]:
         ticket = self.cluster.ticket("read") if ticket is None else ticket
-        reply, body = await self.raw.call(FrameType.READ, Read(ticket, chunk, offset, length))
+        reply, body = await self.raw.call(FrameType.READ, Read(ticket, chunk, offset, length, exact))
         assert isinstance(reply, ReadReply)
         return reply, bytes(body)
 

@@ -106,6 +106,18 @@ async def test_each_reply_names_the_unused_ranges_in_it(cluster):
     assert (await client.read(5, 0, 4 << 20))[0].unused == UNUSED
 
 
+async def test_an_exact_read_gets_whole_blocks_only_if_its_bytes_are_unused_or_missing(cluster):
+    await sealed_on(cluster, 1)
+    await clean(cluster, 1)
+    client = await cluster.client(1)
+    reply, body = await client.read(5, 10, 100, exact=True)
+    assert (reply.start, reply.unused, body) == (10, (), DATA[10:110])
+    for offset in (10, len(DATA) - 1, len(DATA) + 1):
+        assert await client.read(5, offset, PAGE_BYTES, exact=True) == await client.read(
+            5, offset, PAGE_BYTES
+        )
+
+
 async def test_a_range_ticket_for_bytes_that_were_removed_meanwhile_is_refused(cluster):
     await sealed_on(cluster, 1)
     await clean(cluster, 1)

@@ -196,6 +196,7 @@ async def test_tickets_count_as_on_every_chunkserver(site):
     ranged = cluster.ticket("read", 5, ranges=((MIB - 5, 10),), membership_epoch=1)
     reply, body = await client.read(5, MIB - 5, 10, ticket=ranged)
     assert (body, list(reply.crcs)) == (DATA[MIB - 5 : MIB + 5], piece_crcs(body, MIB - 5))
+    assert await client.read(5, MIB - 5, 10, exact=True) == (reply, body)
     for chunk, ticket in ((5, ranged), (5, cluster.ticket("read", space=8)), (6, None)):
         assert await code_of(client.read(chunk, 0, 1, ticket=ticket)) == Code.NO_CHUNK
     assert await code_of(client.append(7, 0, b"x")) == Code.BAD_REQUEST

@@ -18,7 +18,7 @@ from cloudverge_chunkserver.gateway.objectformat import StoredChunk
 from cloudverge_chunkserver.gateway.reading import Reader
 from cloudverge_chunkserver.gateway.uploading import make_object
 from cloudverge_chunkserver.rights import Rights
-from cloudverge_chunkserver.service import exact_reply, handler_for, raise_floors
+from cloudverge_chunkserver.service import exact_reply, handler_for, is_exact, raise_floors
 from cloudverge_chunkserver.sidecar import SidecarDamaged
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import OBJECTS_AT_ONCE, ChunkId, Epoch
@@ -92,7 +92,7 @@ class GatewayService:
             raise Unavailable(Code.UNAVAILABLE, f"the bucket {name} does not answer in time") from None
         self._rights.read(message)  # the right may have ended meanwhile
         self.read_bytes += span.size
-        if right.ranges and span.size:
+        if span.size and is_exact(message, right, stored.view):
             reply, data = exact_reply(message, stored.view, span, memoryview(b"".join(parts)))
             return reply, (data,)
         crcs = crcs_of(stored.view, span) if span.size else ()

@@ -37,12 +37,16 @@ class AppendReply(Message, frozen=True):
 
 
 class Read(Message, frozen=True):
-    """Read [offset, offset + length) of ``chunk``."""
+    """Read [offset, offset + length) of ``chunk``.
+
+    ``exact``: the rest of the blocks is not wanted. It still comes from older servers, or if the range has unused bytes.
+    """
 
     ticket: str
     chunk: ChunkId
     offset: int
     length: int
+    exact: bool = False
 
 
 class ReadReply(Message, frozen=True):
@@ -51,7 +55,7 @@ class ReadReply(Message, frozen=True):
     ``start`` is a multiple of BLOCK_BYTES; the last block may be short (the chunk's end). ``crcs`` has one
     CRC-32C per block. A range that reaches past the end gives what there is.
 
-    With a range ticket the body is exactly what was asked for, cut at block boundaries for ``crcs``.
+    With a range ticket or ``exact``, the body is exactly what was asked for, cut at block boundaries for ``crcs``.
 
     ``unused``: ranges (start, end) of the chunk in the body that were cleaned, and read as zeroes. A file that still
     refers to them has changed meanwhile.
