@@ -23,14 +23,13 @@ from pathlib import Path
 import structlog
 import trio
 
+from cloudverge_client.filedata.download.access import Access, GuestAccess, MemberAccess
 from cloudverge_client.filedata.download.diskcache import DiskCache
 from cloudverge_client.filedata.download.evicting import unwanted_of
 from cloudverge_client.filedata.download.memorycache import BlockCache
 from cloudverge_client.filedata.download.rangetickets import RangeBook
 from cloudverge_client.filedata.download.reader import Reader
 from cloudverge_client.filedata.download.replicas import Sources
-from cloudverge_client.filedata.download.subtreecache import ExactCache
-from cloudverge_client.filedata.download.subtreereader import ExactReader
 from cloudverge_client.filedata.interface import Kept, Sink, Spilled
 from cloudverge_client.filedata.limits import Budgets, Limits
 from cloudverge_client.filedata.pace import Pace
@@ -110,12 +109,10 @@ class Content:
         self._room = Room(
             self._files, self._budgets.dirty_files, self._budget, self._keeper, self._uploader, rights.contact
         )
-        self._cache: BlockCache | ExactCache
-        self._reader: Reader | ExactReader
-        self._make_reader(meta, sink)
+        self._cache = BlockCache(self._budgets.cache_bytes)
+        self._reader = self._make_reader(meta, rights)
 
-    def _make_reader(self, meta: MetaClient, sink: Sink) -> None:
-        rights, limit_bytes = self._rights, self._budgets.cache_bytes
+    def _make_reader(self, meta: MetaClient, rights: Rights) -> Reader:
         locations = Locations(meta, rights, self._uploader.places_of)
         sources = Sources(
             locations,
@@ -125,12 +122,12 @@ class Content:
             rights.contact,
             self._download_pace,
         )
+        access: Access
         if rights.confined:
-            exact = self._cache = ExactCache(limit_bytes)
-            self._reader = ExactReader(sink, sources, RangeBook(meta, rights), exact, self._disk)
+            access = GuestAccess(sources, self._disk, RangeBook(meta, rights))
         else:
-            blocks = self._cache = BlockCache(limit_bytes)
-            self._reader = Reader(sink, sources, blocks, self._disk)
+            access = MemberAccess(sources, self._disk)
+        return Reader(self._sink, sources, access, self._cache, self._disk)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """The background work, until cancelled. Bytes that are dirty then stay in the spill file, or are lost."""

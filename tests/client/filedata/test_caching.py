@@ -2,7 +2,7 @@
 
 import itertools
 
-from cloudverge_client.filedata.download.memorycache import BlockCache, Run
+from cloudverge_client.filedata.download.memorycache import LEAST_WEIGHT, BlockCache, Run
 from cloudverge_client.filedata.download.readahead import (
     FIRST_TRAIL,
     LARGEST_TRAIL,
@@ -102,6 +102,28 @@ def test_a_short_last_block_is_replaced_by_a_longer_one():
     assert cache.get(1, 100) is None
     cache.put(run(0, 64 * KIB))
     assert cache.get(1, 100) is not None
+
+
+def test_runs_in_one_block_are_found_only_by_their_own_bytes():
+    cache = BlockCache(MIB)
+    cache.put(run(10, 2))
+    cache.put(run(20, 1))
+    assert [at for at in range(30) if cache.get(1, at)] == [10, 11, 20]
+    assert not cache.has(2, 10)
+
+
+def test_the_number_of_tiny_runs_is_limited():
+    cache = BlockCache(4 * LEAST_WEIGHT)
+    for at in range(100):
+        cache.put(run(at, 1))
+    assert [at for at in range(100) if cache.has(1, at)] == [96, 97, 98, 99]
+
+
+def test_short_reads_with_gaps_become_a_stream_later_than_consecutive_ones():
+    for step, randoms in ((4 * KIB, 1), (100 * KIB, 4)):
+        patterns = Readahead()
+        kinds = [patterns.note(1, MIB + n * step, 4 * KIB, is_nearby=True).pattern for n in range(6)]
+        assert kinds == ["random"] * randoms + ["stream"] * (6 - randoms)
 
 
 def test_recently_used_blocks_stay_longer():

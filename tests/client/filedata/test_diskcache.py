@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from cloudverge_client.filedata.download import diskcache, reader, segments, writequeue
+from cloudverge_client.filedata.download import access, diskcache, segments, writequeue
 from cloudverge_client.filedata.download import diskformat as blockrecords
 from cloudverge_client.filedata.download.diskcache import DiskCache
 from cloudverge_client.filedata.download.memorycache import Run
@@ -258,7 +258,7 @@ async def test_a_broken_disk_only_disables_the_cache(tmp_path, nursery, monkeypa
 async def test_bytes_that_were_removed_from_their_chunk_are_not_cached_as_zeroes(
     open_mount, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(reader, "MOVED_RETRY", RetryPolicy(0.0))
+    monkeypatch.setattr(access, "MOVED_RETRY", RetryPolicy(0.0))
     data, kept = os.urandom(8192), Budgets(disk_cache_bytes=4 * SEGMENT_BYTES)
     async with open_mount() as writer:
         for ino in (1, 2):
@@ -285,7 +285,7 @@ async def test_in_a_restored_chunk_only_the_removed_file_of_a_page_cannot_be_rea
     open_mount, tmp_path, monkeypatch, gone
 ):
     """A restore writes only the bytes that files use, so unused ranges begin and end anywhere."""
-    monkeypatch.setattr(reader, "MOVED_RETRY", RetryPolicy(0.0))
+    monkeypatch.setattr(access, "MOVED_RETRY", RetryPolicy(0.0))
     files = {ino: os.urandom(size) for ino, size in enumerate((4000, 200, 100, 500), 1)}
     async with open_mount() as writer:
         for ino, data in files.items():

@@ -5,7 +5,7 @@ import os
 import pytest
 import trio
 
-from cloudverge_client.filedata.download import subtreereader
+from cloudverge_client.filedata.download import access
 from cloudverge_protocol.errors import ChunkFault, Code, Denied, Unavailable, make_error
 from tests.client.filedata.conftest import CHUNK, INO, asked, name_file, slow_down, store, ticket_requests
 
@@ -29,7 +29,7 @@ async def commit_later(mount, pause_s):
 
 
 async def test_a_read_fails_if_no_ticket_becomes_available(open_confined, monkeypatch, steady_clock):
-    monkeypatch.setattr(subtreereader, "PATIENCE_S", 0.5)
+    monkeypatch.setattr(access, "GUEST_PATIENCE_S", 0.5)
     async with open_confined() as mount:
         store(mount, b"not mine" * 100)
         name_file(mount, (0, 400, 0), committed=False)
@@ -46,7 +46,7 @@ async def test_a_refused_range_ticket_is_replaced(open_confined):
         name_file(mount, (0, 3 * MIB, 0))
         assert await mount.names.read(INO, 0, 10) == data[:10]
         mount.cluster.serial += 1  # all older range tickets are now invalid
-        mount.content._reader.clear()
+        mount.content._cache.clear()
         assert await mount.names.read(INO, 0, 10) == data[:10]
         assert await mount.names.read(INO, 2 * MIB, 10) == data[2 * MIB : 2 * MIB + 10]
         assert len(ticket_requests(mount)) <= 3  # readahead may request its own
@@ -62,12 +62,12 @@ async def test_a_refused_ticket_of_a_connection_is_replaced(open_confined):
         for server in mount.cluster.chunkservers.values():
             server.refused_tokens.add("read")
         mount.content._clients.close()
-        mount.content._reader.clear()
+        mount.content._cache.clear()
         assert await mount.names.read(INO) == b"mine" * 100
 
 
 async def test_a_read_fails_if_new_tickets_are_refused_too(open_confined, monkeypatch, steady_clock):
-    monkeypatch.setattr(subtreereader, "PATIENCE_S", 0.5)
+    monkeypatch.setattr(access, "GUEST_PATIENCE_S", 0.5)
     async with open_confined() as mount:
         store(mount, b"mine" * 100)
         name_file(mount, (0, 400, 0))
@@ -117,7 +117,7 @@ async def test_other_readers_continue_when_the_fetching_reader_is_cancelled(open
                 await mount.names.read(INO)  # this reader fetches the bytes for both
             assert gave_up.cancelled_caught
         assert found == [data]
-        assert not mount.content._reader._under_way
+        assert not mount.content._reader._fetches
 
 
 async def wait_then(pause_s, action):
@@ -132,10 +132,10 @@ async def test_damaged_replicas_are_skipped_and_a_read_fails_if_all_are_damaged(
         name_file(mount, (0, 1000, 0))
         mount.cluster.chunkservers[1].damaged = {CHUNK}
         for _ in range(4):
-            mount.content._reader.clear()
+            mount.content._cache.clear()
             assert await mount.names.read(INO) == data
         mount.cluster.chunkservers[2].damaged = {CHUNK}
-        mount.content._reader.clear()
+        mount.content._cache.clear()
         with pytest.raises(ChunkFault) as caught:
             await mount.names.read(INO)
         assert caught.value.code is Code.DAMAGED
@@ -181,7 +181,7 @@ async def test_a_read_waits_for_servers_that_are_away_briefly(open_confined, nur
 
 
 async def test_without_any_server_a_read_fails_in_time(open_confined, monkeypatch):
-    monkeypatch.setattr(subtreereader, "PATIENCE_S", 0.5)
+    monkeypatch.setattr(access, "GUEST_PATIENCE_S", 0.5)
     async with open_confined() as mount:
         store(mount, b"mine" * 100)
         name_file(mount, (0, 400, 0))

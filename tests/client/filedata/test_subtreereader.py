@@ -4,13 +4,10 @@ import os
 
 import pytest
 import trio
-from hypothesis import given
-from hypothesis import strategies as st
 
-from cloudverge_client.filedata.download.subtreereader import PIECE_BYTES, _pieces
+from cloudverge_client.filedata.download.reader import FETCH_BYTES
 from cloudverge_client.filedata.limits import Budgets
-from cloudverge_protocol.inodes import Extent
-from tests.client.filedata.conftest import CHUNK, INO, asked, name_file, slow_down, store, ticket_requests
+from tests.client.filedata.conftest import INO, asked, name_file, slow_down, store, ticket_requests
 from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.trio
@@ -18,16 +15,16 @@ pytestmark = pytest.mark.trio
 MIB = 1 << 20
 
 
-async def test_extents_are_read_in_pieces_of_1_mib_of_the_chunk(open_confined, no_hedges):
+async def test_exactly_the_bytes_of_an_extent_are_fetched_once(open_confined, no_hedges):
     async with open_confined() as mount:
         data = os.urandom(4 * MIB)
         store(mount, data)
         name_file(mount, (0, 2 * MIB, 300_000))
         assert await mount.names.read(INO) == data[300_000 : 300_000 + 2 * MIB]
-        borders = [300_000, MIB, 2 * MIB, 300_000 + 2 * MIB]
-        assert asked(mount) == [(borders[n], borders[n + 1]) for n in range(3)]
+        starts, ends = zip(*asked(mount), strict=True)
+        assert (*starts, 300_000 + 2 * MIB) == (300_000, *ends)
         assert await mount.names.read(INO, MIB, 100) == data[300_000 + MIB : 300_100 + MIB]
-        assert len(asked(mount)) == 3
+        assert len(asked(mount)) == len(starts)
 
 
 async def test_bytes_written_by_this_mount_are_read_without_a_server(open_confined, steady_clock):
@@ -42,20 +39,6 @@ async def test_bytes_written_by_this_mount_are_read_without_a_server(open_confin
         with trio.fail_after(2):
             for ino, data in files.items():
                 assert await mount.names.read(ino) == data
-
-
-places = st.one_of(st.integers(0, 6 * MIB), st.integers(0, 6).map(lambda count: count * MIB))
-
-
-@given(places, places.filter(bool), places, places, places)
-async def test_a_read_fetches_only_the_pieces_of_the_extent_that_it_overlaps(offset, length, at, low, high):
-    extent, shift = Extent(offset, length, CHUNK, at), at - offset
-    borders = [at, *(n * MIB for n in range(13) if at < n * MIB < at + length), at + length]
-    cut = [(start - shift, borders[n + 1] - shift) for n, start in enumerate(borders[:-1])]
-    met = [(start, end) for start, end in cut if max(start, low) < min(end, high)]
-    found = list(_pieces(INO, extent, low, high))
-    assert [(piece.start - shift, piece.end - shift) for piece in found] == met
-    assert all((p.chunk, p.ino, p.offset) == (CHUNK, INO, p.start - shift) for p in found)
 
 
 async def test_extents_in_any_order_with_holes_read_as_one_file(open_confined):
@@ -103,7 +86,7 @@ async def test_the_cache_is_bounded(open_confined):
         for start in (0, 3 * MIB, 6 * MIB, 9 * MIB, 0):
             assert await mount.names.read(INO, start, 3 * MIB) == data[start : start + 3 * MIB]
             assert mount.content.cache_bytes <= limit
-        mount.content._reader.clear()
+        mount.content._cache.clear()
         assert mount.content.cache_bytes == 0
 
 
@@ -137,5 +120,5 @@ async def test_readahead_does_not_go_beyond_the_end_of_the_file(open_confined, s
         await until(lambda: max(end for _, end in asked(mount)) >= 6 * MIB)
         await trio.sleep(0.2)
         assert max(end for _, end in asked(mount)) == 6 * MIB
-        assert all(end - start <= PIECE_BYTES for start, end in asked(mount))
+        assert all(end - start <= FETCH_BYTES for start, end in asked(mount))
         assert sum(end - start for start, end in set(asked(mount))) == 5 * MIB, "fetched twice"

@@ -2,7 +2,6 @@
 
 Reading order:
 
-- readahead, reader, replicas, linespeed, aheadgate;
-- the caches: memorycache, diskcache, writequeue, diskformat, segments, growingblocks, blockparts, evicting;
-- a mount of one granted folder: rangetickets, subtreereader, subtreecache.
+- readahead, reader, access, rangetickets, replicas, linespeed, aheadgate;
+- the caches: memorycache, diskcache, writequeue, diskformat, segments, growingblocks, blockparts, evicting.
 """

@@ -1,6 +1,7 @@
 """The disk cache's index of bytes that begin inside a block. Pure.
 
 A grantee may read only its own files' bytes of a block, and evicting a file leaves the bytes of its neighbours.
+Short random reads fetch parts, too.
 """
 
 from collections import OrderedDict
@@ -18,6 +19,9 @@ class BlockParts:
     def __init__(self) -> None:
         self._parts: OrderedDict[int, list[Block]] = OrderedDict()
         self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
 
     def of(self, key: int) -> Sequence[Block]:
         """The parts of a block."""

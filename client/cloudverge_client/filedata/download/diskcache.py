@@ -51,6 +51,7 @@ log = structlog.get_logger(__name__)
 
 READ_BLOCKS = 16  # at most, in one read of the disk
 PAGE_BYTES = 4096
+WANTED_PARTS = 40_000  # each costs as much memory, and time at the start, as a block or more
 GATHER_S = 0.02  # for one write to take several runs
 SAVE_EVERY_S = 1.0  # the shortest time between two writes of a growing block
 
@@ -102,6 +103,16 @@ class DiskCache:
         """Bytes on disk."""
         return self._segments.held_bytes
 
+    @property
+    def wants_parts(self) -> bool:
+        """False if it has so many parts of blocks that a reader with a choice should fetch whole ones."""
+        return len(self._parts) < WANTED_PARTS
+
+    async def scanned(self) -> None:
+        """Wait until the lookups know the files of earlier mounts."""
+        if not self._is_scanned.is_set():
+            await self._is_scanned.wait()
+
     # --- lookups ----------------------------------------------------------------------------------------
 
     def has(self, chunk: int, offset: int) -> bool:
@@ -144,8 +155,7 @@ class DiskCache:
 
     async def range(self, chunk: int, start: int, end: int) -> Run | None:
         """The verified bytes from ``start`` to ``end``, or to the first missing one."""
-        if not self._is_scanned.is_set():
-            await self._is_scanned.wait()
+        await self.scanned()
         parts: list[memoryview] = []
         unused: list[tuple[int, int]] = []
         at = start

@@ -16,6 +16,8 @@ AHEAD_S: Final = 4.0  # and all read-ahead in this time
 PIECE_S: Final = 0.05  # of one request for read-ahead
 QUEUE_S: Final = 0.1  # of requested read-ahead, beyond two round trips; a seek waits for it
 LATENCIES: Final = 8
+ROUND_TRIPS: Final = 32
+NEARBY_S: Final = 0.003
 FIRST_BYTES_PER_S: Final = 8e6
 FAST_BYTES_PER_S: Final = 16e6  # such a line soon brings all read-ahead, and a short queue would run empty
 UNTRIED_BYTES: Final = 256 * 1024  # of a request, until the line has brought more in ``FETCH_S``
@@ -29,6 +31,7 @@ class LineSpeed:
     def __init__(self, pace: Pace | None = None) -> None:
         self._pace = pace or Pace()
         self._latencies: deque[float] = deque(maxlen=LATENCIES)  # of first requests on an idle line
+        self.round_trips_s: deque[float] = deque(maxlen=ROUND_TRIPS)  # of the last small requests
         self._is_first = False
         self._best_bytes_per_s = 0.0  # a guess while there is no limit
         self.bytes_per_s = math.inf
@@ -63,6 +66,11 @@ class LineSpeed:
     def usable(self) -> float:
         """The bytes per second within the user's limit."""
         return min(self.bytes_per_s, self._pace.bytes_per_s)
+
+    @property
+    def is_nearby(self) -> bool:
+        """Whether another request costs less than bytes that may never be read."""
+        return min(self.round_trips_s, default=0.0) < NEARBY_S
 
     def of_miss(self, most: int) -> int:
         """``of_request``, but little before the line has shown that it is fast. A long request would time out."""

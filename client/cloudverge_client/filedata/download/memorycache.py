@@ -1,19 +1,20 @@
-"""The memory cache of chunk bytes. It stores runs of blocks as they were received, and drops the least recently used.
+"""The memory cache of chunk bytes. It stores runs of bytes as they were received, and drops the least recently used.
 
-A run stays a view of the buffer that received it, so that no bytes are copied. Each block maps to the newest run that
-contains it. Chunk bytes never change, so the cache is never stale. The last block of a run can be short, because the
-chunk was still growing. The bytes after it are missing here.
+A run stays a view of the buffer that received it, so that no bytes are copied. A run can begin and end inside a
+block, and runs can overlap. Chunk bytes never change, so the cache is never stale.
 
 Invariant: all bytes have passed their checksum on this machine, and all runs together have at most ``limit_bytes``.
 """
 
 from collections import OrderedDict
 from collections.abc import Callable
+from typing import Generic, TypeVar
 
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES
 from cloudverge_protocol.messages import ReadReply
 
 BLOCKS = CHUNK_BYTES // BLOCK_BYTES
+LEAST_WEIGHT = 2048  # a shorter run counts as this many bytes, because its objects take memory, too
 
 
 def key_of(chunk: int, offset: int) -> int:
@@ -21,13 +22,59 @@ def key_of(chunk: int, offset: int) -> int:
     return chunk * BLOCKS + offset // BLOCK_BYTES
 
 
-class Run:
-    """Verified bytes [start, end) of ``chunk``; ``start`` is a block's.
+class ChunkRange:
+    """[start, end) of ``chunk``."""
+
+    __slots__ = ("chunk", "end", "start")
+
+    chunk: int
+    start: int
+    end: int
+
+    def blocks(self) -> range:
+        """The keys of its blocks."""
+        return range(key_of(self.chunk, self.start), key_of(self.chunk, self.end - 1) + 1)
+
+
+R = TypeVar("R", bound=ChunkRange)
+
+
+class RangeIndex(Generic[R]):
+    """Finds ranges by one of their bytes."""
+
+    def __init__(self) -> None:
+        self._blocks: dict[int, list[R]] = {}  # newest first
+
+    def __bool__(self) -> bool:
+        return bool(self._blocks)
+
+    def at(self, chunk: int, offset: int) -> R | None:
+        """The newest range with the byte at ``offset``."""
+        for each in self._blocks.get(key_of(chunk, offset), ()):
+            if each.start <= offset < each.end:
+                return each
+        return None
+
+    def add(self, new: R) -> None:
+        """Add a range, which must not change until it is removed."""
+        for key in new.blocks():
+            self._blocks.setdefault(key, []).insert(0, new)
+
+    def remove(self, old: R) -> None:
+        """Remove a range that was added."""
+        for key in old.blocks():
+            self._blocks[key].remove(old)
+            if not self._blocks[key]:
+                del self._blocks[key]
+
+
+class Run(ChunkRange):
+    """Verified bytes [start, end) of ``chunk``.
 
     ``cleaned``: the reply that contained them, if it has zeroes in place of bytes that no file used any more.
     """
 
-    __slots__ = ("chunk", "cleaned", "data", "end", "start")
+    __slots__ = ("cleaned", "data")
 
     def __init__(self, chunk: int, start: int, data: memoryview, reply: ReadReply | None = None) -> None:
         self.chunk = chunk
@@ -41,11 +88,6 @@ class Run:
         """The ranges of the chunk that have zeroes here, because no file used them any more."""
         return () if self.cleaned is None else self.cleaned.unused
 
-    def blocks(self) -> range:
-        """The keys of its blocks."""
-        first = key_of(self.chunk, self.start)
-        return range(first, first + -(-len(self.data) // BLOCK_BYTES))
-
 
 class BlockCache:
     """Runs within ``limit_bytes``, least recently used out first."""
@@ -53,30 +95,27 @@ class BlockCache:
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self.held_bytes = 0
-        self._blocks: dict[int, Run] = {}
+        self._index: RangeIndex[Run] = RangeIndex()
         self._runs: OrderedDict[int, Run] = OrderedDict()  # by id
 
     def get(self, chunk: int, offset: int) -> Run | None:
         """A run that holds the byte at ``offset``."""
-        run = self._blocks.get(key_of(chunk, offset))
-        if run is None or offset >= run.end:
-            return None
-        self._runs.move_to_end(id(run))
+        run = self._index.at(chunk, offset)
+        if run is not None:
+            self._runs.move_to_end(id(run))
         return run
 
     def has(self, chunk: int, offset: int) -> bool:
         """Whether ``get`` would find one; does not count as use."""
-        run = self._blocks.get(key_of(chunk, offset))
-        return run is not None and offset < run.end
+        return self._index.at(chunk, offset) is not None
 
     def put(self, run: Run) -> None:
         """Keep ``run``."""
         if not len(run.data):
             return
-        for key in run.blocks():
-            self._blocks[key] = run
+        self._index.add(run)
         self._runs[id(run)] = run
-        self.held_bytes += len(run.data)
+        self.held_bytes += max(len(run.data), LEAST_WEIGHT)
         self.resize(self.limit_bytes)
 
     def resize(self, limit_bytes: int) -> None:
@@ -92,13 +131,10 @@ class BlockCache:
 
     def clear(self) -> None:
         """Forget everything."""
-        self._blocks.clear()
+        self._index = RangeIndex()
         self._runs.clear()
         self.held_bytes = 0
 
     def _evict(self, run: Run) -> None:
-        self.held_bytes -= len(run.data)
-        blocks = self._blocks
-        for key in run.blocks():
-            if blocks.get(key) is run:
-                del blocks[key]
+        self.held_bytes -= max(len(run.data), LEAST_WEIGHT)
+        self._index.remove(run)

@@ -8,7 +8,7 @@ There are three patterns:
   chunk in the order in which they were written. The *trail* of such reads in a chunk decides how much of the chunk is
   fetched: at least ``FIRST_TRAIL``, and twice as much each time while the reads follow the trail. The next part is
   fetched in advance.
-- *Random* reads: one aligned piece of ``RANDOM_BYTES``.
+- *Random* reads: one aligned piece of ``RANDOM_BYTES``, or only their own bytes (see ``access``).
 
 Both tables are bounded, and drop the least recently used entry.
 """
@@ -26,6 +26,8 @@ WINDOW_SUM = 20 * MIB
 BACK_TOLERANCE = 2 * MIB  # for earlier reads of the kernel that arrive later
 AHEAD_TOLERANCE = 2 * MIB
 LONG_READ = 128 * KIB
+SHORT_READ = 16 * KIB
+CHANCE_STREAK = 3  # so many short reads can be close to the one before by chance
 RANDOM_BYTES = 128 * KIB
 STREAM_MISS_BYTES = 1 * MIB
 FIRST_TRAIL = 256 * KIB
@@ -67,8 +69,8 @@ class Readahead:
         self._streams: OrderedDict[InodeId, _Stream] = OrderedDict()
         self._tick = 0
 
-    def note(self, ino: InodeId, offset: int, length: int) -> Advice:
-        """Note a read of [offset, offset + length), and return its pattern."""
+    def note(self, ino: InodeId, offset: int, length: int, *, is_nearby: bool = False) -> Advice:
+        """Note a read of [offset, offset + length), and return its pattern. ``is_nearby``: see ``LineSpeed``."""
         stream = self._stream_of(ino)
         self._tick += 1
         stream.tick = self._tick
@@ -79,7 +81,10 @@ class Readahead:
                 return START
         elif stream.end >= 0 and stream.end - BACK_TOLERANCE <= offset <= stream.end + AHEAD_TOLERANCE:
             stream.streak += 1
+            is_jump = offset != stream.end and length <= SHORT_READ and not stream.until
             stream.end = max(stream.end, end)
+            if is_nearby and is_jump and stream.streak <= CHANCE_STREAK:
+                return RANDOM
         else:
             stream.end, stream.streak, stream.until, stream.window = end, 0, 0, FIRST_WINDOW
             return RANDOM

@@ -1,8 +1,8 @@
 """Returns the clean bytes of files, cached or fetched. Holes are zeroes.
 
 Every byte comes from a ``Run``, which contains only bytes that have passed their checksum in this process: in
-``Sources`` after a transfer, or in ``DiskCache``. A block is never fetched twice at the same time. A read that needs
-it waits for the fetch in progress, and asks for the block itself if that fails.
+``Sources`` after a transfer, or in ``DiskCache``. A read whose bytes are being fetched waits for that fetch, and
+asks for them itself if it fails. ``Access`` says which ranges may be fetched.
 
 Read-ahead is bounded in bytes, and its errors are ignored: a read that needs the bytes gets the error itself. A cache
 miss fetches more than is needed. If it meets damage, its blocks are fetched one by one when they are needed, now and
@@ -14,48 +14,40 @@ from typing import Final
 import structlog
 import trio
 
+from cloudverge_client.filedata.download.access import Access, Wanted
 from cloudverge_client.filedata.download.aheadgate import AheadGate, Turn
 from cloudverge_client.filedata.download.diskcache import DiskCache
-from cloudverge_client.filedata.download.memorycache import BlockCache, Run, key_of
-from cloudverge_client.filedata.download.readahead import (
-    RANDOM_BYTES,
-    STREAM_MISS_BYTES,
-    Advice,
-    Readahead,
-    Trails,
-)
+from cloudverge_client.filedata.download.memorycache import BlockCache, ChunkRange, RangeIndex, Run, key_of
+from cloudverge_client.filedata.download.readahead import SHORT_READ, Advice, Readahead, Trails
 from cloudverge_client.filedata.download.replicas import AHEAD, IN_USE, Sources
 from cloudverge_client.filedata.interface import Sink
 from cloudverge_client.tasks import Task
 from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
-from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, ChunkId, InodeId
+from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, InodeId
 from cloudverge_protocol.inodes import Extent, Extents
 
 log = structlog.get_logger(__name__)
 
 FETCH_BYTES = 2 * 1024 * 1024  # of one request for read-ahead
 AHEAD_BYTES = 24 * 1024 * 1024  # of all read-ahead in progress
-PART_BYTES = 16 * 1024  # random reads of up to this size are read from the disk cache as they are
 LARGE_BYTES = 1024 * 1024  # an extent of this length belongs to a large file
 DOUBTED_MAX = 32_000  # blocks
 GAP_RETRY: Final = RetryPolicy(10.0)  # while no server can be reached
-MOVED_TRIES = 5
-MOVED_RETRY: Final = RetryPolicy(0.3, 1.05)
 
 
-class _Fetch:
-    """Blocks on their way; ``run`` is there when ``done`` is set and nothing failed."""
+class _Fetch(ChunkRange):
+    """Bytes on their way; ``run`` is there when ``done`` is set and nothing failed."""
 
-    __slots__ = ("chunk", "depth", "done", "end", "need", "run", "start", "turn")
+    __slots__ = ("done", "is_on_disk", "run", "turn", "wanted")
 
-    def __init__(self, chunk: ChunkId, start: int, end: int, need: int, depth: int | None) -> None:
-        self.chunk = chunk
-        self.depth = depth  # the offset in a large file; None: of small files
+    def __init__(self, wanted: Wanted, start: int, end: int, is_on_disk: bool) -> None:
+        self.chunk = wanted.extent.chunk
         self.start = start
         self.end = end
-        self.need = need
+        self.wanted = wanted  # the other bytes may not exist
+        self.is_on_disk = is_on_disk
         self.done = trio.Event()
         self.run: Run | None = None
         self.turn: Turn | None = None  # of read-ahead from a server
@@ -64,15 +56,18 @@ class _Fetch:
 class Reader:
     """Reads by inode. ``nursery`` runs the fetches ahead of need; it is set by ``run``."""
 
-    def __init__(self, sink: Sink, sources: Sources, cache: BlockCache, disk: DiskCache) -> None:
+    def __init__(
+        self, sink: Sink, sources: Sources, access: Access, cache: BlockCache, disk: DiskCache
+    ) -> None:
         self._sink = sink
         self._sources = sources
+        self._access = access
         self._cache = cache
         self._disk = disk
         self._patterns = Readahead()
         self._trails = Trails()
         self._gate = AheadGate(sources.speed)
-        self._fetches: dict[int, _Fetch] = {}  # by block
+        self._fetches: RangeIndex[_Fetch] = RangeIndex()
         self._doubted: set[int] = set()  # blocks of fetches that have met damage
         self._ahead_bytes = 0
         self._nursery: trio.Nursery | None = None
@@ -82,7 +77,8 @@ class Reader:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._sources.hedge, nursery)
-            Task.CACHE_GAPS.start(nursery, self._fill_gaps)
+            if not self._access.is_confined:
+                Task.CACHE_GAPS.start(nursery, self._fill_gaps)
             await trio.sleep_forever()
 
     async def _fill_gaps(self) -> None:
@@ -91,7 +87,9 @@ class Reader:
             gap = await self._disk.queue.gap()
             end = min(gap.end, gap.start + self._sources.speed.of_request(FETCH_BYTES))
             try:
-                run = await self._sources.read(ChunkId(gap.chunk), gap.start, end, end, AHEAD)
+                run = await self._sources.read(
+                    ChunkId(gap.chunk), *self._access.rounded(gap.start, end), end, AHEAD
+                )
             except Unavailable:
                 self._disk.queue.missed(gap)
                 await GAP_RETRY.pause()
@@ -105,7 +103,8 @@ class Reader:
 
     async def views(self, ino: InodeId, offset: int, length: int) -> list[Buffer]:
         """The clean bytes [offset, offset + length) of ``ino`` in pieces. Holes are zeroes."""
-        advice = self._patterns.note(ino, offset, length)
+        await self._disk.scanned()
+        advice = self._patterns.note(ino, offset, length, is_nearby=self._sources.speed.is_nearby)
         if advice.pattern == "random":
             self._gate.moved(ino)
         elif advice.pattern == "stream" and self._sources.speed.of_piece(FETCH_BYTES) < length:
@@ -113,21 +112,20 @@ class Reader:
             await self._read_ahead(ino, Advice("stream", offset, offset + length))
         if advice.ahead_end:
             await self._read_ahead(ino, advice)
-        for attempt in range(MOVED_TRIES):
-            extents = await self._sink.file_extents(ino, offset, length)
-            try:
-                return await self._read_extents(extents, offset, length, advice.pattern)
-            except ChunkFault as fault:
-                if fault.code != Code.MOVED or attempt == MOVED_TRIES - 1:
-                    raise
-                await MOVED_RETRY.pause(attempt + 1)
-        raise AssertionError("unreachable")
+        return await self._access.retrying(self._read, ino, offset, length, advice.pattern)
+
+    async def _read(self, ino: InodeId, offset: int, length: int, pattern: str) -> list[Buffer]:
+        extents = await self._sink.file_extents(ino, offset, length)
+        return await self._read_extents(ino, extents, offset, length, pattern)
 
     async def views_of(self, ino: InodeId, extent: Extent) -> list[Buffer]:
         """The bytes of one extent of ``ino`` in pieces."""
-        return await self._read_extents((extent,), extent.offset, extent.length, "needed")
+        await self._disk.scanned()
+        return await self._read_extents(ino, (extent,), extent.offset, extent.length, "needed")
 
-    async def _read_extents(self, extents: Extents, offset: int, length: int, pattern: str) -> list[Buffer]:
+    async def _read_extents(
+        self, ino: InodeId, extents: Extents, offset: int, length: int, pattern: str
+    ) -> list[Buffer]:
         end = offset + length
         views: list[Buffer] = []
         at = offset
@@ -137,23 +135,25 @@ class Reader:
                 continue
             if start > at:
                 views.append(bytes(start - at))
-            views += await self._views(extent, start, stop, pattern)
+            views += await self._views(ino, extent, start, stop, pattern)
             at = stop
         if at < end:
             views.append(bytes(end - at))
         return views
 
-    async def _views(self, extent: Extent, start: int, end: int, pattern: str) -> list[memoryview]:
+    async def _views(
+        self, ino: InodeId, extent: Extent, start: int, end: int, pattern: str
+    ) -> list[memoryview]:
         """The file bytes [start, end), which ``extent`` covers."""
         chunk = extent.chunk
         at = extent.chunk_offset + start - extent.offset
         stop = at + end - start
-        if pattern == "start":
-            self._follow_trail(chunk, at)
+        if pattern == "start" and not self._access.is_confined:
+            self._follow_trail(ino, extent, at)
         views = []
         while at < stop:
             run = self._cache.get(chunk, at)
-            if run is None and pattern == "random" and stop - at <= PART_BYTES:
+            if run is None and pattern == "random" and stop - at <= SHORT_READ:
                 part = await self._disk.part(chunk, at, stop)
                 if part is not None:
                     views.append(part)
@@ -162,10 +162,10 @@ class Reader:
             if run is None and self._disk.has_part(chunk, at):
                 run = await self._disk.range(chunk, at, stop)
             if run is None:
-                run = await self._fetched(extent, at, stop, pattern)
+                run = await self._fetched(Wanted(ino, extent, at, stop), pattern)
             taken = min(stop, run.end)
             if run.cleaned is not None and not run.cleaned.has_all(at, taken):
-                run = await self._asked_again(chunk, at)
+                run = await self._asked_again(Wanted(ino, extent, at, stop))
                 taken = min(stop, run.end, *(first for first, _ in run.unused if first > at))
             views.append(run.data[at - run.start : taken - run.start])
             at = taken
@@ -173,111 +173,125 @@ class Reader:
 
     # --- misses -----------------------------------------------------------------------------------------
 
-    async def _fetched(self, extent: Extent, at: int, stop: int, pattern: str) -> Run:
-        """A run that holds the byte at ``at``; the caller needs bytes up to ``stop``."""
-        chunk = extent.chunk
+    async def _fetched(self, wanted: Wanted, pattern: str) -> Run:
+        """A run that holds the first wanted byte."""
+        chunk, at = wanted.extent.chunk, wanted.start
         while True:
-            under_way = self._fetches.get(key_of(chunk, at))
-            if under_way is None:
-                is_doubted = key_of(chunk, at) in self._doubted
-                if is_doubted:  # each replica may have other good blocks
-                    stop = min(stop, at - at % BLOCK_BYTES + BLOCK_BYTES)
-                most = self._sources.speed.of_miss(FETCH_BYTES)
-                start, end = _miss_range(extent, at, stop, "needed" if is_doubted else pattern, most)
-                start, end = self._start_alike(chunk, start, at), self._end_alike(chunk, at, end)
-                fetch = _Fetch(chunk, start, end, min(stop, end), _depth(extent, at))
-                try:
-                    return await self._fetch(fetch, "read")
-                except ChunkFault as fault:
-                    if fault.code != Code.DAMAGED or is_doubted:
-                        raise
-                self._doubt(fetch)
-                continue
-            if under_way.turn is not None:
-                under_way.turn.is_awaited = True
-            await under_way.done.wait()
-            run = under_way.run
+            under_way = self._fetches.at(chunk, at)
+            run = await (
+                self._missed(wanted, pattern) if under_way is None else self._joined(under_way, wanted)
+            )
             if run is not None and run.start <= at < run.end:
                 return run
             cached = self._cache.get(chunk, at)
             if cached is not None:
                 return cached
 
-    async def _asked_again(self, chunk: ChunkId, at: int) -> Run:
+    async def _joined(self, fetch: _Fetch, wanted: Wanted) -> Run | None:
+        """The result of a fetch in progress. Bytes that are on the disk do not wait for a server."""
+        if not fetch.is_on_disk and (run := await self._disk.range(fetch.chunk, wanted.start, wanted.end)):
+            return run
+        if fetch.turn is not None:
+            fetch.turn.is_awaited = True
+        await fetch.done.wait()
+        return fetch.run
+
+    async def _missed(self, wanted: Wanted, pattern: str) -> Run | None:
+        """Fetch the first wanted bytes. None: try again."""
+        ino, extent, at, stop = wanted
+        chunk = extent.chunk
+        is_doubted = key_of(chunk, at) in self._doubted  # each replica may have other good blocks
+        most = BLOCK_BYTES if is_doubted else self._sources.speed.of_miss(FETCH_BYTES)
+        stop = min(stop, at - at % BLOCK_BYTES + most)
+        start, end = await self._access.range_for(
+            Wanted(ino, extent, at, stop), "needed" if is_doubted else pattern
+        )
+        if self._fetches.at(chunk, at) or self._cache.has(chunk, at):  # while we waited for a ticket
+            return None
+        is_on_disk = self._disk.has(chunk, at)
+        start, end = (
+            self._start_alike(chunk, start, at, is_on_disk),
+            self._end_alike(chunk, at, end, stop, is_on_disk),
+        )
+        fetch = _Fetch(Wanted(ino, extent, at, min(stop, end)), start, end, is_on_disk)
+        self._fetches.add(fetch)
+        try:
+            return await self._fetch(fetch, "read")
+        except ChunkFault as fault:
+            # A guest gets nothing of a range with unused bytes, which a restore can leave among the neighbours.
+            is_gap = fault.code == Code.MOVED and self._access.is_confined
+            if is_doubted or not (is_gap or fault.code == Code.DAMAGED):
+                raise
+        self._doubt(fetch)
+        return None
+
+    async def _asked_again(self, wanted: Wanted) -> Run:
         """The block with a byte that counts as unused here, from a replica that has this byte.
 
         The disk cache knows only whole pages, and after a restore, some replicas can have bytes that others lack.
         """
-        start = at - at % BLOCK_BYTES
-        run = await self._sources.read(chunk, start, start + BLOCK_BYTES, at + 1, IN_USE)
+        at = wanted.start
+        start, end = self._access.rounded(at, min(wanted.end, _next_block(at)))
+        run = await self._access.read(wanted._replace(end=at + 1), start, end, IN_USE)
         self._cache.put(run)
         return run
 
     def _doubt(self, fetch: _Fetch) -> None:
         if len(self._doubted) >= DOUBTED_MAX:
             self._doubted.clear()
-        self._doubted.update(key_of(fetch.chunk, at) for at in range(fetch.start, fetch.end, BLOCK_BYTES))
+        self._doubted.update(fetch.blocks())
 
-    def _start_alike(self, chunk: ChunkId, start: int, at: int) -> int:
+    def _start_alike(self, chunk: ChunkId, start: int, at: int, is_on_disk: bool) -> int:
         """From where on, at ``start`` or later, the blocks up to that of ``at`` can be had together."""
-        block, is_on_disk = at - at % BLOCK_BYTES, self._disk.has(chunk, at)
-        while block > start and self._is_alike(chunk, block - BLOCK_BYTES, is_on_disk):
-            if is_on_disk and not self._disk.has(chunk, block - 1):
-                break  # the end of that block was evicted
+        block = at - at % BLOCK_BYTES
+        while block > start and self._is_alike(chunk, block - BLOCK_BYTES, block, is_on_disk):
             block -= BLOCK_BYTES
-        return block
+        return max(block, start)
 
-    def _end_alike(self, chunk: ChunkId, at: int, end: int) -> int:
+    def _end_alike(self, chunk: ChunkId, at: int, end: int, need: int, is_on_disk: bool) -> int:
         """Up to where, ``end`` at most, the blocks from that of ``at`` on can be had together."""
-        block, is_on_disk = at - at % BLOCK_BYTES + BLOCK_BYTES, self._disk.has(chunk, at)
-        while block < end and self._is_alike(chunk, block, is_on_disk):
+        block = _next_block(at)
+        while block < end and self._is_alike(chunk, block, need, is_on_disk):
             block += BLOCK_BYTES
         return min(block, end)
 
-    def _is_alike(self, chunk: ChunkId, block: int, is_on_disk: bool) -> bool:
+    def _is_alike(self, chunk: ChunkId, block: int, need: int, is_on_disk: bool) -> bool:
         """Whether the block is missing in RAM, and lies on disk or not as others do: one fetch goes to one place.
 
         Otherwise bytes that are here would wait for bytes that a server has, and fail with them when it is away.
         """
-        return not self._is_near(chunk, block) and self._disk.has(chunk, block) == is_on_disk
+        last = _last_needed(block, need)
+        return not self._is_near(chunk, block, last) and self._disk.has(chunk, last) == is_on_disk
 
-    def _is_near(self, chunk: ChunkId, block: int) -> bool:
-        """Whether the block is cached in RAM, under way, or only fetched alone."""
-        key = key_of(chunk, block)
-        return key in self._fetches or key in self._doubted or self._cache.has(chunk, block)
+    def _is_near(self, chunk: ChunkId, first: int, last: int) -> bool:
+        """Whether both bytes of a block are cached in RAM or under way, or the block is only fetched alone."""
+        for at in (first, last):
+            if not (self._fetches.at(chunk, at) or self._cache.has(chunk, at)):
+                return key_of(chunk, at) in self._doubted
+        return True
 
     async def _fetch(self, fetch: _Fetch, purpose: str) -> Run:
-        first = key_of(fetch.chunk, fetch.start)
-        keys = range(first, first + (fetch.end - fetch.start + BLOCK_BYTES - 1) // BLOCK_BYTES)
-        for key in keys:
-            self._fetches[key] = fetch
+        """Carry out a fetch that is listed in ``_fetches``."""
         try:
-            run = await self._from_disk(fetch)
-            if run is None:
+            run = await self._disk.range(fetch.chunk, fetch.start, fetch.end)
+            if run is None or run.end < fetch.wanted.end:
                 if fetch.turn is not None and not await self._gate.passed(fetch.turn):
                     raise Unavailable(Code.UNAVAILABLE, "the program reads elsewhere now")
-                run = await self._sources.read(fetch.chunk, fetch.start, fetch.end, fetch.need, purpose)
-                self._disk.offer(run, fetch.depth)
+                run = await self._access.read(fetch.wanted, fetch.start, fetch.end, purpose)
+                self._disk.offer(run, _depth(fetch.wanted))
             self._cache.put(run)
             fetch.run = run
             return run
         finally:
-            for key in keys:
-                if self._fetches.get(key) is fetch:
-                    del self._fetches[key]
+            self._fetches.remove(fetch)
             fetch.done.set()
-
-    async def _from_disk(self, fetch: _Fetch) -> Run | None:
-        run = await self._disk.range(fetch.chunk, fetch.start, fetch.end)
-        return None if run is None or run.end < fetch.need else run
 
     # --- ahead of need ----------------------------------------------------------------------------------
 
-    def _follow_trail(self, chunk: ChunkId, at: int) -> None:
-        piece = self._trails.note(chunk, at)
+    def _follow_trail(self, ino: InodeId, extent: Extent, at: int) -> None:
+        piece = self._trails.note(extent.chunk, at)
         if piece is not None:
-            start = piece.start - piece.start % BLOCK_BYTES
-            self._ahead(-chunk, chunk, start, piece.end, None)
+            self._ahead(-extent.chunk, Wanted(ino, extent, *piece), need=0)
 
     async def _read_ahead(self, ino: InodeId, advice: Advice) -> None:
         start, end = advice.ahead_start, advice.ahead_end
@@ -286,31 +300,35 @@ class Reader:
             if low < high:
                 at = extent.chunk_offset + low - extent.offset
                 stop = at + high - low
-                self._ahead(ino, extent.chunk, at - at % BLOCK_BYTES, stop, extent)
+                self._ahead(ino, Wanted(ino, extent, at, stop), need=stop)
 
-    def _ahead(self, stream: int, chunk: ChunkId, start: int, end: int, extent: Extent | None) -> None:
-        """Fetch what of [start, end) is not here yet; without an ``extent`` it may not exist."""
-        speed = self._sources.speed
+    def _ahead(self, stream: int, wanted: Wanted, need: int) -> None:
+        """Fetch what of ``wanted`` is not here yet. The bytes from ``need`` on may not exist."""
+        speed, chunk = self._sources.speed, wanted.extent.chunk
+        start, end = self._access.rounded(wanted.start, wanted.end)
         while start < end and self._nursery is not None:
-            if self._is_near(chunk, start):
-                start += BLOCK_BYTES
+            last = _last_needed(start, need)
+            if self._is_near(chunk, start, last):
+                start = _next_block(start)
                 continue
-            is_on_disk = self._disk.has(chunk, start)
-            most = FETCH_BYTES if is_on_disk else speed.of_piece(FETCH_BYTES)
-            stop = self._end_alike(chunk, start, min(end, start + min(most, speed.of_request(FETCH_BYTES))))
-            if self._ahead_bytes + stop - start > speed.ahead(AHEAD_BYTES):
+            is_on_disk = self._disk.has(chunk, last)
+            most = speed.of_request(FETCH_BYTES) if is_on_disk else speed.of_piece(FETCH_BYTES)
+            stop = self._end_alike(
+                chunk, start, min(end, start - start % BLOCK_BYTES + most), need, is_on_disk
+            )
+            # The fetches of a guest can be tiny, and each may ask for a ticket.
+            weight = most if self._access.is_confined else stop - start
+            if self._ahead_bytes + weight > speed.ahead(AHEAD_BYTES):
                 return
-            need, depth = (stop, _depth(extent, start)) if extent else (start, None)
-            fetch = _Fetch(chunk, start, stop, need, depth)
+            piece = Wanted(wanted.ino, wanted.extent, start, max(start, min(stop, need)))
+            fetch = _Fetch(piece, start, stop, is_on_disk)
             fetch.turn = None if is_on_disk else self._gate.enter(stream, stop - start)
-            first = key_of(chunk, start)
-            for key in range(first, first + (stop - start + BLOCK_BYTES - 1) // BLOCK_BYTES):
-                self._fetches[key] = fetch  # now, not when the task starts: the next read must see it
-            self._ahead_bytes += stop - start
-            self._nursery.start_soon(self._fetch_ahead, fetch)
+            self._fetches.add(fetch)  # now, not when the task starts: the next read must see it
+            self._ahead_bytes += weight
+            self._nursery.start_soon(self._fetch_ahead, fetch, weight)
             start = stop
 
-    async def _fetch_ahead(self, fetch: _Fetch) -> None:
+    async def _fetch_ahead(self, fetch: _Fetch, weight: int) -> None:
         try:
             await self._fetch(fetch, AHEAD)
         except CloudVergeError as error:
@@ -318,31 +336,20 @@ class Reader:
         except Exception as error:
             log.error("a fetch ahead of need failed", chunk=fetch.chunk, exc_info=error)
         finally:
-            self._ahead_bytes -= fetch.end - fetch.start
+            self._ahead_bytes -= weight
             if fetch.turn is not None:
                 self._gate.leave(fetch.turn)
 
 
-def _depth(extent: Extent, at: int) -> int | None:
-    """Where in its file the byte at ``at`` of the chunk lies; None for small files."""
-    return extent.offset + at - extent.chunk_offset if extent.length >= LARGE_BYTES else None
+def _depth(wanted: Wanted) -> int | None:
+    """Where the bytes lie in their file; None for small files, and for a trail, of which no byte is wanted."""
+    return wanted.offset if wanted.extent.length >= LARGE_BYTES and wanted.start < wanted.end else None
 
 
-def _miss_range(extent: Extent, at: int, stop: int, pattern: str, most_bytes: int) -> tuple[int, int]:
-    """What of the chunk to fetch for a miss at ``at``: whole blocks up to ``stop``, and more if that pays.
+def _next_block(at: int) -> int:
+    return at - at % BLOCK_BYTES + BLOCK_BYTES
 
-    For the start of a file it does not: the trail brings its neighbours, and of a large one nobody may want the rest.
-    ``most_bytes``: what the line brings soon.
-    """
-    start = at - at % BLOCK_BYTES
-    extent_end = extent.chunk_offset + extent.length
-    if pattern == "random":
-        start = at - at % RANDOM_BYTES
-        start = max(start, extent.chunk_offset - extent.chunk_offset % BLOCK_BYTES)
-        end = min(start + RANDOM_BYTES, extent_end)
-    elif pattern == "stream":
-        end = min(start + min(STREAM_MISS_BYTES, most_bytes), extent_end)
-    else:
-        end = start
-    end = max(end, min(stop, start + most_bytes))
-    return start, min(CHUNK_BYTES, end + -end % BLOCK_BYTES)
+
+def _last_needed(at: int, need: int) -> int:
+    """The last byte of the block of ``at`` that is below ``need``, or else ``at``. A cache may have only a part."""
+    return max(at, min(_next_block(at), need) - 1)

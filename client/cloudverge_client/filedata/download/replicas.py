@@ -17,6 +17,7 @@ import trio
 
 from cloudverge_client.filedata.download.linespeed import LineSpeed
 from cloudverge_client.filedata.download.memorycache import Run
+from cloudverge_client.filedata.download.rangetickets import Right
 from cloudverge_client.filedata.pace import Pace
 from cloudverge_client.servers.chunkservers import ChunkClients, Locations
 from cloudverge_client.servers.chunktickets import TicketBook
@@ -60,7 +61,7 @@ class _Attempt:
     def __init__(
         self, chunk: ChunkId, start: int, end: int, need: int, purpose: str, ticket: str = ""
     ) -> None:
-        self.ticket = ticket  # for exactly this range; "": whole blocks, with the space's ticket
+        self.ticket = ticket  # for exactly this range; "": the space's ticket
         self.chunk = chunk
         self.start = start
         self.end = end
@@ -99,7 +100,7 @@ class Sources:
         self._look = trio.Event()
 
     async def read(self, chunk: ChunkId, start: int, end: int, need: int, purpose: str) -> Run:
-        """The blocks of [start, end) of ``chunk``, as far as they exist but at least up to ``need``."""
+        """[start, end) of ``chunk``, as far as it exists but at least up to ``need``. Whole blocks may come."""
         with self._contact.limited():
             await self._pace.turn(end - start, stream=chunk)
             return await self._read(chunk, start, end, need, purpose)
@@ -129,19 +130,17 @@ class Sources:
             await RETRY.pause(failures)
             places = await self._places_again(chunk, places)
 
-    async def read_exactly(
-        self, chunk: ChunkId, start: int, end: int, ticket: str, places: Sequence[Place]
-    ) -> memoryview:
+    async def read_exactly(self, chunk: ChunkId, start: int, end: int, purpose: str, right: Right) -> Run:
         """The bytes [start, end) of ``chunk``, by a range ticket that covers them."""
         run: Run | None = None
         errors: list[CloudVergeError] = [self._contact.error()]
         with self._contact.limited():
             await self._pace.turn(end - start, stream=chunk)
-            run, errors = await self._try_each(places, chunk, start, end, end, "exact", ticket)
+            run, errors = await self._try_each(right.places, chunk, start, end, end, purpose, right.ticket)
         if run is None:
             refusal = next((error for error in errors if error.code == Code.UNAUTHORIZED), None)
             raise refusal or _of_some_block(errors, start, end) or _worst(errors)
-        return run.data
+        return run
 
     async def _places_again(self, chunk: ChunkId, before: tuple[Place, ...]) -> tuple[Place, ...]:
         try:
@@ -280,13 +279,17 @@ class Sources:
     async def _ask_once(self, attempt: _Attempt, place: Place) -> Run:
         connection = await self._clients.connection(place, attempt.purpose, reads=True)
         ticket = attempt.ticket or await self._tickets.read(place.server)
-        request = Read(ticket, attempt.chunk, attempt.start, attempt.end - attempt.start)
-        body = memoryview(b"")
-        self.speed.asked(trio.current_time())
+        is_exact = bool(attempt.start % BLOCK_BYTES or attempt.end % BLOCK_BYTES)
+        request = Read(ticket, attempt.chunk, attempt.start, attempt.end - attempt.start, is_exact)
+        body, asked_at = memoryview(b""), trio.current_time()
+        self.speed.asked(asked_at)
         try:
             reply, body = await connection.call(FrameType.READ, request, timeout_s=READ_TIMEOUT_S)
         finally:
-            self.speed.ended(len(body), trio.current_time())
+            now = trio.current_time()
+            self.speed.ended(len(body), now)
+        if len(body) <= LATENCY_BYTES:
+            self.speed.round_trips_s.append(now - asked_at)
         assert isinstance(reply, ReadReply)
         if attempt.ticket:
             return exact(attempt.chunk, attempt.start, attempt.end, reply, body)
@@ -309,7 +312,7 @@ class Sources:
 
 def verified(chunk: ChunkId, start: int, need: int, reply: ReadReply, body: memoryview) -> Run:
     """The run in a reply, if every block matches its CRC and it covers [start, need); else a ChunkFault."""
-    if reply.start % BLOCK_BYTES or reply.start > start:
+    if reply.start > start or (reply.start % BLOCK_BYTES and (reply.start != start or reply.unused)):
         raise ChunkFault(
             Code.BAD_CHECKSUM, f"chunk {chunk}: a range starting at {reply.start} came for {start}"
         )

@@ -1,0 +1,177 @@
+"""What a mount may fetch of a chunk, and how. Only this differs between the reads of members and of guests.
+
+A member may read every chunk of its space. A *guest*, a mount of one granted folder or of a reader, may read only the
+ranges of its tickets, because a block can also contain bytes of other files.
+"""
+
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple, Protocol, TypeVar
+
+from cloudverge_client.filedata.download.diskcache import DiskCache
+from cloudverge_client.filedata.download.memorycache import Run
+from cloudverge_client.filedata.download.rangetickets import RangeBook, Right
+from cloudverge_client.filedata.download.readahead import (
+    LONG_READ,
+    RANDOM_BYTES,
+    SHORT_READ,
+    STREAM_MISS_BYTES,
+)
+from cloudverge_client.filedata.download.replicas import Sources
+from cloudverge_client.waiting import RetryPolicy, is_unavailable
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code
+from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, InodeId
+from cloudverge_protocol.inodes import Extent
+
+AREA_BYTES: Final = 1024 * 1024
+EXACT_MISSES: Final = 12  # in one area; they cost about as much as fetching all of it
+AREAS_MAX: Final = 8192
+MOVED_TRIES: Final = 5
+MOVED_RETRY: Final = RetryPolicy(0.3, 1.05)
+NEIGHBOURS_BYTES: Final = 1024 * 1024
+GUEST_PATIENCE_S: Final = 10.0
+MAY_PASS: Final = (Code.MOVED, Code.UNAUTHORIZED, Code.NO_CHUNK)
+GUEST_RETRY: Final = RetryPolicy(
+    0.3, 1.0, retries=lambda error: is_unavailable(error) or error.code in MAY_PASS
+)
+
+T = TypeVar("T")
+
+
+class Wanted(NamedTuple):
+    """The bytes [start, end) of the chunk of ``extent``, which belongs to ``ino``."""
+
+    ino: InodeId
+    extent: Extent
+    start: int
+    end: int
+
+    @property
+    def offset(self) -> int:
+        """Where ``start`` is in the file."""
+        return self.extent.offset + self.start - self.extent.chunk_offset
+
+
+class Access(Protocol):
+    """``is_confined``: bytes can be fetched only for a file that has them."""
+
+    is_confined: bool
+
+    def rounded(self, start: int, end: int) -> tuple[int, int]:
+        """The range with the rest of its blocks, if that may be read."""
+
+    async def range_for(self, wanted: Wanted, pattern: str) -> tuple[int, int]:
+        """What to fetch when a read misses ``wanted`` in memory: these bytes, and more if that pays."""
+
+    async def read(self, wanted: Wanted, start: int, end: int, purpose: str) -> Run:
+        """Verified bytes of [start, end) from a server, at least those of ``wanted``."""
+
+    async def retrying(self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
+        """Call ``read`` again after errors that newer extents or tickets can end."""
+
+
+class MemberAccess:
+    """Whole blocks, except for sparse short reads from a server nearby."""
+
+    is_confined = False
+
+    def __init__(self, sources: Sources, disk: DiskCache) -> None:
+        self._sources = sources
+        self._disk = disk
+        self._misses: OrderedDict[tuple[ChunkId, int], int] = OrderedDict()  # by area
+
+    def rounded(self, start: int, end: int) -> tuple[int, int]:
+        """See ``Access``."""
+        return start - start % BLOCK_BYTES, end + -end % BLOCK_BYTES
+
+    async def range_for(self, wanted: Wanted, pattern: str) -> tuple[int, int]:
+        """The start of a file gets no more: the trail brings its neighbours, and nobody may want its rest."""
+        _, extent, start, end = wanted
+        extent_end = extent.chunk_offset + extent.length
+        if pattern == "random":
+            if end - start <= SHORT_READ and self._exact_pays(extent.chunk, start):
+                return start, end
+            first = start - start % RANDOM_BYTES
+            start, end = max(first, extent.chunk_offset), max(end, min(first + RANDOM_BYTES, extent_end))
+        elif pattern == "stream":
+            start -= start % BLOCK_BYTES
+            end = max(end, min(start + self._sources.speed.of_miss(STREAM_MISS_BYTES), extent_end))
+        return self.rounded(start, end)
+
+    def _exact_pays(self, chunk: ChunkId, at: int) -> bool:
+        """Count a miss. After many in one area, the program will probably read the rest, too."""
+        if not self._sources.speed.is_nearby or not self._disk.wants_parts or self._disk.has(chunk, at):
+            return False
+        area = chunk, at // AREA_BYTES
+        count = self._misses[area] = self._misses.get(area, 0) + 1
+        if len(self._misses) > AREAS_MAX:
+            self._misses.popitem(last=False)
+        return count <= EXACT_MISSES
+
+    async def read(self, wanted: Wanted, start: int, end: int, purpose: str) -> Run:
+        """See ``Access``."""
+        return await self._sources.read(wanted.extent.chunk, start, end, wanted.end, purpose)
+
+    async def retrying(self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
+        """``Sources`` itself waits for servers and renews tickets."""
+        for failures in range(1, MOVED_TRIES):
+            try:
+                return await read(*arguments)
+            except ChunkFault as fault:
+                if fault.code != Code.MOVED:
+                    raise
+            await MOVED_RETRY.pause(failures)
+        return await read(*arguments)
+
+
+class GuestAccess:
+    """Exact ranges, each within one ticket."""
+
+    is_confined = True
+
+    def __init__(self, sources: Sources, disk: DiskCache, ranges: RangeBook) -> None:
+        self._sources = sources
+        self._disk = disk
+        self._ranges = ranges
+
+    def rounded(self, start: int, end: int) -> tuple[int, int]:
+        """See ``Access``."""
+        return start, end
+
+    async def range_for(self, wanted: Wanted, pattern: str) -> tuple[int, int]:
+        """A short read at the start of a file also gets the small files around it that its ticket covers."""
+        _, extent, start, end = wanted
+        if (
+            wanted.offset
+            or end - start >= LONG_READ
+            or pattern == "needed"
+            or self._disk.has(extent.chunk, start)
+        ):
+            return start, end
+        right, most = await self._right(wanted), self._sources.speed.of_request(NEIGHBOURS_BYTES)
+        first = start - start % most
+        return max(right.start, first), min(right.end, max(end, first + most))
+
+    async def read(self, wanted: Wanted, start: int, end: int, purpose: str) -> Run:
+        """See ``Access``."""
+        chunk, right = wanted.extent.chunk, await self._right(wanted)
+        start, end = (
+            max(start, right.start),
+            min(end, right.end),
+        )  # it may be a newer one than in ``range_for``
+        try:
+            return await self._sources.read_exactly(chunk, start, end, purpose, right)
+        except CloudVergeError:
+            self._ranges.forget(chunk, right.ticket)  # it or the places may be outdated
+            raise
+
+    async def _right(self, wanted: Wanted) -> Right:
+        chunk = wanted.extent.chunk
+        right = await self._ranges.right(wanted.ino, wanted.offset, chunk, wanted.start, wanted.end)
+        if right is None:  # our own Write may not be committed
+            raise ChunkFault(Code.MOVED, f"no right to these bytes of chunk {chunk} yet")
+        return right
+
+    async def retrying(self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
+        """See ``Access``."""
+        return await GUEST_RETRY.within(GUEST_PATIENCE_S).call(read, *arguments)
