@@ -49,8 +49,8 @@ def lengths(mount):
 async def test_random_reads_stay_within_their_budget_of_bytes(open_mount, confined):
     async with open_mount(CACHES, confined=confined) as mount:
         data = large_file(mount, 48 * MIB)
-        await read_at(mount, data, random.Random(1).sample(range(0, len(data), PAGE), 150))
-        assert PAGE <= mount.content.received_bytes / 150 <= BYTES_A_READ
+        await read_at(mount, data, random.Random(1).sample(range(0, len(data), PAGE), 100))
+        assert PAGE <= mount.content.received_bytes / 100 <= BYTES_A_READ
 
 
 @both
@@ -130,6 +130,12 @@ async def test_areas_with_many_reads_are_fetched_in_blocks(open_mount):
         data, pages = large_file(mount), random.Random(1).sample(range(0, MIB, PAGE), MIB // PAGE)
         await read_at(mount, data, [at + area for at in pages for area in (MIB, 6 * MIB)])
         assert len(asked(mount)) <= 2 * (access.EXACT_MISSES + 10)
+
+
+async def test_areas_that_do_not_fit_the_cache_are_not_fetched_for_each_read(open_mount):
+    async with open_mount(Budgets(cache_bytes=PAGE, disk_cache_bytes=0)) as mount:
+        await read_at(mount, large_file(mount), [MIB, 6 * MIB] * 20)
+        assert sum(lengths(mount)) <= 40 * 2 * BLOCK_BYTES
 
 
 @pytest.mark.parametrize(

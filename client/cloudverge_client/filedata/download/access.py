@@ -24,7 +24,7 @@ from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, InodeId
 from cloudverge_protocol.inodes import Extent
 
 AREA_BYTES: Final = 1024 * 1024
-EXACT_MISSES: Final = 12  # in one area; they cost about as much as fetching all of it
+EXACT_MISSES: Final = 8  # in one area; after them, the program will probably read the rest, too
 AREAS_MAX: Final = 8192
 MOVED_TRIES: Final = 5
 MOVED_RETRY: Final = RetryPolicy(0.3, 1.05)
@@ -89,24 +89,31 @@ class MemberAccess:
         _, extent, start, end = wanted
         extent_end = extent.chunk_offset + extent.length
         if pattern == "random":
-            if end - start <= SHORT_READ and self._exact_pays(extent.chunk, start):
+            size = self._piece_for(extent, start) if end - start <= SHORT_READ else RANDOM_BYTES
+            if size is None:
                 return start, end
-            first = start - start % RANDOM_BYTES
-            start, end = max(first, extent.chunk_offset), max(end, min(first + RANDOM_BYTES, extent_end))
+            first = start - start % size
+            start, end = max(first, extent.chunk_offset), max(end, min(first + size, extent_end))
         elif pattern == "stream":
             start -= start % BLOCK_BYTES
             end = max(end, min(start + self._sources.speed.of_miss(STREAM_MISS_BYTES), extent_end))
         return self.rounded(start, end)
 
-    def _exact_pays(self, chunk: ChunkId, at: int) -> bool:
-        """Count a miss. After many in one area, the program will probably read the rest, too."""
-        if not self._sources.speed.is_nearby or not self._disk.wants_parts or self._disk.has(chunk, at):
-            return False
-        area = chunk, at // AREA_BYTES
+    def _piece_for(self, extent: Extent, at: int) -> int | None:
+        """Count the miss of a short read. Returns the size of the aligned piece to fetch; None: only its bytes."""
+        speed = self._sources.speed
+        if not speed.is_nearby or not self._disk.wants_parts or self._disk.has(extent.chunk, at):
+            return RANDOM_BYTES
+        area = extent.chunk, at // AREA_BYTES
         count = self._misses[area] = self._misses.get(area, 0) + 1
         if len(self._misses) > AREAS_MAX:
             self._misses.popitem(last=False)
-        return count <= EXACT_MISSES
+        if count <= EXACT_MISSES:
+            return None
+        if min(extent.length, speed.of_piece(AREA_BYTES)) < AREA_BYTES:
+            return RANDOM_BYTES
+        del self._misses[area]  # or a file that is larger than the caches would cost an area for each read
+        return AREA_BYTES
 
     async def read(self, wanted: Wanted, start: int, end: int, purpose: str) -> Run:
         """See ``Access``."""

@@ -8,7 +8,7 @@ There are three patterns:
   chunk in the order in which they were written. The *trail* of such reads in a chunk decides how much of the chunk is
   fetched: at least ``FIRST_TRAIL``, and twice as much each time while the reads follow the trail. The next part is
   fetched in advance.
-- *Random* reads: one aligned piece of ``RANDOM_BYTES``, or only their own bytes (see ``access``).
+- *Random* reads: one aligned piece of ``RANDOM_BYTES``, or what ``access`` chooses for short ones.
 
 Both tables are bounded, and drop the least recently used entry.
 """

@@ -209,10 +209,8 @@ class Reader:
         if self._fetches.at(chunk, at) or self._cache.has(chunk, at):  # while we waited for a ticket
             return None
         is_on_disk = self._disk.has(chunk, at)
-        start, end = (
-            self._start_alike(chunk, start, at, is_on_disk),
-            self._end_alike(chunk, at, end, stop, is_on_disk),
-        )
+        start = self._start_alike(chunk, start, at, is_on_disk)
+        end = self._end_alike(chunk, at, end, min(end, extent.chunk_offset + extent.length), is_on_disk)
         fetch = _Fetch(Wanted(ino, extent, at, min(stop, end)), start, end, is_on_disk)
         self._fetches.add(fetch)
         try:
