@@ -39,7 +39,7 @@ class AppendReply(Message, frozen=True):
 class Read(Message, frozen=True):
     """Read [offset, offset + length) of ``chunk``.
 
-    ``exact``: the rest of the blocks is not wanted. It still comes from older servers, or if the range has unused bytes.
+    ``exact``: the rest of the blocks is not wanted. It still comes from older servers, or with unused bytes.
     """
 
     ticket: str
