@@ -1,6 +1,6 @@
 """Writes changed rows to the local database in groups, together with the journal position that they include.
 
-A worker thread writes a change after ``AGE_S``, or earlier if there are many. If a group takes long, because files have
+A worker thread writes a change within ``AGE_S``, or earlier if there are many. If a group takes long, because files have
 long lists of extents, the next one waits longer. Tasks that make changes faster than they are written wait in
 ``relief``. After each group, unneeded journal segments are deleted.
 """
@@ -14,7 +14,7 @@ import structlog
 import trio
 
 from cloudverge_client.metadata.cache import Rows
-from cloudverge_client.waiting import RetryPolicy
+from cloudverge_client.waiting import RetryPolicy, tick_within
 from cloudverge_protocol.errors import Code, Unavailable
 
 AGE_S: Final = 1.0
@@ -59,7 +59,7 @@ class ReplicaWriter:
         """Write changes; runs until cancelled."""
         due_at = 0.0
         while True:
-            await trio.sleep(CALM_S if self._rows.changes.count > FEW else AGE_S)
+            await trio.sleep_until(tick_within(CALM_S if self._rows.changes.count > FEW else AGE_S))
             began_at = trio.current_time()
             if self._rows.changes.count >= MANY or began_at >= due_at:
                 try:
@@ -67,7 +67,7 @@ class ReplicaWriter:
                 except Unavailable:
                     await RETRY.pause()
                 now = trio.current_time()
-                due_at = now + max(AGE_S, REST * (now - began_at))
+                due_at = max(tick_within(AGE_S), now + REST * (now - began_at))
 
     async def relief(self) -> None:
         """Wait until there is room for more changes."""
