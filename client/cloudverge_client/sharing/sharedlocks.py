@@ -342,7 +342,12 @@ class SharedLocks:
     async def report(self) -> None:
         """Report all locks, because other mounts may use the space now."""
         self.report_all()
-        await self._report_done()
+        # No answer may let this mount decide alone again, just before it returns the space.
+        self._asking += 1
+        try:
+            await self._report_done()
+        finally:
+            self._asking -= 1
 
     async def restore(self) -> None:
         """The metaserver has lost the locks of the space."""

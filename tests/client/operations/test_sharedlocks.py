@@ -300,3 +300,20 @@ async def test_a_lock_that_was_granted_just_before_a_new_term_is_asked_for_again
         nursery.start_soon(restart)
         assert not await locks.attempt(FILE, exclusive(1))
     assert asked == [1, 2]
+
+
+async def test_a_lock_that_is_taken_during_a_recall_is_known_to_the_metaserver(
+    locks, metaserver, nursery, autojump_clock
+) -> None:
+    async def says_alone(report, note=metaserver.locks):
+        await note(report)
+        return LocksReply(1, (), is_alone=True)
+
+    metaserver.locks, locks._leases.whole_since = says_alone, 1
+    await locks.acquire(FILE, exclusive(1))
+    await locks.release(FILE, 1)
+    nursery.start_soon(locks.acquire, FILE, exclusive(1))
+    await locks.report()
+    await trio.sleep(1)
+    assert locks.holds(FILE, 1)
+    assert not metaserver.is_free()
