@@ -305,3 +305,10 @@ async def test_in_a_restored_chunk_only_the_removed_file_of_a_page_cannot_be_rea
                 mount.content._cache.clear()
             with pytest.raises(ChunkFault, match="removed"):
                 await mount.names.read(gone)
+
+
+async def test_a_short_range_does_not_keep_its_block_in_memory(cache):
+    kept = run(7)
+    await stored(cache, kept)
+    found = await cache.range(7, 5000, 6000)
+    assert bytes(found.data.obj) == kept.data[5000:6000]

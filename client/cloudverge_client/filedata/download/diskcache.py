@@ -158,14 +158,17 @@ class DiskCache:
         await self.scanned()
         parts: list[memoryview] = []
         unused: list[tuple[int, int]] = []
-        at = start
+        at, read_bytes = start, 0
         while at < end and (run := await self.get(chunk, at, end) or await self._get_part(chunk, at)):
             parts.append(run.data[at - run.start : end - run.start])
             unused += run.unused
+            read_bytes += len(run.data)
             at = min(end, run.end)
         if not parts:
             return None
-        data = parts[0] if len(parts) == 1 else memoryview(b"".join(parts))
+        # A view keeps its whole buffer alive, but the memory cache counts only the view.
+        is_whole = len(parts[0]) == read_bytes
+        data = parts[0] if is_whole else memoryview(b"".join(parts))
         return Run(chunk, start, data, ReadReply(start, (), tuple(unused)))
 
     async def _get_part(self, chunk: int, offset: int) -> Run | None:
