@@ -1,6 +1,6 @@
 """Writes changed rows to the local database in groups, together with the journal position that they include.
 
-A worker thread writes a change within ``AGE_S``, or earlier if there are many. If a group takes long, because files have
+A thread writes a change within ``AGE_S``, or earlier if there are many. If a group takes long, because files have
 long lists of extents, the next one waits longer. Tasks that make changes faster than they are written wait in
 ``relief``. After each group, unneeded journal segments are deleted.
 """
