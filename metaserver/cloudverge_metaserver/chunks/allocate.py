@@ -25,6 +25,7 @@ from cloudverge_metaserver.access.tickets import TicketDesk, life_left_s
 from cloudverge_metaserver.chunks.buckets import explain_full_disks
 from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES, Placement, ServerState, place_chunk
 from cloudverge_metaserver.chunks.rangetickets import RangeTickets
+from cloudverge_metaserver.chunks.reclaiming import reclaim_quota
 from cloudverge_metaserver.chunks.rows import chunk_places
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
@@ -48,6 +49,7 @@ PINNED_MAX: Final = 256  # chunks of one session that are pinned
 LOCATE_MAX: Final = 10_000
 SERVERS_MAX: Final = 1_000
 OVER_QUOTA_BYTES: Final = 2 * CHUNK_BYTES
+PARTS_OF_REST: Final = 4
 FREED_AFTER_S: Final = 1.0
 FEW_SERVERS: Final = 8  # reading them all costs no more than reading some
 FIRST_EPOCH: Final = Epoch(1)
@@ -104,12 +106,16 @@ def limit_within(quota_bytes: int, used_bytes: int, unreferenced_bytes: int) -> 
     """The maximum size of a new chunk; 0: no chunk.
 
     All committed and all possible uncommitted bytes count. Two more chunks are allowed, so that programs can
-    overwrite files in a full space.
+    overwrite files in a full space. A chunk takes only a part of what is left, because other devices need some, too.
     """
     if not quota_bytes:
         return CHUNK_BYTES
     left = max(0, quota_bytes - used_bytes) + OVER_QUOTA_BYTES - unreferenced_bytes
-    return max(0, min(CHUNK_BYTES, left))
+    return max(0, min(CHUNK_BYTES, left, max(CHUNK_AT_LEAST_BYTES, left // PARTS_OF_REST)))
+
+
+class _QuotaReserved(NoRoom):
+    """Uncommitted chunks may take all that is left of a quota."""
 
 
 class _Held(NamedTuple):
@@ -158,6 +164,14 @@ class Chunks:
         check_writer(identity)
         if not 0 < message.count <= ALLOCATE_MAX:
             raise ProtocolFault(Code.BAD_REQUEST, f"a request may ask for 1 to {ALLOCATE_MAX} chunks")
+        try:
+            return await self._allocate_all(identity, message)
+        except _QuotaReserved as error:
+            if await reclaim_quota(self._database, identity, message.session):
+                error.retry_after_s = FREED_AFTER_S
+            raise
+
+    async def _allocate_all(self, identity: Identity, message: ChunkAllocate) -> ChunkGrants:
         grants: list[ChunkGrant] = []
         await self._ids.prepare()
         async with self._database.on_space(identity.space, sharer_of(identity)) as connection:
@@ -197,7 +211,7 @@ class Chunks:
             limit_within(owner_quota_bytes, held.used_of_owner_bytes, held.unreferenced_of_owner_bytes),
         )
         if most < CHUNK_AT_LEAST_BYTES:
-            raise NoRoom(Code.QUOTA, f"the quota of {admitted.quota_bytes} bytes is used up")
+            raise _QuotaReserved(Code.QUOTA, f"the quota of {admitted.quota_bytes} bytes is used up")
         try:
             placement = await self._place(
                 connection,

@@ -33,6 +33,8 @@ RESTART_S = 1.0  # as a supervisor does
 
 
 class Cluster:
+    quota_bytes = 0  # a case may set it, because each runs in a process of its own
+
     def __init__(self, folder, network, database, metaservers):
         self._folder, self._network, self.database = folder, network, database
         self._key = SigningKey.from_bytes(os.urandom(32))
@@ -73,7 +75,7 @@ class Cluster:
 
     def ticket(self, number, device, root, is_read_only):
         """With a ``root``, it is that of a guest in this folder."""
-        who = Identity("1", "ann", number, device, SPACE, "owner", 1)
+        who = Identity("1", "ann", number, device, SPACE, "owner", 1, self.quota_bytes, owner=1)
         if root:
             who = replace(who, sub=str(number + 1), name=device, role="editor", grant=number, root=root)
             who = replace(who, since=1.0)  # so the guest sees earlier states

@@ -5,6 +5,7 @@ import os
 import trio
 
 from tests.simulation.world.cases import _takes
+from tests.simulation.world.cluster import Cluster
 from tests.simulation.world.database import DatabaseSocket
 from tests.simulation.world.programs import LOCK
 
@@ -73,3 +74,24 @@ async def the_lock_of_an_idle_device_outlasts_a_failover_that_loses_its_last_com
         with trio.move_on_after(15) as waiting:
             await second.flock()
         assert waiting.cancelled_caught
+
+
+@case
+async def the_open_chunks_of_other_devices_do_not_use_up_the_quota(world):
+    laptop, desktop, tablet = await world.start()
+    for device in (laptop, desktop):
+        await device.write("videos/first", b"opens chunks of the full size", syncs=True)
+    Cluster.quota_bytes = 10 << 20
+    await trio.sleep(65)  # for new tickets
+
+    async def save(number, device, times):
+        for _ in range(times):
+            with _takes(0, 6):
+                await device.write(f"videos/{number}", bytes([number]) * 30_000, syncs=True)
+            await trio.sleep(1)
+        assert await laptop.read(f"videos/{number}") == bytes([number]) * 30_000
+
+    await save(9, tablet, 1)
+    async with trio.open_nursery() as nursery:
+        for number, device in enumerate((laptop, desktop, tablet)):
+            nursery.start_soon(save, number, device, 8)
