@@ -149,3 +149,12 @@ async def test_blocks_are_fetched_from_afar_or_for_a_cache_with_many_parts(open_
         await until(lambda: not mount.content._disk.queue)
         await read_at(mount, data, [6 * MIB])
         assert lengths(mount) == [PAGE, 2 * BLOCK_BYTES]
+
+
+@both
+async def test_dense_random_reads_need_few_requests(open_mount, confined):
+    async with open_mount(CACHES, confined=confined) as mount:
+        data = large_file(mount)
+        pages = random.Random(1).sample(range(0, MIB, PAGE), 100)
+        await read_at(mount, data, [area + at for at in pages for area in (MIB, 6 * MIB)])
+        assert len(asked(mount)) <= 40

@@ -70,15 +70,35 @@ class Access(Protocol):
         """Call ``read`` again after errors that newer extents or tickets can end."""
 
 
-class MemberAccess:
-    """Whole blocks, except for sparse short reads from a server nearby."""
-
-    is_confined = False
+class _Pieces:
+    """Chooses how much a short random read fetches."""
 
     def __init__(self, sources: Sources, disk: DiskCache) -> None:
         self._sources = sources
         self._disk = disk
         self._misses: OrderedDict[tuple[ChunkId, int], int] = OrderedDict()  # by area
+
+    def _piece_for(self, extent: Extent, at: int) -> int | None:
+        """Count the miss of a short read. Returns the size of the aligned piece to fetch; None: only its bytes."""
+        speed = self._sources.speed
+        if not speed.is_nearby or not self._disk.wants_parts or self._disk.has(extent.chunk, at):
+            return RANDOM_BYTES
+        area = extent.chunk, at // AREA_BYTES
+        count = self._misses[area] = self._misses.get(area, 0) + 1
+        if len(self._misses) > AREAS_MAX:
+            self._misses.popitem(last=False)
+        if count <= EXACT_MISSES:
+            return None
+        if min(extent.length, speed.of_piece(AREA_BYTES)) < AREA_BYTES:
+            return RANDOM_BYTES
+        del self._misses[area]  # or a file that is larger than the caches would cost an area for each read
+        return AREA_BYTES
+
+
+class MemberAccess(_Pieces):
+    """Whole blocks, except for sparse short reads from a server nearby."""
+
+    is_confined = False
 
     def rounded(self, start: int, end: int) -> tuple[int, int]:
         """See ``Access``."""
@@ -99,22 +119,6 @@ class MemberAccess:
             end = max(end, min(start + self._sources.speed.of_miss(STREAM_MISS_BYTES), extent_end))
         return self.rounded(start, end)
 
-    def _piece_for(self, extent: Extent, at: int) -> int | None:
-        """Count the miss of a short read. Returns the size of the aligned piece to fetch; None: only its bytes."""
-        speed = self._sources.speed
-        if not speed.is_nearby or not self._disk.wants_parts or self._disk.has(extent.chunk, at):
-            return RANDOM_BYTES
-        area = extent.chunk, at // AREA_BYTES
-        count = self._misses[area] = self._misses.get(area, 0) + 1
-        if len(self._misses) > AREAS_MAX:
-            self._misses.popitem(last=False)
-        if count <= EXACT_MISSES:
-            return None
-        if min(extent.length, speed.of_piece(AREA_BYTES)) < AREA_BYTES:
-            return RANDOM_BYTES
-        del self._misses[area]  # or a file that is larger than the caches would cost an area for each read
-        return AREA_BYTES
-
     async def read(self, wanted: Wanted, start: int, end: int, purpose: str) -> Run:
         """See ``Access``."""
         return await self._sources.read(wanted.extent.chunk, start, end, wanted.end, purpose)
@@ -131,14 +135,13 @@ class MemberAccess:
         return await read(*arguments)
 
 
-class GuestAccess:
+class GuestAccess(_Pieces):
     """Exact ranges, each within one ticket."""
 
     is_confined = True
 
     def __init__(self, sources: Sources, disk: DiskCache, ranges: RangeBook) -> None:
-        self._sources = sources
-        self._disk = disk
+        super().__init__(sources, disk)
         self._ranges = ranges
 
     def rounded(self, start: int, end: int) -> tuple[int, int]:
@@ -146,16 +149,18 @@ class GuestAccess:
         return start, end
 
     async def range_for(self, wanted: Wanted, pattern: str) -> tuple[int, int]:
-        """A short read at the start of a file also gets the small files around it that its ticket covers."""
+        """A short read also gets what its ticket covers of the piece around it, or of the small files around it."""
         _, extent, start, end = wanted
-        if (
-            wanted.offset
-            or end - start >= LONG_READ
-            or pattern == "needed"
-            or self._disk.has(extent.chunk, start)
-        ):
+        if end - start >= LONG_READ or pattern == "needed" or self._disk.has(extent.chunk, start):
             return start, end
-        right, most = await self._right(wanted), self._sources.speed.of_request(NEIGHBOURS_BYTES)
+        most: int | None = None
+        if not wanted.offset:
+            most = self._sources.speed.of_request(NEIGHBOURS_BYTES)
+        elif pattern == "random":
+            most = self._piece_for(extent, start)
+        if most is None:
+            return start, end
+        right = await self._right(wanted)
         first = start - start % most
         return max(right.start, first), min(right.end, max(end, first + most))
 
