@@ -78,11 +78,7 @@ async def the_lock_of_an_idle_device_outlasts_a_failover_that_loses_its_last_com
 
 @case
 async def the_open_chunks_of_other_devices_do_not_use_up_the_quota(world):
-    laptop, desktop, tablet = await world.start()
-    for device in (laptop, desktop):
-        await device.write("videos/first", b"opens chunks of the full size", syncs=True)
-    Cluster.quota_bytes = 10 << 20
-    await trio.sleep(65)  # for new tickets
+    laptop, desktop, tablet = await _reserve_the_quota(world)
 
     async def save(number, device, times):
         for _ in range(times):
@@ -95,3 +91,23 @@ async def the_open_chunks_of_other_devices_do_not_use_up_the_quota(world):
     async with trio.open_nursery() as nursery:
         for number, device in enumerate((laptop, desktop, tablet)):
             nursery.start_soon(save, number, device, 8)
+
+
+async def _reserve_the_quota(world):
+    laptop, desktop, tablet = await world.start()
+    for device in (laptop, desktop):
+        await device.write("videos/first", b"opens chunks of the full size", syncs=True)
+    Cluster.quota_bytes = 10 << 20
+    await trio.sleep(65)  # for new tickets
+    return laptop, desktop, tablet
+
+
+@case
+async def a_spare_chunk_stays_sealed_when_its_servers_restart(world):
+    laptop, desktop, tablet = await _reserve_the_quota(world)
+    await tablet.write("videos/second", b"has the chunks of the others sealed", syncs=True)
+    for name in world.cluster.chunkservers:
+        world.cluster.restart(name)
+    await trio.sleep(5)
+    await laptop.write("videos/third", b"must not go to the spare chunk", syncs=True)
+    assert await desktop.read("videos/third") == b"must not go to the spare chunk"
