@@ -150,8 +150,8 @@ class Recalls:
                 return  # the commit would wait for leases, and no grant counts until it ends
             try:
                 kept = await self._commit(leaving, {WHOLE_SPACE} if rests else set())
-                if leaving.is_all:
-                    await self.locks.report()
+                if leaving.is_all and not await self.locks.report():
+                    return
                 if rests and kept == set():
                     await self._leases.rest(lambda: self._forget((WHOLE_SPACE,)))
                 elif kept is not None and not rests:
@@ -206,8 +206,8 @@ class Recalls:
             return leases.keep(recall)
         if leaving.is_all:
             kept |= leaving.units
-        if leases.has_all:
-            await self.locks.report()
+        if leases.has_all and not await self.locks.report():
+            return await leases.report(recall.number, (), kept=asked)
         if not self._ledger.cover.is_doubtful:  # a file may have moved to a folder that was not committed
             kept |= {ino for ino in asked if self._stays(ino, leaving)}
         held = leases.give_back(recall, unused - kept, kept)

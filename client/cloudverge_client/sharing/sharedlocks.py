@@ -339,8 +339,8 @@ class SharedLocks:
 
     # --- reports -----------------------------------------------------------------------------------------
 
-    async def report(self) -> None:
-        """Report all locks, because other mounts may use the space now."""
+    async def report(self) -> bool:
+        """Report all locks, before other mounts may use the space. False: the servers went away first."""
         self.report_all()
         # No answer may let this mount decide alone again, just before it returns the space.
         self._asking += 1
@@ -348,6 +348,7 @@ class SharedLocks:
             await self._report_done()
         finally:
             self._asking -= 1
+        return not (self._unreported or self._is_sending)
 
     async def restore(self) -> None:
         """The metaserver has lost the locks of the space."""

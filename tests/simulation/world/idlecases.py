@@ -111,3 +111,28 @@ async def a_spare_chunk_stays_sealed_when_its_servers_restart(world):
     await trio.sleep(5)
     await laptop.write("videos/third", b"must not go to the spare chunk", syncs=True)
     assert await desktop.read("videos/third") == b"must not go to the spare chunk"
+
+
+@case
+async def a_lock_that_was_decided_alone_outlasts_a_short_outage_during_the_recall(world):
+    (laptop,) = await world.start(names=("laptop",))
+    async with laptop.open(LOCK, os.O_RDWR) as earlier:
+        await earlier.flock()
+    await trio.sleep(1)
+    locks = laptop.space.vfs.recalls.locks
+    assert locks._decides_alone()
+
+    async def report_in_an_outage(report=locks.report):
+        locks.report, laptop.link.is_cut = report, True
+        world._network.scheduler.after(5, setattr, laptop.link, "is_cut", False)
+        return await report()
+
+    async with laptop.open(LOCK, os.O_RDWR) as first:
+        await first.flock()
+        locks.report, session = report_in_an_outage, laptop.space.session.ref()
+        desktop = await world.add_device("desktop")
+        async with desktop.open(LOCK, os.O_RDWR) as second:
+            with trio.move_on_after(15) as waiting:
+                await second.flock()
+            assert laptop.space.session.ref() == session
+            assert waiting.cancelled_caught

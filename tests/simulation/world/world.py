@@ -23,13 +23,13 @@ class World:
         self.chance, self.oracle, self.devices = random.Random(seed), Oracle(now), []
         self._network = Network(Scheduler(), trace.record)
 
-    async def start(self, metaservers=1, guests=()):
-        """Returns the three devices. Those in ``guests`` have a grant for the root."""
+    async def start(self, metaservers=1, guests=(), names=NAMES):
+        """Returns the devices. Those in ``guests`` have a grant for the root."""
         use_network(self._network)
         self._nursery.start_soon(self._network.scheduler.run)
         self.cluster = Cluster(self._folder, self._network, self._database, metaservers)
         await self.cluster.up()
-        first, *_ = devices = [await self.add_device(name, "/" * (name in guests)) for name in NAMES]
+        first, *_ = devices = [await self.add_device(name, "/" * (name in guests)) for name in names]
         for folder in FOLDERS:
             await first.mkdir(folder)
         for path in (LOCK, COUNTER, THESIS):
