@@ -124,7 +124,7 @@ class Content:
         )
         access: Access
         if rights.confined:
-            access = GuestAccess(sources, self._disk, RangeBook(meta, rights))
+            access = GuestAccess(sources, self._disk, RangeBook(meta, rights), rights.contact)
         else:
             access = MemberAccess(sources, self._disk)
         return Reader(self._sink, sources, access, self._cache, self._disk)

@@ -201,3 +201,14 @@ async def test_a_moved_chunk_is_found_on_its_new_server(open_confined):
             del mount.cluster.chunkservers[number].chunks[CHUNK]
         store(mount, data, servers=(3,))
         assert await mount.names.read(INO, 2 * MIB, 10) == data[2 * MIB : 2 * MIB + 10]
+
+
+async def test_a_read_fails_soon_while_the_servers_are_away(open_confined, steady_clock):
+    async with open_confined() as mount:
+        store(mount, b"mine" * 100)
+        name_file(mount, (0, 400, 0))
+        for server in mount.cluster.chunkservers.values():
+            await server.stop()
+        mount.rights.contact.lapsed(Unavailable(Code.UNREACHABLE, "no network"))
+        with trio.fail_after(2), pytest.raises(Unavailable):
+            await mount.names.read(INO)

@@ -18,6 +18,7 @@ from cloudverge_client.filedata.download.readahead import (
     STREAM_MISS_BYTES,
 )
 from cloudverge_client.filedata.download.replicas import Sources
+from cloudverge_client.servers.contact import Contact
 from cloudverge_client.waiting import RetryPolicy, is_unavailable
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, InodeId
@@ -31,9 +32,6 @@ MOVED_RETRY: Final = RetryPolicy(0.3, 1.05)
 NEIGHBOURS_BYTES: Final = 1024 * 1024
 GUEST_PATIENCE_S: Final = 10.0
 MAY_PASS: Final = (Code.MOVED, Code.UNAUTHORIZED, Code.NO_CHUNK)
-GUEST_RETRY: Final = RetryPolicy(
-    0.3, 1.0, retries=lambda error: is_unavailable(error) or error.code in MAY_PASS
-)
 
 T = TypeVar("T")
 
@@ -140,9 +138,14 @@ class GuestAccess(_Pieces):
 
     is_confined = True
 
-    def __init__(self, sources: Sources, disk: DiskCache, ranges: RangeBook) -> None:
+    def __init__(self, sources: Sources, disk: DiskCache, ranges: RangeBook, contact: Contact) -> None:
         super().__init__(sources, disk)
         self._ranges = ranges
+        self._contact = contact
+        self._retry = RetryPolicy(0.3, 1.0, GUEST_PATIENCE_S, self._may_pass)
+
+    def _may_pass(self, error: CloudVergeError) -> bool:
+        return not self._contact.is_isolated and (is_unavailable(error) or error.code in MAY_PASS)
 
     def rounded(self, start: int, end: int) -> tuple[int, int]:
         """See ``Access``."""
@@ -186,4 +189,4 @@ class GuestAccess(_Pieces):
 
     async def retrying(self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """See ``Access``."""
-        return await GUEST_RETRY.within(GUEST_PATIENCE_S).call(read, *arguments)
+        return await self._retry.call(read, *arguments)
