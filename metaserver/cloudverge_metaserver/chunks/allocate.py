@@ -4,6 +4,9 @@ A chunk belongs to the incarnation that asked for it, which also pins it. Two li
 session: their number, and the quotas of the space and of its owner. The maximum size of each new chunk makes sure
 that a session cannot exceed these quotas by more than a small amount (see ``limit_within``), whatever the mount does,
 even with several spaces of the same owner.
+
+An open chunk counts with its maximum size, so the empty chunks of one device can take all that is left. Other devices
+then get small chunks from a reserve. Sealing the empty ones instead would let a guest interrupt all other writers.
 """
 
 import random
@@ -25,7 +28,6 @@ from cloudverge_metaserver.access.tickets import TicketDesk, life_left_s
 from cloudverge_metaserver.chunks.buckets import explain_full_disks
 from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES, Placement, ServerState, place_chunk
 from cloudverge_metaserver.chunks.rangetickets import RangeTickets
-from cloudverge_metaserver.chunks.reclaiming import reclaim_quota
 from cloudverge_metaserver.chunks.rows import chunk_places
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
@@ -49,7 +51,8 @@ PINNED_MAX: Final = 256  # chunks of one session that are pinned
 LOCATE_MAX: Final = 10_000
 SERVERS_MAX: Final = 1_000
 OVER_QUOTA_BYTES: Final = 2 * CHUNK_BYTES
-PARTS_OF_REST: Final = 4
+SMALL_CHUNK_BYTES: Final = CHUNK_AT_LEAST_BYTES
+RESERVE_BYTES: Final = CHUNK_BYTES // 2  # the part of ``OVER_QUOTA_BYTES`` that only small chunks may take
 FREED_AFTER_S: Final = 1.0
 FEW_SERVERS: Final = 8  # reading them all costs no more than reading some
 FIRST_EPOCH: Final = Epoch(1)
@@ -58,10 +61,11 @@ _HELD: Final = """
     select count(*) filter (where c.session = $2) as pinned,
         coalesce(sum(c.unreferenced) filter (where c.space = $1), 0)::bigint as unreferenced,
         coalesce(sum(c.unreferenced), 0)::bigint as unreferenced_of_owner,
-        (select coalesce(sum(s.used_bytes), 0)::bigint from meta.spaces s where s.owner = $3) as used_of_owner
+        (select coalesce(sum(s.used_bytes), 0)::bigint from meta.spaces s where s.owner = $3) as used_of_owner,
+        coalesce(sum(c.unreferenced) filter (where c.limit_bytes <= $4), 0)::bigint as unreferenced_small
     from (select $1::bigint union select s.space from meta.spaces s where s.owner = $3 and $3 <> 0) k(space)
     cross join lateral (
-        select space, session,
+        select space, session, limit_bytes,
             greatest(0, case when state = 1 then limit_bytes else sealed_length end - live_bytes) as unreferenced
         from meta.chunks where pinned_by is not null and space = k.space and not exists (
             -- a device that may be lost must not use up the quota
@@ -105,17 +109,13 @@ _APPENDABLE: Final = """
 def limit_within(quota_bytes: int, used_bytes: int, unreferenced_bytes: int) -> int:
     """The maximum size of a new chunk; 0: no chunk.
 
-    All committed and all possible uncommitted bytes count. Two more chunks are allowed, so that programs can
-    overwrite files in a full space. A chunk takes only a part of what is left, because other devices need some, too.
+    All committed and all possible uncommitted bytes count. Some more are allowed, so that programs can
+    overwrite files in a full space.
     """
     if not quota_bytes:
         return CHUNK_BYTES
-    left = max(0, quota_bytes - used_bytes) + OVER_QUOTA_BYTES - unreferenced_bytes
-    return max(0, min(CHUNK_BYTES, left, max(CHUNK_AT_LEAST_BYTES, left // PARTS_OF_REST)))
-
-
-class _QuotaReserved(NoRoom):
-    """Uncommitted chunks may take all that is left of a quota."""
+    left = max(0, quota_bytes - used_bytes) + OVER_QUOTA_BYTES - RESERVE_BYTES - unreferenced_bytes
+    return max(0, min(CHUNK_BYTES, left))
 
 
 class _Held(NamedTuple):
@@ -125,6 +125,7 @@ class _Held(NamedTuple):
     unreferenced_bytes: int
     unreferenced_of_owner_bytes: int
     used_of_owner_bytes: int
+    unreferenced_small_bytes: int
 
     def with_another(self, limit_bytes: int) -> "_Held":
         """The same after another chunk of this maximum size."""
@@ -133,13 +134,14 @@ class _Held(NamedTuple):
             self.unreferenced_bytes + limit_bytes,
             self.unreferenced_of_owner_bytes + limit_bytes,
             self.used_of_owner_bytes,
+            self.unreferenced_small_bytes + (limit_bytes if limit_bytes <= SMALL_CHUNK_BYTES else 0),
         )
 
 
 async def _held(connection: Connection, admitted: Admitted) -> _Held:
     _, _, owner, owner_quota_bytes, _ = admitted.limits
     held = await connection.fetchrow(
-        _HELD, admitted.space, admitted.session, owner if owner_quota_bytes else 0
+        _HELD, admitted.space, admitted.session, owner if owner_quota_bytes else 0, SMALL_CHUNK_BYTES
     )
     assert held is not None
     return _Held(*held)
@@ -164,14 +166,6 @@ class Chunks:
         check_writer(identity)
         if not 0 < message.count <= ALLOCATE_MAX:
             raise ProtocolFault(Code.BAD_REQUEST, f"a request may ask for 1 to {ALLOCATE_MAX} chunks")
-        try:
-            return await self._allocate_all(identity, message)
-        except _QuotaReserved as error:
-            if await reclaim_quota(self._database, identity, message.session):
-                error.retry_after_s = FREED_AFTER_S
-            raise
-
-    async def _allocate_all(self, identity: Identity, message: ChunkAllocate) -> ChunkGrants:
         grants: list[ChunkGrant] = []
         await self._ids.prepare()
         async with self._database.on_space(identity.space, sharer_of(identity)) as connection:
@@ -211,7 +205,9 @@ class Chunks:
             limit_within(owner_quota_bytes, held.used_of_owner_bytes, held.unreferenced_of_owner_bytes),
         )
         if most < CHUNK_AT_LEAST_BYTES:
-            raise _QuotaReserved(Code.QUOTA, f"the quota of {admitted.quota_bytes} bytes is used up")
+            if held.unreferenced_small_bytes + SMALL_CHUNK_BYTES > RESERVE_BYTES:
+                raise NoRoom(Code.QUOTA, f"the quota of {admitted.quota_bytes} bytes is used up")
+            most = SMALL_CHUNK_BYTES
         try:
             placement = await self._place(
                 connection,
