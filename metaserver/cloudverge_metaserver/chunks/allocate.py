@@ -62,6 +62,7 @@ _HELD: Final = """
         coalesce(sum(c.unreferenced) filter (where c.space = $1), 0)::bigint as unreferenced,
         coalesce(sum(c.unreferenced), 0)::bigint as unreferenced_of_owner,
         (select coalesce(sum(s.used_bytes), 0)::bigint from meta.spaces s where s.owner = $3) as used_of_owner,
+        coalesce(sum(c.unreferenced) filter (where c.session = $2), 0)::bigint as unreferenced_own,
         coalesce(sum(c.unreferenced) filter (where c.limit_bytes <= $4), 0)::bigint as unreferenced_small
     from (select $1::bigint union select s.space from meta.spaces s where s.owner = $3 and $3 <> 0) k(space)
     cross join lateral (
@@ -125,7 +126,13 @@ class _Held(NamedTuple):
     unreferenced_bytes: int
     unreferenced_of_owner_bytes: int
     used_of_owner_bytes: int
+    unreferenced_own_bytes: int
     unreferenced_small_bytes: int
+
+    def may_use_reserve(self, free_bytes: int) -> bool:
+        """Whether the reserve has room, and the session's own chunks stay within the limit of all."""
+        fits = self.unreferenced_own_bytes + SMALL_CHUNK_BYTES <= max(0, free_bytes) + OVER_QUOTA_BYTES
+        return fits and self.unreferenced_small_bytes + SMALL_CHUNK_BYTES <= RESERVE_BYTES
 
     def with_another(self, limit_bytes: int) -> "_Held":
         """The same after another chunk of this maximum size."""
@@ -134,6 +141,7 @@ class _Held(NamedTuple):
             self.unreferenced_bytes + limit_bytes,
             self.unreferenced_of_owner_bytes + limit_bytes,
             self.used_of_owner_bytes,
+            self.unreferenced_own_bytes + limit_bytes,
             self.unreferenced_small_bytes + (limit_bytes if limit_bytes <= SMALL_CHUNK_BYTES else 0),
         )
 
@@ -205,7 +213,7 @@ class Chunks:
             limit_within(owner_quota_bytes, held.used_of_owner_bytes, held.unreferenced_of_owner_bytes),
         )
         if most < CHUNK_AT_LEAST_BYTES:
-            if held.unreferenced_small_bytes + SMALL_CHUNK_BYTES > RESERVE_BYTES:
+            if not held.may_use_reserve(admitted.quota_bytes - admitted.used_bytes):
                 raise NoRoom(Code.QUOTA, f"the quota of {admitted.quota_bytes} bytes is used up")
             most = SMALL_CHUNK_BYTES
         try:
