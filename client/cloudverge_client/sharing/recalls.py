@@ -44,7 +44,8 @@ from cloudverge_protocol.messages.leases import AWAITED_MAX, NAME_UNITS
 from cloudverge_protocol.operations import Rename
 
 COMMIT_WITHIN_S: Final = 1.0  # or the mount keeps what is not committed
-HAND_OVER_S: Final = 3.0  # for the last bytes of a log on a full network, before its writer may add more
+# For the last bytes of a log, before its writer may add more. On a full network, they follow seconds of sent appends.
+HAND_OVER_S: Final = 6.0
 STORE_RETRY: Final = RetryPolicy(0.2)
 TURN_S: Final = 0.05  # a mount may use a new lease for this time
 IDLE_S: Final = 0.002  # but not longer than it has something to do
