@@ -202,7 +202,7 @@ def _innermost(app: Any) -> FastAPI:
 
 def _apps() -> dict[str, FastAPI]:
     nothing: Any = SimpleNamespace(
-        keys=None, join_token="", database=None, servers=None, replicas=0, meter=None
+        activity=None, keys=None, join_token="", database=None, servers=None, replicas=0, meter=None
     )
     people: Any = SimpleNamespace(gateway=None, paths=None, log=None, health=None, finding=None)
     return {
