@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from cloudverge_mount.kernel import mounttable, watchdog
 from tests.fixtures.cluster import (
     MOUNT_WITHIN_S,
     PROGRAMS,
@@ -211,6 +212,21 @@ def test_with_auto_unmount_a_killed_mount_leaves_no_dead_folder(new_mount, clust
     mount = cluster.mount_again(mount)
     assert (mount / "file").read_text() == "kept"
     mount.umount()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can force an unmount")
+def test_the_abort_of_a_stuck_mount_leaves_its_mountpoint_to_cvumount(new_mount, monkeypatch, tmp_path):
+    mount = new_mount()
+    monkeypatch.setattr(mounttable, "CONNECTIONS", tmp_path / "missing, as in a container")
+    os.kill(mount.pid, signal.SIGSTOP)
+    try:
+        watchdog._abort(mount.path, mounttable.mounted_at(mount.path).device)
+        with pytest.raises(OSError, match="not connected"):
+            os.statvfs(mount.path)
+    finally:
+        mount.kill()
+    program("cvumount", mount.path)
+    assert not is_mounted(mount.path)
 
 
 # --- a second device ------------------------------------------------------------------------------------------

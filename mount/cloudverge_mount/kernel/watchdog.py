@@ -97,9 +97,15 @@ def _abort(mountpoint: Path, device: str) -> None:
     try:
         (connection_of(device) / "abort").write_text("1")
     except OSError:  # containers often lack this folder; a forced umount(8) aborts, too, but only for root
-        subprocess.run(
-            ["umount", "--force", "--no-canonicalize", mountpoint], check=False, capture_output=True
-        )
+        with contextlib.suppress(OSError):
+            # A busy mount is only aborted. So the mountpoint stays for ``cvumount``, as after any other kill.
+            busy = os.open(mountpoint, os.O_PATH)
+            try:
+                subprocess.run(
+                    ["umount", "--force", "--no-canonicalize", mountpoint], check=False, capture_output=True
+                )
+            finally:
+                os.close(busy)
 
 
 def _main() -> None:
