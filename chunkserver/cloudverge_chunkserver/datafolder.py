@@ -143,11 +143,10 @@ def write_private(path: Path, data: bytes) -> None:
     """Replace a file durably. Only its owner can read it."""
     aside = path.with_name(path.name + ".tmp")
     fd = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-    try:
-        os.write(fd, data)
+    with open(fd, "wb") as file:  # unlike ``os.write``, it raises if a full disk takes only a part
+        file.write(data)
+        file.flush()
         os.fsync(fd)
-    finally:
-        os.close(fd)
     os.replace(aside, path)
     folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

@@ -139,7 +139,7 @@ class Replicas:
         async with self.alone_with(chunk):
             found = self.store.find(chunk)
             if found is None:
-                self.store.fence_absent(chunk)
+                await self.store.fences.add_sealed(chunk, self._workers)
             elif isinstance(found, SealedChunk):
                 _check_epoch(found.header.epoch, epoch, chunk)
             elif isinstance(found, OpenChunk):
@@ -212,7 +212,7 @@ class Replicas:
         """Remove the replica. The sidecars go first, so that the chunk is gone at once."""
         async with self.alone_with(chunk):
             found = self.store.find(chunk)
-            self.store.fence_absent(chunk)
+            self.store.fences.add_deleted(chunk)
             if found is None:
                 self.store.disk.remove(chunk, Part.FETCHED)
                 return

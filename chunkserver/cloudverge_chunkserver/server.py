@@ -21,6 +21,7 @@ from cloudverge_chunkserver.clock import ClusterClock
 from cloudverge_chunkserver.connections import Links
 from cloudverge_chunkserver.damage import DamageList
 from cloudverge_chunkserver.datafolder import Home, Membership
+from cloudverge_chunkserver.fences import Fences
 from cloudverge_chunkserver.groupcommit import Commits, Workers
 from cloudverge_chunkserver.posixdisk import PosixDisk
 from cloudverge_chunkserver.registration import Report
@@ -174,6 +175,7 @@ class ChunkServer(Member):
             PosixDisk(data_dir, descriptors),
             Capacity(capacity_bytes, reserve_bytes=reserve_bytes),
             DamageList(data_dir / "damage.json"),
+            Fences(data_dir / "fences.json"),
         )
         commits = Commits(self.store.disk, self.workers)
         self.service = Service(

@@ -11,12 +11,11 @@ them.
 """
 
 import errno
-import time
 from itertools import groupby
 from typing import Final, NamedTuple
 
 import structlog
-from cachetools import LRUCache, TTLCache
+from cachetools import LRUCache
 
 from cloudverge_chunkserver.appendrules import Plan, check_body, no_chunk, plan_append
 from cloudverge_chunkserver.blockchecks import Span, bad_in_span, damaged, plan_read, without_unused
@@ -24,6 +23,7 @@ from cloudverge_chunkserver.capacity import Capacity
 from cloudverge_chunkserver.chunks import BrokenChunk, Chunk, OpenChunk, SealedChunk, View
 from cloudverge_chunkserver.damage import DamageList
 from cloudverge_chunkserver.disk import UNREADABLE, Disk, Part, Stored, fault_of
+from cloudverge_chunkserver.fences import Fences
 from cloudverge_chunkserver.recovery import recover
 from cloudverge_chunkserver.sidecar import (
     HEADER_BYTES,
@@ -43,8 +43,6 @@ log = structlog.get_logger("cloudverge.chunkserver.store")
 TABLES_BYTES: Final = 32 * 1024 * 1024
 _TABLE_OVERHEAD: Final = 400
 _SIDECAR_BYTES_MAX: Final = 2 * LOG_BYTES_MAX
-_FENCES: Final = 65536
-FENCE_S: Final = 180  # longer than any ticket lives
 
 
 class Appending(NamedTuple):
@@ -63,10 +61,13 @@ def _memory_of(chunk: SealedChunk) -> int:
 class ChunkStore:
     """The store. Call ``load`` first."""
 
-    def __init__(self, disk: Disk, capacity: Capacity, damage: DamageList) -> None:
+    def __init__(
+        self, disk: Disk, capacity: Capacity, damage: DamageList, fences: Fences | None = None
+    ) -> None:
         self.disk = disk
         self.capacity = capacity
         self.damage = damage
+        self.fences = fences or Fences()
         self.chunks = 0
         self.last_loaded = 0  # the highest id of a chunk at the start
         self._open: dict[ChunkId, OpenChunk] = {}
@@ -75,7 +76,6 @@ class ChunkStore:
             TABLES_BYTES,
             getsizeof=_memory_of,
         )
-        self._fences: TTLCache[ChunkId, bool] = TTLCache(_FENCES, FENCE_S, time.monotonic)
 
     # --- start ------------------------------------------------------------------------------------------
 
@@ -209,7 +209,7 @@ class ChunkStore:
         return Appending(right, plan, body, crcs)
 
     def _check_new(self, right: Header, offset: int) -> None:
-        if right.chunk in self._fences:
+        if right.chunk in self.fences:
             raise Denied(Code.FENCED, f"chunk {right.chunk} has been sealed or deleted")
         if not 0 < right.limit <= CHUNK_BYTES:
             raise ChunkFault(Code.CHUNK_FULL, f"a chunk of {right.limit} bytes cannot be")
@@ -286,10 +286,6 @@ class ChunkStore:
             log.error("a fence could not be written", chunk=chunk.header.chunk, reason=str(error))
             return
         chunk.logged(record, crc)
-
-    def fence_absent(self, chunk: ChunkId) -> None:
-        """A missing chunk was sealed or deleted: a late append must not create it again."""
-        self._fences[chunk] = True
 
     # --- read -------------------------------------------------------------------------------------------
 

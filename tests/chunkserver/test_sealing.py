@@ -90,6 +90,31 @@ async def test_an_append_after_the_seal_of_an_absent_chunk_creates_nothing(clust
     assert (await stat(client, 5)).state == "ABSENT"
 
 
+async def test_the_seals_of_absent_chunks_outlast_restarts(cluster):
+    for chunks in ((5, 6, 7), (8,)):
+        await cluster.start(1)
+        client = await cluster.client(1)
+        await asyncio.gather(*map(client.seal, chunks))
+        await cluster.stop(1)
+    await cluster.start(1)
+    client = await cluster.client(1)
+    assert [await code_of(client.append(chunk, 0, DATA)) for chunk in (5, 6, 7, 8)] == [Code.FENCED] * 4
+    assert (await client.append(9, 0, DATA)).length == len(DATA)
+
+
+async def test_a_fence_that_could_not_be_saved_holds_and_is_saved_with_the_next_seal(cluster):
+    server = await cluster.start(1)
+    client = await cluster.client(1)
+    (server.home.folder / "fences.json.tmp").mkdir()
+    assert (await client.seal(5)).state == "ABSENT"
+    assert await code_of(client.append(5, 0, DATA)) == Code.FENCED
+    (server.home.folder / "fences.json.tmp").rmdir()
+    await client.seal(5, 0)
+    await cluster.stop(1)
+    await cluster.start(1)
+    assert await code_of((await cluster.client(1)).append(5, 0, DATA)) == Code.FENCED
+
+
 async def test_a_deleted_chunk_and_its_files_stay_deleted(cluster):
     server = await cluster.start(1)
     client = await cluster.client(1)

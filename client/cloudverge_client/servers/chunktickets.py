@@ -72,12 +72,6 @@ class TicketBook:
         self._read.clear()
         self._append.clear()
 
-    def doubt(self, chunk: ChunkId, before: float) -> None:
-        """Use no append ticket for ``chunk`` that was asked for before this time."""
-        held = self._append.get(chunk)
-        if held is not None and held.asked_at < before:
-            self._append[chunk] = held._replace(life_s=0.0)
-
     async def read(self, server: ServerId, *, left_s: float = 0.0) -> str:
         """A ticket to read the space's chunks on ``server``, valid for at least ``left_s``."""
         now = self._last_use = self._clock()

@@ -55,7 +55,6 @@ class Connection:
     def __init__(
         self, transport: Transport, peer: str, nursery: trio.Nursery, congestion: Congestion | None = None
     ) -> None:
-        self.made_at = trio.current_time()
         self._congestion = congestion
         self._transport = transport
         self._peer = peer

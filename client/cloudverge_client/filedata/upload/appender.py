@@ -42,7 +42,6 @@ WORKERS = 4
 REST_AFTER_S = 600.0  # after this idle time, a lane gives up its chunk and the space reserved for it
 PASSING = {Code.FENCED, Code.UNAUTHORIZED, Code.QUOTA}
 FULL_PAUSE_S = 1.0
-RESTART_S = 0.5  # a seal and a restart of a chunkserver take longer
 STALL_TRIES = 4  # consecutive failures, before the user is told
 
 # Takes chunk, offset, bytes, and the parcel's depth
@@ -205,8 +204,6 @@ class Lane:
         connection = await self._connection(chain)
         if connection is None:
             return None
-        if not chain.end:  # in a restart, a server forgets the seal of a chunk that it does not have
-            self._tickets.doubt(chain.grant.chunk, connection.made_at - RESTART_S)
         try:
             ticket = await self._tickets.append(chain.grant.chunk)
         except Denied as error:

@@ -1,0 +1,66 @@
+"""The chunks that were sealed or deleted and have no files here. A late append must not create them.
+
+A fence lasts until all tickets from before it have expired. The seal of an empty chunk must outlast a restart: its
+writer may not know of it, and would get receipts for bytes that the metaserver refuses. A deleted chunk has no writer.
+"""
+
+import asyncio
+import time
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+from cachetools import TTLCache
+
+from cloudverge_chunkserver.datafolder import write_private
+from cloudverge_chunkserver.groupcommit import Workers
+from cloudverge_protocol.ids import ChunkId
+
+log = structlog.get_logger("cloudverge.chunkserver.store")
+
+FENCE_S: Final = 180  # longer than any ticket lives
+_CHUNKS_MAX: Final = 65536
+
+
+class Fences:
+    """With ``path`` None, they are only in memory. The date may be wrong, so a start gives each its full time."""
+
+    def __init__(self, path: Path | None = None) -> None:
+        self._path = path
+        self._sealed: TTLCache[ChunkId, bool] = TTLCache(_CHUNKS_MAX, FENCE_S, time.monotonic)
+        self._deleted: TTLCache[ChunkId, bool] = TTLCache(_CHUNKS_MAX, FENCE_S, time.monotonic)
+        self._saved = _load(path) if path is not None else set()
+        self._sealed.update(dict.fromkeys(self._saved, True))
+        self._saving = asyncio.Lock()
+
+    def __contains__(self, chunk: ChunkId) -> bool:
+        return chunk in self._sealed or chunk in self._deleted
+
+    def add_deleted(self, chunk: ChunkId) -> None:
+        """Refuse appends from now on."""
+        self._deleted[chunk] = True
+
+    async def add_sealed(self, chunk: ChunkId, workers: Workers) -> None:
+        """Refuse appends from now on, and wait until that is on disk. Concurrent calls share one write."""
+        self._sealed[chunk] = True
+        async with self._saving:
+            if self._path is None or chunk in self._saved:
+                return
+            chunks = set(self._sealed)
+            try:
+                await workers.run(write_private, self._path, msgspec.json.encode(chunks))
+            except OSError as error:  # a full disk needs its seals to become free again
+                log.error("a fence could not be written", chunk=chunk, reason=str(error))
+            else:
+                self._saved = chunks
+
+
+def _load(path: Path) -> set[ChunkId]:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=set[ChunkId])
+    except FileNotFoundError:
+        return set()
+    except (OSError, msgspec.DecodeError) as error:
+        log.warning("the file of fences cannot be read, and is ignored", path=str(path), reason=str(error))
+        return set()
