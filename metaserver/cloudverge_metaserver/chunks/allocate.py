@@ -6,7 +6,8 @@ that a session cannot exceed these quotas by more than a small amount (see ``lim
 even with several spaces of the same owner.
 
 An open chunk counts with its maximum size, so the empty chunks of one device can take all that is left. Other devices
-then get small chunks from a reserve. Sealing the empty ones instead would let a guest interrupt all other writers.
+then get small chunks from a reserve, and each gets a few even after that is taken. Sealing the empty ones instead would
+let a guest interrupt all other writers.
 """
 
 import random
@@ -53,6 +54,10 @@ SERVERS_MAX: Final = 1_000
 OVER_QUOTA_BYTES: Final = 2 * CHUNK_BYTES
 SMALL_CHUNK_BYTES: Final = CHUNK_AT_LEAST_BYTES
 RESERVE_BYTES: Final = CHUNK_BYTES // 2  # the part of ``OVER_QUOTA_BYTES`` that only small chunks may take
+SESSION_MIN_BYTES: Final = (
+    4 * SMALL_CHUNK_BYTES
+)  # for two lanes, a spare chunk, and one that is being committed
+SMALL_CHUNKS_MAX_BYTES: Final = 1024 * SMALL_CHUNK_BYTES  # of all sessions, whose number has no limit
 FREED_AFTER_S: Final = 1.0
 FEW_SERVERS: Final = 8  # reading them all costs no more than reading some
 FIRST_EPOCH: Final = Epoch(1)
@@ -130,7 +135,9 @@ class _Held(NamedTuple):
     unreferenced_small_bytes: int
 
     def may_use_reserve(self, free_bytes: int) -> bool:
-        """Whether the reserve has room, and the session's own chunks stay within the limit of all."""
+        """Whether the session gets a small chunk although the chunks of all have taken what is left."""
+        if self.unreferenced_own_bytes + SMALL_CHUNK_BYTES <= SESSION_MIN_BYTES:
+            return self.unreferenced_small_bytes + SMALL_CHUNK_BYTES <= SMALL_CHUNKS_MAX_BYTES
         fits = self.unreferenced_own_bytes + SMALL_CHUNK_BYTES <= max(0, free_bytes) + OVER_QUOTA_BYTES
         return fits and self.unreferenced_small_bytes + SMALL_CHUNK_BYTES <= RESERVE_BYTES
 

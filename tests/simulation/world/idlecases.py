@@ -4,8 +4,7 @@ import os
 
 import trio
 
-from tests.simulation.world.cases import VIDEO, _takes
-from tests.simulation.world.cluster import Cluster
+from tests.simulation.world.cases import _takes
 from tests.simulation.world.database import DatabaseSocket
 from tests.simulation.world.programs import LOCK
 
@@ -74,48 +73,6 @@ async def the_lock_of_an_idle_device_outlasts_a_failover_that_loses_its_last_com
         with trio.move_on_after(15) as waiting:
             await second.flock()
         assert waiting.cancelled_caught
-
-
-@case
-async def the_open_chunks_of_other_devices_do_not_use_up_the_quota(world):
-    laptop, desktop, tablet = await _reserve_the_quota(world)
-
-    async def save(number, device):
-        for _ in range(3):
-            with _takes(0, 6):
-                await device.write(f"videos/{number}", bytes([number]) * 30_000, syncs=True)
-            await trio.sleep(1)
-        assert await laptop.read(f"videos/{number}") == bytes([number]) * 30_000
-
-    await tablet.write("videos/large", VIDEO, syncs=True)
-    assert await laptop.read("videos/large") == VIDEO
-    async with trio.open_nursery() as nursery:
-        for number, device in enumerate((laptop, desktop, tablet)):
-            nursery.start_soon(save, number, device)
-
-
-async def _reserve_the_quota(world):
-    laptop, desktop, tablet = await world.start()
-    for device in (laptop, desktop):
-        await device.write("videos/first", b"opens chunks of the full size", syncs=True)
-    Cluster.quota_bytes = 10 << 20
-    await trio.sleep(65)  # for new tickets
-    return laptop, desktop, tablet
-
-
-@case
-async def a_spare_chunk_stays_sealed_when_its_servers_restart(world):
-    laptop, desktop, _ = await world.start()
-    await trio.sleep(1)
-    assert world.cluster.database.has_rows(
-        "update meta.chunks set sealing = true where state = 1 returning 1"
-    )
-    await trio.sleep(3)
-    for name in world.cluster.chunkservers:
-        world.cluster.restart(name)
-    await trio.sleep(5)
-    await laptop.write("videos/third", b"must not go to the spare chunk", syncs=True)
-    assert await desktop.read("videos/third") == b"must not go to the spare chunk"
 
 
 @case

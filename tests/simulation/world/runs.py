@@ -27,6 +27,7 @@ from tests.fixtures.postgres import PostgresServer, find_binaries
 from tests.simulation.world import (
     backlogcases,
     cases,
+    chunkcases,
     claimcases,
     clock,
     database,
@@ -43,6 +44,7 @@ from tests.simulation.world.world import World
 CASES = (
     cases.CASES
     | backlogcases.CASES
+    | chunkcases.CASES
     | claimcases.CASES
     | databasecases.CASES
     | pincases.CASES
