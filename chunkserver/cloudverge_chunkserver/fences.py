@@ -14,6 +14,7 @@ import structlog
 from cachetools import TTLCache
 
 from cloudverge_chunkserver.datafolder import write_private
+from cloudverge_chunkserver.disk import fault_of
 from cloudverge_chunkserver.groupcommit import Workers
 from cloudverge_protocol.ids import ChunkId
 
@@ -42,7 +43,7 @@ class Fences:
         self._deleted[chunk] = True
 
     async def add_sealed(self, chunk: ChunkId, workers: Workers) -> None:
-        """Refuse appends from now on, and wait until that is on disk. Concurrent calls share one write."""
+        """Refuse appends from now on, and wait until that is on disk, or raise. Concurrent calls share one write."""
         self._sealed[chunk] = True
         async with self._saving:
             if self._path is None or chunk in self._saved:
@@ -50,10 +51,10 @@ class Fences:
             chunks = set(self._sealed)
             try:
                 await workers.run(write_private, self._path, msgspec.json.encode(chunks))
-            except OSError as error:  # a full disk needs its seals to become free again
+            except OSError as error:
                 log.error("a fence could not be written", chunk=chunk, reason=str(error))
-            else:
-                self._saved = chunks
+                raise fault_of(error, chunk) from None
+            self._saved = chunks
 
 
 def _load(path: Path) -> set[ChunkId]:

@@ -102,11 +102,11 @@ async def test_the_seals_of_absent_chunks_outlast_restarts(cluster):
     assert (await client.append(9, 0, DATA)).length == len(DATA)
 
 
-async def test_a_fence_that_could_not_be_saved_holds_and_is_saved_with_the_next_seal(cluster):
+async def test_the_seal_of_an_absent_chunk_fails_until_it_can_be_saved(cluster):
     server = await cluster.start(1)
     client = await cluster.client(1)
     (server.home.folder / "fences.json.tmp").mkdir()
-    assert (await client.seal(5)).state == "ABSENT"
+    assert await code_of(client.seal(5)) == Code.DAMAGED
     assert await code_of(client.append(5, 0, DATA)) == Code.FENCED
     (server.home.folder / "fences.json.tmp").rmdir()
     await client.seal(5, 0)
