@@ -3,10 +3,12 @@
 The kernel ends a request at the end of a page that it has not cached, and at the largest size of a request. It does not
 say that more will follow. If another device got the file between two such requests, its line would land inside ours.
 So a file stays here for a moment after a request that looks like the beginning of a longer append.
+
+A busy log is never without dirty bytes, so no other device could get it. For that, its writers can be paused here.
 """
 
 import mmap
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import trio
@@ -14,6 +16,7 @@ import trio
 from cloudverge_client.waiting import Signal
 
 REST_WITHIN_S: Final = 0.5  # the kernel sends the next request at once, unless the machine is very busy
+PAUSE_S: Final = 10.0  # on a full network, the last bytes of a log follow seconds of other uploads
 SMALLEST_LIMIT_BYTES: Final = 128 << 10  # no kernel cuts a request for its size below this
 
 
@@ -31,9 +34,30 @@ class Appends:
         self._incomplete: dict[int, float] = {}  # inode -> the time until which the rest is expected
         self._completed = Signal()
         self._finishing: trio.Event | None = None
+        self.paused: dict[int, float] = {}  # inode -> the end of its pause
+        self._resumed = Signal()
+
+    def pause(self, logs: Iterable[int]) -> None:
+        """Hold back all writes to these files until ``resume``, or for PAUSE_S."""
+        now = trio.current_time()
+        running = {ino: until for ino, until in self.paused.items() if now < until}
+        self.paused = dict.fromkeys(logs, now + PAUSE_S) | running
+
+    def resume(self, is_done: Callable[[int], bool]) -> None:
+        """End the pause of these files."""
+        self.paused = {ino: until for ino, until in self.paused.items() if not is_done(ino)}
+        self._resumed.notify()
+
+    async def pause_ended(self, ino: int) -> None:
+        """Wait before a write to a file in ``paused``. The rest of an append passes."""
+        if ino not in self._expected():
+            with trio.move_on_at(self.paused[ino]):
+                await self._resumed.until(lambda: ino not in self.paused)
 
     async def admit(self, ino: int) -> None:
         """Hold back a new append while ``finish`` waits for others. The rest of an append passes."""
+        if ino in self.paused:
+            await self.pause_ended(ino)
         if self._finishing is not None and ino not in self._incomplete:
             await self._finishing.wait()
 

@@ -256,6 +256,8 @@ class Files:
         if handle.write_text is not None:
             return handle.write_text(offset, data)
         if not (handle.append if appends is None else appends):
+            if handle.ino in self._appends.paused:
+                await self._appends.pause_ended(handle.ino)
             await self._write(handle, offset, data, appends=False)
         elif await self._append(handle, offset, data) != offset:
             await self._drop_misplaced(handle.ino, offset)

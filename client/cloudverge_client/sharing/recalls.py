@@ -44,8 +44,6 @@ from cloudverge_protocol.messages.leases import AWAITED_MAX, NAME_UNITS
 from cloudverge_protocol.operations import Rename
 
 COMMIT_WITHIN_S: Final = 1.0  # or the mount keeps what is not committed
-# For the last bytes of a log, before its writer may add more. On a full network, they follow seconds of sent appends.
-HAND_OVER_S: Final = 6.0
 STORE_RETRY: Final = RetryPolicy(0.2)
 TURN_S: Final = 0.05  # a mount may use a new lease for this time
 IDLE_S: Final = 0.002  # but not longer than it has something to do
@@ -349,6 +347,7 @@ class Recalls:
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
             self._count_changes()
             logs = self._logs(wanted) if is_patient else set()
+            self._appends.pause(logs)  # beyond this answer: readers do not wait for one that takes long
             # Waiting for these would delay all other recalls. Their readers wait for the marks to end instead.
             late = self._backlog() - logs
             store = self._store_patiently if is_patient else self._store
@@ -357,12 +356,11 @@ class Recalls:
                     await store(leaving, kept, self._slow_files() | late)
             await self._appends.finish(lambda ino: ino not in kept and self._meets((ino,), leaving))
             self._leases.pause(leaving)
-            for ino in logs:
-                self._content.hurry(InodeId(ino))  # the bytes that were written meanwhile
-            with trio.move_on_after(HAND_OVER_S if logs else COMMIT_WITHIN_S):
+            with trio.move_on_after(COMMIT_WITHIN_S):
                 await store(leaving, kept, self._slow_files() | late)
             awaited = set[int]().union(*map(self.lent.lend, self._waiting(leaving)))
             dirty = self._dirty(leaving)
+            self._appends.resume(lambda ino: ino not in dirty and self._meets((ino,), leaving))
             self._note_late(dirty - kept)
             kept |= dirty | awaited
             if len(kept | self._kept_before()) > KEPT_MAX:

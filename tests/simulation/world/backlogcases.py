@@ -725,6 +725,29 @@ async def a_writer_gets_a_log_that_grows_less_often_than_it_asks(world):
     laptop.link.bytes_per_s = 20e6
 
 
+@case
+async def the_hand_over_of_a_log_hides_no_save_in_another_folder(world):
+    laptop, desktop, tablet = await world.start()
+    await laptop.write("videos/note", b"old", syncs=True)
+    await desktop.listdir("videos")
+
+    async def replace_the_log():
+        with suppress(OSError):
+            await tablet.write("documents/log", b"new")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_append_lines, laptop, 0.5)
+        await trio.sleep(2)
+        for name in world.cluster.chunkservers:
+            world.cluster.processes[name].freeze()
+        await trio.sleep(1)
+        nursery.start_soon(replace_the_log)
+        for number in range(8):
+            await laptop.write(f"videos/{number}", b"small")
+            assert str(number) in await desktop.listdir("videos")
+        nursery.cancel_scope.cancel()
+
+
 def _answer_like_a_released_mount(device):
     """It tries each upload again for each recall, and keeps the folder of a pending rename."""
     recalls, unit_known = device.space.vfs.leases._holder, device.space.vfs.guard.unit_known
