@@ -70,6 +70,9 @@ class Names:
     def chunk_done(self, chunk):
         pass
 
+    def blocks_write(self, ino):
+        return False
+
     def journaled_size(self, ino):
         return self.journaled.get(ino, 0)
 

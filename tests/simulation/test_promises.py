@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from cloudverge_client.journal.quota import Quota, Spent
+from cloudverge_client.servers.promise import Promise
 from cloudverge_metaserver.access.quotas import LEAST_BYTES, Measure
 from cloudverge_protocol.errors import NoRoom
 
@@ -24,12 +25,16 @@ class Mount:
         self.rights = SimpleNamespace(
             used_bytes=0, used_inodes=0, quota_inodes=0, promised_inodes=0, quota_bytes=QUOTA, promised_bytes=1,
         )  # fmt: skip
+        self.promise = Promise()
         self.quota = Quota(self.rights, is_settled=lambda: True)
         self.space = space
         self.grown = self.promised = 0
         self.is_active = False
         self.claims: list[tuple[int, int]] = []  # claims under way, with the use that the mount knew
         self.answers: list[tuple[int, int]] = []  # replies under way, with the use at that time
+
+    def note_use(self, used: int) -> None:
+        self.rights.used_bytes, self.rights.promised_bytes = used, self.promise.level(used)
 
 
 class Promises(RuleBasedStateMachine):
@@ -66,8 +71,8 @@ class Promises(RuleBasedStateMachine):
         if not mount.is_active:
             used = self._used(mount.space)
             mount.is_active, mount.promised = True, mount.grown - used
-            mount.rights.promised_bytes = self._promise(mount, 1 << 62, used)
-            mount.rights.used_bytes = used
+            mount.promise.told(self._promise(mount, 1 << 62, used), used)
+            mount.note_use(used)
 
     @rule(which=SPACES)
     def close(self, which: int) -> None:
@@ -80,7 +85,8 @@ class Promises(RuleBasedStateMachine):
         mount = self.mounts[which]
         if mount.is_active and not mount.claims and not mount.answers:
             claim = mount.quota.claims(wants)[0]
-            mount.rights.promised_bytes = min(mount.rights.promised_bytes, claim)
+            mount.promise.claimed(claim, mount.rights.used_bytes)
+            mount.note_use(mount.rights.used_bytes)
             mount.claims.append((claim, mount.rights.used_bytes))
 
     @rule(which=SPACES, is_lost=st.booleans())
@@ -99,7 +105,9 @@ class Promises(RuleBasedStateMachine):
     def receive_answer(self, which: int) -> None:
         mount = self.mounts[which]
         if mount.answers:
-            mount.rights.promised_bytes, mount.rights.used_bytes = mount.answers.pop()
+            level, used = mount.answers.pop()
+            mount.promise.told(level, used)
+            mount.note_use(used)
 
     @rule(which=SPACES, part=PARTS)
     def write(self, which: int, part: float) -> None:
@@ -117,13 +125,14 @@ class Promises(RuleBasedStateMachine):
         amount = int(mount.quota.entered_bytes * part)
         mount.grown += amount
         mount.quota.entered_bytes -= amount
-        mount.rights.used_bytes = self._used(mount.space)
+        mount.promise.committed(amount)
+        mount.note_use(self._used(mount.space))
 
     @rule(which=SPACES, part=PARTS)
     def remove(self, which: int, part: float) -> None:
         mount = self.mounts[which]
         mount.grown -= int(self._used(mount.space) * part)
-        mount.rights.used_bytes = self._used(mount.space)
+        mount.note_use(self._used(mount.space))
 
     @rule(which=SPACES, wants=st.booleans())
     def renew(self, which: int, wants: bool) -> None:
@@ -136,6 +145,20 @@ class Promises(RuleBasedStateMachine):
     def all_accepted_bytes_fit_into_the_quota(self) -> None:
         accepted = sum(mount.grown + mount.quota.entered_bytes for mount in self.mounts)
         assert accepted <= QUOTA + 3  # an empty promise is 1, because 0 means that there is no quota
+
+
+def test_two_mounts_do_not_both_use_the_room_of_a_deleted_file():
+    world = Promises()
+    world.begin()
+    world.open(0)
+    world.write(0, 1.0)
+    world.commit(0, 1.0)
+    world.open(2)
+    world.remove(0, 1.0)
+    for which in (0, 2):
+        world.commit(which, 1.0)  # its reply tells the new use
+        world.write(which, 1.0)
+    world.all_accepted_bytes_fit_into_the_quota()
 
 
 TestPromises = Promises.TestCase

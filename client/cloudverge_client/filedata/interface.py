@@ -180,6 +180,10 @@ class Sink(Protocol):
         """No later Write will name ``chunk``: write ChunkDone to the journal."""
         ...
 
+    def blocks_write(self, ino: InodeId) -> bool:
+        """Whether new bytes of ``ino`` can be committed only after an operation that waits for other bytes."""
+        ...
+
     def journaled_size(self, ino: InodeId) -> int:
         """The size of ``ino`` without dirty bytes."""
         ...

@@ -260,6 +260,9 @@ class Shipper:
             done = self._outbox.done(count)
             self.record_acked(Incarnation(done[-1].incarnation), EntryNumber(done[-1].number))
             self._ledger.committed(done)
+            self._ledger.rights.note_growth(
+                sum([item.growth_bytes for item in done]), sum([item.growth_inodes for item in done])
+            )
             if reply.used_bytes or reply.used_inodes:
                 self._ledger.rights.note_use(reply.used_bytes, reply.used_inodes, reply.seq)
             self._ledger.subscribers.committed(reply.seqs, reply.seq)

@@ -72,6 +72,10 @@ class ContentPort:
     def _are_rows_whole(self) -> bool:
         return self._gate.closed is None and self._ledger.unbuilt is None
 
+    def blocks_write(self, ino: InodeId) -> bool:
+        """See ``Sink``."""
+        return self._ledger.holding.blocks_write(ino)
+
     def journaled_size(self, ino: InodeId) -> int:
         """See ``Sink``."""
         node = self._ledger.rows.node(ino)

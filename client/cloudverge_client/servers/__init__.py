@@ -4,6 +4,6 @@ Reading order:
 
 - connections: transport, tls, tlserrors, congestion, connection, reconnect, homelink, metaserver, chunkservers;
 - the one address: route, webproxy, tunnel, dialing, httpways;
-- rights: lease, session, sessioninfo, inodenumbers, chunktickets, contact, outage;
+- rights: lease, promise, session, sessioninfo, inodenumbers, chunktickets, contact, outage;
 - sharing a space with other mounts: heldleases, soleuse, leases.
 """

@@ -32,6 +32,7 @@ from cloudverge_client.servers.contact import Contact
 from cloudverge_client.servers.inodenumbers import IdSupply
 from cloudverge_client.servers.lease import Lease, boottime, holder_lives
 from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.promise import Promise
 from cloudverge_client.servers.tlserrors import Untrusted
 from cloudverge_client.waiting import RetryPolicy, is_unavailable, tick_within
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
@@ -95,7 +96,7 @@ class Session:
         self._reply: SessionReply | None = None
         self._resumed: tuple[str, str] | None = None  # cluster and history, until the session has been opened
         self.quota_bytes = self.quota_inodes = 0
-        self.promised_bytes = self.promised_inodes = 0
+        self._bytes_promise, self._inodes_promise = Promise(), Promise()
         self.used_bytes = self.used_inodes = self.attribute_bytes = 0
         self._used_seq = 0  # the seq that the used bytes and inodes belong to
         self._free_then = self._used_then = 0  # free and used bytes, when the servers reported the free ones
@@ -251,7 +252,8 @@ class Session:
         """Take over the values that each reply about the session contains."""
         self._lease = Lease(asked_at, reply.lease_s)
         self.quota_bytes, self.quota_inodes = reply.quota_bytes, reply.quota_inodes
-        self.promised_bytes, self.promised_inodes = reply.promised_bytes, reply.promised_inodes
+        self._bytes_promise.told(reply.promised_bytes, reply.used_bytes)
+        self._inodes_promise.told(reply.promised_inodes, reply.used_inodes)
         self.attribute_bytes = reply.attribute_bytes
         self._seq_now = reply.seq
 
@@ -472,6 +474,21 @@ class Session:
         """Free bytes on the servers, minus the bytes used since they reported them. Deleted bytes count later."""
         return max(0, self._free_then - (self._peak_bytes - self._used_then))
 
+    @property
+    def promised_bytes(self) -> int:
+        """See ``Promise.level``."""
+        return self._bytes_promise.level(self.used_bytes)
+
+    @property
+    def promised_inodes(self) -> int:
+        """See ``Promise.level``."""
+        return self._inodes_promise.level(self.used_inodes)
+
+    def note_growth(self, grown_bytes: int, grown_inodes: int) -> None:
+        """See ``Rights``."""
+        self._bytes_promise.committed(grown_bytes)
+        self._inodes_promise.committed(grown_inodes)
+
     def note_use(self, used_bytes: int, used_inodes: int, seq: int) -> None:
         """The space uses this much at ``seq``."""
         if seq >= self._used_seq:
@@ -490,8 +507,8 @@ class Session:
 
     def _limit_promise(self, claimed_bytes: int, claimed_inodes: int) -> None:
         """Stay below the claimed level of the quota until the reply to the claim arrives."""
-        self.promised_bytes = min(self.promised_bytes, claimed_bytes)
-        self.promised_inodes = min(self.promised_inodes, claimed_inodes)
+        self._bytes_promise.claimed(claimed_bytes, self.used_bytes)
+        self._inodes_promise.claimed(claimed_inodes, self.used_inodes)
 
 
 def _nothing(wants: bool) -> tuple[int, int]:

@@ -83,6 +83,9 @@ class Rights(Protocol):
     def note_use(self, used_bytes: int, used_inodes: int, seq: int) -> None:
         """A batch reply has told what the space uses as of ``seq``."""
 
+    def note_growth(self, grown_bytes: int, grown_inodes: int) -> None:
+        """A committed batch has used this much of the promise."""
+
     def on_reopened(self, callback: Callable[[], None]) -> None:
         """Call this whenever the session has been opened again: there is a new incarnation."""
 

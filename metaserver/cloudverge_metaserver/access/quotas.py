@@ -20,7 +20,7 @@ import asyncpg
 
 from cloudverge_metaserver.access.idlerows import EXPIRY
 from cloudverge_metaserver.database.rows import Connection
-from cloudverge_protocol.ids import SessionId, SpaceId, UserId
+from cloudverge_protocol.ids import Seq, SessionId, SpaceId, UserId
 
 SHARE_BYTES: Final = 256 << 20  # at a time, while other spaces of the owner are active
 SHARE_INODES: Final = 4096
@@ -30,7 +30,7 @@ NO_SESSION: Final = SessionId(0)
 
 _ALONE: Final = "select pg_advisory_xact_lock(hashtextextended('cloudverge owner', $1))"
 _STANDING: Final = f"""
-    select s.used_bytes, s.used_inodes, s.quota_bytes, s.quota_inodes, s.owner, s.owner_quota_bytes,
+    select s.seq, s.used_bytes, s.used_inodes, s.quota_bytes, s.quota_inodes, s.owner, s.owner_quota_bytes,
         s.owner_quota_inodes, others.*, promised.*, s.used_bytes - own.grown_bytes as base_bytes,
         s.used_inodes - own.grown_inodes as base_inodes, own.promised_bytes as kept_bytes,
         own.promised_inodes as kept_inodes
@@ -95,8 +95,11 @@ class Measure(NamedTuple):
 
 
 class Told(NamedTuple):
-    """The quota and the promise that a mount receives."""
+    """The quota and the promise that a mount receives. A promise is right only together with this use."""
 
+    seq: Seq
+    used_bytes: int
+    used_inodes: int
     allowed_bytes: int
     allowed_inodes: int
     promised_bytes: int = 0
@@ -122,7 +125,7 @@ async def tell(connection: Connection, space: SpaceId) -> tuple[Told, UserId]:
     """The quota of the space without a promise, and its owner (0: there is no quota, so nothing has to be promised)."""
     row = await connection.fetchrow(_STANDING, space, NO_SESSION)
     assert row is not None
-    return Told(_bytes(row).allowed, _inodes(row).allowed), UserId(row["owner"] if _is_limited(row) else 0)
+    return _told(row), UserId(row["owner"] if _is_limited(row) else 0)
 
 
 async def promise(
@@ -151,13 +154,18 @@ async def promise(
     ]
     levels = promised[0] - row["base_bytes"], promised[1] - row["base_inodes"]
     await connection.execute(_PROMISE, space, session, *levels)
-    return Told(measures[0].allowed, measures[1].allowed, *promised)
+    return _told(row, *promised)
 
 
 async def attribute_use(connection: Connection, space: SpaceId, quota_bytes: int) -> tuple[int, int]:
     """What its extended attributes weigh now, and did before they had a limit. Without a quota, nobody needs that."""
     row = await connection.fetchrow(_ATTRIBUTES, space) if quota_bytes else None
     return (row["bytes"], row["before_bytes"]) if row else (0, 0)
+
+
+def _told(row: asyncpg.Record, *promised: int) -> Told:
+    use = row["seq"], row["used_bytes"], row["used_inodes"]
+    return Told(*use, _bytes(row).allowed, _inodes(row).allowed, *promised)
 
 
 def _is_limited(row: asyncpg.Record) -> bool:

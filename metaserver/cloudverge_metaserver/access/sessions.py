@@ -31,7 +31,7 @@ _RENEW: Final = """
     from meta.spaces s, meta.sessions ss
     where l.space = $1 and l.session = $2 and l.incarnation = $3 and l.epoch = $4
         and s.space = l.space and ss.session = l.session and ss.user_id = $6 and ss.grant_id = $7
-    returning s.seq, s.used_bytes, s.used_inodes, s.replicas
+    returning s.replicas
 """
 _READS: Final = "update meta.sessions set read_at = clock_timestamp() where session = $1"
 _STILL_HOLDS: Final = """
@@ -87,16 +87,16 @@ class Sessions:
             told = await self._promise(sharer, identity, message)
         return SessionRenewed(
             self._lease_s,
-            row["seq"],
+            told.seq,
             told.allowed_bytes,
             told.allowed_inodes,
-            row["used_bytes"],
-            row["used_inodes"],
+            told.used_bytes,
+            told.used_inodes,
             free_bytes,
             told.promised_bytes,
             told.promised_inodes,
             attribute_bytes,
-            await self._mark(identity, row["seq"], message),
+            await self._mark(identity, told.seq, message),
         )
 
     async def _mark(self, identity: Identity, seq: int, message: SessionRef) -> str:

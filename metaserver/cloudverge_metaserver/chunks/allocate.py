@@ -6,8 +6,8 @@ that a session cannot exceed these quotas by more than a small amount (see ``lim
 even with several spaces of the same owner.
 
 An open chunk counts with its maximum size, so the empty chunks of one device can take all that is left. Other devices
-then get small chunks from a reserve, and each gets a few even after that is taken. Sealing the empty ones instead would
-let a guest interrupt all other writers.
+then get small chunks from a reserve, and each may have a few open even after that is taken. Sealing the empty ones
+instead would let a guest interrupt all other writers.
 """
 
 import random
@@ -49,29 +49,31 @@ from cloudverge_protocol.messages import (
 
 ALLOCATE_MAX: Final = 16
 PINNED_MAX: Final = 256  # chunks of one session that are pinned
+SMALL_CHUNKS_PER_PIN: Final = 16  # this many sealed small chunks count as one
 LOCATE_MAX: Final = 10_000
 SERVERS_MAX: Final = 1_000
 OVER_QUOTA_BYTES: Final = 2 * CHUNK_BYTES
 SMALL_CHUNK_BYTES: Final = CHUNK_AT_LEAST_BYTES
 RESERVE_BYTES: Final = CHUNK_BYTES // 2  # the part of ``OVER_QUOTA_BYTES`` that only small chunks may take
-SESSION_MIN_BYTES: Final = (
-    4 * SMALL_CHUNK_BYTES
-)  # for two lanes, a spare chunk, and one that is being committed
+SESSION_MIN_BYTES: Final = 4 * SMALL_CHUNK_BYTES  # for two lanes, a spare, and one that is being sealed
 SMALL_CHUNKS_MAX_BYTES: Final = 1024 * SMALL_CHUNK_BYTES  # of all sessions, whose number has no limit
 FREED_AFTER_S: Final = 1.0
 FEW_SERVERS: Final = 8  # reading them all costs no more than reading some
 FIRST_EPOCH: Final = Epoch(1)
 
 _HELD: Final = """
-    select count(*) filter (where c.session = $2) as pinned,
+    select count(*) filter (where is_own and (is_open or not is_small))
+            + count(*) filter (where is_own and is_small and not is_open) / $5 as pinned,
         coalesce(sum(c.unreferenced) filter (where c.space = $1), 0)::bigint as unreferenced,
         coalesce(sum(c.unreferenced), 0)::bigint as unreferenced_of_owner,
         (select coalesce(sum(s.used_bytes), 0)::bigint from meta.spaces s where s.owner = $3) as used_of_owner,
-        coalesce(sum(c.unreferenced) filter (where c.session = $2), 0)::bigint as unreferenced_own,
-        coalesce(sum(c.unreferenced) filter (where c.limit_bytes <= $4), 0)::bigint as unreferenced_small
+        coalesce(sum(c.unreferenced) filter (where is_open and not is_own and c.space = $1), 0)::bigint as others_open,
+        coalesce(sum(c.unreferenced) filter (where is_open and not is_own), 0)::bigint as others_open_of_owner,
+        coalesce(sum(c.unreferenced) filter (where is_open and is_small), 0)::bigint as open_small,
+        coalesce(sum(c.unreferenced) filter (where is_open and is_small and is_own), 0)::bigint as own_open_small
     from (select $1::bigint union select s.space from meta.spaces s where s.owner = $3 and $3 <> 0) k(space)
     cross join lateral (
-        select space, session, limit_bytes,
+        select space, session = $2 as is_own, state = 1 as is_open, limit_bytes <= $4 as is_small,
             greatest(0, case when state = 1 then limit_bytes else sealed_length end - live_bytes) as unreferenced
         from meta.chunks where pinned_by is not null and space = k.space and not exists (
             -- a device that may be lost must not use up the quota
@@ -131,32 +133,44 @@ class _Held(NamedTuple):
     unreferenced_bytes: int
     unreferenced_of_owner_bytes: int
     used_of_owner_bytes: int
-    unreferenced_own_bytes: int
-    unreferenced_small_bytes: int
+    others_open_bytes: int  # the part of ``unreferenced_bytes`` in open chunks of other sessions
+    others_open_of_owner_bytes: int
+    open_small_bytes: int
+    own_open_small_bytes: int
 
-    def may_use_reserve(self, free_bytes: int) -> bool:
-        """Whether the session gets a small chunk although the chunks of all have taken what is left."""
-        if self.unreferenced_own_bytes + SMALL_CHUNK_BYTES <= SESSION_MIN_BYTES:
-            return self.unreferenced_small_bytes + SMALL_CHUNK_BYTES <= SMALL_CHUNKS_MAX_BYTES
-        fits = self.unreferenced_own_bytes + SMALL_CHUNK_BYTES <= max(0, free_bytes) + OVER_QUOTA_BYTES
-        return fits and self.unreferenced_small_bytes + SMALL_CHUNK_BYTES <= RESERVE_BYTES
+    def may_use_reserve(self, quota_bytes: int, used_bytes: int, owner_quota_bytes: int) -> bool:
+        """Whether the session gets a small chunk. For this, the open chunks of others count as empty."""
+        in_space = self.unreferenced_bytes - self.others_open_bytes
+        of_owner = self.unreferenced_of_owner_bytes - self.others_open_of_owner_bytes
+        has_few = self.own_open_small_bytes + SMALL_CHUNK_BYTES <= SESSION_MIN_BYTES
+        left = min(
+            limit_within(quota_bytes, used_bytes, in_space - RESERVE_BYTES),
+            limit_within(owner_quota_bytes, self.used_of_owner_bytes, of_owner - RESERVE_BYTES),
+            (SMALL_CHUNKS_MAX_BYTES if has_few else RESERVE_BYTES) - self.open_small_bytes,
+        )
+        return left >= SMALL_CHUNK_BYTES
 
     def with_another(self, limit_bytes: int) -> "_Held":
         """The same after another chunk of this maximum size."""
-        return _Held(
-            self.pinned + 1,
-            self.unreferenced_bytes + limit_bytes,
-            self.unreferenced_of_owner_bytes + limit_bytes,
-            self.used_of_owner_bytes,
-            self.unreferenced_own_bytes + limit_bytes,
-            self.unreferenced_small_bytes + (limit_bytes if limit_bytes <= SMALL_CHUNK_BYTES else 0),
+        small_bytes = limit_bytes if limit_bytes <= SMALL_CHUNK_BYTES else 0
+        return self._replace(
+            pinned=self.pinned + 1,
+            unreferenced_bytes=self.unreferenced_bytes + limit_bytes,
+            unreferenced_of_owner_bytes=self.unreferenced_of_owner_bytes + limit_bytes,
+            open_small_bytes=self.open_small_bytes + small_bytes,
+            own_open_small_bytes=self.own_open_small_bytes + small_bytes,
         )
 
 
 async def _held(connection: Connection, admitted: Admitted) -> _Held:
     _, _, owner, owner_quota_bytes, _ = admitted.limits
     held = await connection.fetchrow(
-        _HELD, admitted.space, admitted.session, owner if owner_quota_bytes else 0, SMALL_CHUNK_BYTES
+        _HELD,
+        admitted.space,
+        admitted.session,
+        owner if owner_quota_bytes else 0,
+        SMALL_CHUNK_BYTES,
+        SMALL_CHUNKS_PER_PIN,
     )
     assert held is not None
     return _Held(*held)
@@ -220,7 +234,7 @@ class Chunks:
             limit_within(owner_quota_bytes, held.used_of_owner_bytes, held.unreferenced_of_owner_bytes),
         )
         if most < CHUNK_AT_LEAST_BYTES:
-            if not held.may_use_reserve(admitted.quota_bytes - admitted.used_bytes):
+            if not held.may_use_reserve(quota_bytes, admitted.used_bytes, owner_quota_bytes):
                 raise NoRoom(Code.QUOTA, f"the quota of {admitted.quota_bytes} bytes is used up")
             most = SMALL_CHUNK_BYTES
         try:

@@ -80,6 +80,9 @@ class Names:
     def chunk_done(self, chunk):
         self.done.append(chunk)
 
+    def blocks_write(self, ino):
+        return False
+
     def journaled_size(self, ino):
         return self.journaled.get(ino, 0)
 

@@ -1,7 +1,15 @@
-"""Cases about the chunks that devices keep open."""
+"""Cases about the chunks that devices keep open, and about a quota that they share."""
 
+import asyncio
+import errno
+import os
+
+import pytest
 import trio
 
+from cloudverge_chunkserver import fences
+from cloudverge_client.filedata.upload.packer import Packer
+from cloudverge_metaserver.access.sessions import Sessions
 from cloudverge_metaserver.chunks import allocate
 from tests.simulation.world.cases import VIDEO, _takes
 from tests.simulation.world.cluster import Cluster
@@ -24,6 +32,36 @@ async def a_device_can_save_after_many_others_have_taken_the_reserve(world):
         assert await laptop.read("videos/large") == contents
 
 
+async def _save_by_rename(writer, reader):
+    await writer.write("videos/large", b"old", syncs=True)
+    await writer.listdir("videos")
+    writer.link.is_cut = True  # so that all saves wait at once
+    await trio.sleep(15)
+    for number in range(4):
+        await writer.write("videos/new", bytes([number]) + VIDEO * 2)
+        await writer.rename("videos/new", "videos/large")
+    writer.link.is_cut = False
+    await trio.sleep(10)
+    with _takes(0, 10):
+        await writer.sync()
+    assert await reader.read("videos/large") == bytes([3]) + VIDEO * 2
+
+
+@case
+async def a_mount_that_sends_later_saves_early_still_gets_chunks_for_the_first(world):
+    laptop, _, tablet = await _reserve_the_quota(world, 50 << 20)
+    allocate.RESERVE_BYTES = 0
+    Packer._next_stream = lambda packer: next(iter(packer._bulk))  # as released mounts do
+    await _save_by_rename(tablet, laptop)
+
+
+@case
+async def later_saves_do_not_take_the_chunks_that_the_first_one_needs(world):
+    laptop, _, tablet = await _reserve_the_quota(world, 50 << 20)
+    allocate.PINNED_MAX, allocate.SMALL_CHUNKS_PER_PIN = 8, 1
+    await _save_by_rename(tablet, laptop)
+
+
 @case
 async def the_open_chunks_of_other_devices_do_not_use_up_the_quota(world):
     laptop, desktop, tablet = await _reserve_the_quota(world)
@@ -42,11 +80,11 @@ async def the_open_chunks_of_other_devices_do_not_use_up_the_quota(world):
             nursery.start_soon(save, number, device)
 
 
-async def _reserve_the_quota(world):
+async def _reserve_the_quota(world, quota_bytes=10 << 20):
     laptop, desktop, tablet = await world.start()
     for device in (laptop, desktop):
         await device.write("videos/first", b"opens chunks of the full size", syncs=True)
-    Cluster.quota_bytes = 10 << 20
+    Cluster.quota_bytes = quota_bytes
     await trio.sleep(65)  # for new tickets
     return laptop, desktop, tablet
 
@@ -64,3 +102,43 @@ async def a_spare_chunk_stays_sealed_when_its_servers_restart(world):
     await trio.sleep(5)
     await laptop.write("videos/third", b"must not go to the spare chunk", syncs=True)
     assert await desktop.read("videos/third") == b"must not go to the spare chunk"
+
+
+@case
+async def no_write_is_refused_after_full_disks_could_not_store_the_seal_of_a_spare_chunk(world):
+    def full(*_):
+        raise OSError(errno.ENOSPC, "full")
+
+    fences.write_private = full
+    await a_spare_chunk_stays_sealed_when_its_servers_restart(world)
+
+
+async def _fill_the_quota_together(devices):
+    accepted = dict.fromkeys(devices, 0)
+
+    async def fill(device, path):
+        async with device.open(path, os.O_WRONLY | os.O_CREAT) as file:
+            with pytest.raises(OSError, match=f"Errno {errno.EDQUOT}"):
+                while True:
+                    await file.write(VIDEO[:500_000], accepted[device])
+                    accepted[device] += 500_000
+        await device.sync()
+        assert (await device.stat(path)).size == accepted[device]
+
+    async with trio.open_nursery() as nursery:
+        for number, device in enumerate(devices):
+            nursery.start_soon(fill, device, f"videos/{number}")
+    assert 0.9 * Cluster.quota_bytes < sum(accepted.values()) <= Cluster.quota_bytes
+
+
+@case
+async def devices_that_fill_a_quota_together_accept_only_what_fits(world):
+    Cluster.quota_bytes = 30 << 20
+    promise = Sessions._promise
+
+    async def after_a_wait_for_the_lock(*arguments):
+        await asyncio.sleep(0.3)
+        return await promise(*arguments)
+
+    Sessions._promise = after_a_wait_for_the_lock
+    await _fill_the_quota_together(await world.start())

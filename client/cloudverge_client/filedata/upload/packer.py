@@ -9,7 +9,8 @@ lanes. Each lane appends to its own chunk, so that an fsync of 4 KiB never waits
   latest goes first. The other files of *recalled* folders follow. They can be hundreds.
 - ``bulk``: streams. A file that once had ``bulk_bytes`` unsent stays in this lane until it is clean, so that its
   bytes are in one chunk and in order. It is sent in full parcels, and the rest waits until it is due. The streams
-  take turns, but the last one that another device has asked for gets every second parcel.
+  take turns, but the last one that another device has asked for gets every second parcel. A *blocked* stream, which
+  can be committed only after another file, goes last. Otherwise it could use up the chunks that this file needs.
 
 Closed files are due together: when the oldest has waited for ``gather_s``, or when they fill a parcel.
 
@@ -18,11 +19,12 @@ Invariant: a file with unsent bytes is in exactly one queue. Only ``forget`` rem
 
 import enum
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
 from cloudverge_client.filedata.upload.pieces import Taken
 from cloudverge_protocol.checksum import Buffer
+from cloudverge_protocol.ids import InodeId
 
 MIB = 1024 * 1024
 PARCEL_BYTES = 2 * MIB
@@ -70,11 +72,13 @@ class Packer:
     def __init__(
         self, parcel_bytes: int = PARCEL_BYTES, bulk_bytes: int = BULK_BYTES,
         gather_s: float = GATHER_S, age_s: float = AGE_S,
+        is_blocked: Callable[[InodeId], bool] = lambda _: False,
     ) -> None:  # fmt: skip
         self._parcel_bytes = parcel_bytes
         self._bulk_bytes = bulk_bytes
         self._gather_s = gather_s
         self._age_s = age_s
+        self._is_blocked = is_blocked
         self._aging: dict[DirtyFile, float] = {}  # file -> time when it is due, sorted by time
         self._closing: dict[DirtyFile, tuple[float, int]] = {}  # file -> due, bytes counted
         self._closing_bytes = 0
@@ -272,7 +276,8 @@ class Packer:
 
     def _fill_bulk(self, parcel: Parcel, limit: int, now: float) -> None:
         while self._bulk and parcel.length < limit:
-            file, all_due = next(iter(self._bulk.items()))
+            file = self._next_stream()
+            all_due = self._bulk[file]
             self._take(file, parcel, limit)
             if file.unsent and (all_due or file.unsent >= self._parcel_bytes):
                 if parcel.length >= limit:
@@ -283,6 +288,9 @@ class Packer:
             if file.unsent:
                 self._aging[file] = now + self._age_s
             parcel.hurried = parcel.hurried or all_due
+
+    def _next_stream(self) -> DirtyFile:
+        return next((file for file in self._bulk if not self._is_blocked(file.ino)), next(iter(self._bulk)))
 
     def _advance_awaited(self, sent: Parcel) -> None:
         file = self._awaited_stream
