@@ -1,4 +1,4 @@
-"""Cases about the chunks that devices keep open, and about a quota that they share."""
+"""Cases about the chunks that devices write and read, and about a quota that they share."""
 
 import asyncio
 import errno
@@ -142,3 +142,19 @@ async def devices_that_fill_a_quota_together_accept_only_what_fits(world):
 
     Sessions._promise = after_a_wait_for_the_lock
     await _fill_the_quota_together(await world.start())
+
+
+@case
+async def a_guest_on_a_slow_network_reads_with_its_ticket_while_the_metaserver_is_away(world):
+    laptop, guest = await world.start(names=("laptop", "desktop"), guests=("desktop",))
+    contents = VIDEO * 6
+    await laptop.write("videos/large", contents, syncs=True)
+    guest.link.delay_s = 0.02
+    async with guest.open("videos/large") as file:
+        await file.read_at(0, 4096)
+        guest.link.bytes_per_s = 120e3
+        await file.read_at(12 << 20, 4096)
+        world.cluster.restart("metaserver-1", 20)
+        await trio.sleep(8)
+        for offset in (20 << 20, 5 << 20):
+            assert await file.read_at(offset, 4096) == contents[offset : offset + 4096]

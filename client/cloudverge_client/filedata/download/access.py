@@ -30,6 +30,7 @@ AREAS_MAX: Final = 8192
 MOVED_TRIES: Final = 5
 MOVED_RETRY: Final = RetryPolicy(0.3, 1.05)
 NEIGHBOURS_BYTES: Final = 1024 * 1024
+SLOW_BYTES_PER_S: Final = 4 * RANDOM_BYTES  # below it, a piece delays a read more than further requests do
 GUEST_PATIENCE_S: Final = 10.0
 MAY_PASS: Final = (Code.MOVED, Code.UNAUTHORIZED, Code.NO_CHUNK)
 
@@ -156,10 +157,12 @@ class GuestAccess(_Pieces):
         _, extent, start, end = wanted
         if end - start >= LONG_READ or pattern == "needed" or self._disk.has(extent.chunk, start):
             return start, end
+        if self._contact.is_away:  # the read has little time then
+            return start, end
         most: int | None = None
         if not wanted.offset:
             most = self._sources.speed.of_request(NEIGHBOURS_BYTES)
-        elif pattern == "random":
+        elif pattern == "random" and self._sources.speed.usable >= SLOW_BYTES_PER_S:
             most = self._piece_for(extent, start)
         if most is None:
             return start, end
@@ -177,7 +180,8 @@ class GuestAccess(_Pieces):
         try:
             return await self._sources.read_exactly(chunk, start, end, purpose, right)
         except CloudVergeError:
-            self._ranges.forget(chunk, right.ticket)  # it or the places may be outdated
+            if not self._contact.is_away:  # or there is no other ticket to get
+                self._ranges.forget(chunk, right.ticket)  # it or the places may be outdated
             raise
 
     async def _right(self, wanted: Wanted) -> Right:
