@@ -56,6 +56,7 @@ class Runner:
         self._ledger, self._leases, self._loader, self._writer = ledger, leases, loader, writer
         self._shipper, self._gate = shipper, gate
         self._starved_until = 0.0
+        self._starved_with = 0, 0
 
     def is_calm(self) -> bool:
         """Whether a change can run now: the gate is open, and the buffers have room."""
@@ -155,15 +156,27 @@ class Runner:
         if self._ledger.rights.contact.is_away:
             raise self._ledger.rights.contact.out_of("than its share of the quota allows", Code.QUOTA)
         if give_up_at is None:
-            give_up_at = now if now < self._starved_until else now + PROMISE_WAIT_S
-        elif now >= give_up_at:
-            self._starved_until = now + STARVED_S
+            give_up_at = now + PROMISE_WAIT_S
+        elif now >= give_up_at or self._is_starved(now):
+            if now >= give_up_at:
+                self._starved_until, self._starved_with = now + STARVED_S, self._unused_quota()
             raise NoRoom(Code.QUOTA, "the owner's quota is used up, or others are using it up")
         else:  # give accepted operations time to be committed
             self._shipper.hurry()
             await PROMISE_RETRY.pause()
         await self._ask(self._ledger.rights.ask_promise)
         return give_up_at
+
+    def _is_starved(self, now: float) -> bool:
+        """Whether a call has just waited in vain, and no room has become free since."""
+        pairs = zip(self._unused_quota(), self._starved_with, strict=True)
+        return now < self._starved_until and all(unused <= before for unused, before in pairs)
+
+    def _unused_quota(self) -> tuple[int, int]:
+        rights = self._ledger.rights
+        return max(0, rights.quota_bytes - rights.used_bytes), max(
+            0, rights.quota_inodes - rights.used_inodes
+        )
 
     async def room(self) -> None:
         """Wait for the gate and for room in the buffers. Raises Unavailable if that takes too long."""

@@ -89,7 +89,10 @@ class Measure(NamedTuple):
         if self.owner_quota:
             left = min(left, self.owner_quota - self.others - self.reserved - self.used)
         if self.active:
-            left = min(left, max(self.least, min(self.share, free // (self.active + 1))))
+            unused = max(
+                0, self.kept - max(1, self.used)
+            )  # the mount may have filled it with uncommitted bytes
+            left = min(left, unused + max(self.least, min(self.share, free // (self.active + 1))))
             left = min(left, claim - self.used)
         return max(1, self.used + max(0, left), min(claim, self.kept))
 

@@ -145,6 +145,37 @@ async def devices_that_fill_a_quota_together_accept_only_what_fits(world):
 
 
 @case
+async def a_slow_device_accepts_more_than_its_equal_share_while_the_quota_has_room(world):
+    Cluster.quota_bytes = 30 << 20
+    laptop, _, _ = await world.start()
+    await trio.sleep(10)
+    session = laptop.space.session
+    for _ in range(3):  # as writes do whose bytes are not committed yet
+        await session.ask_promise()
+    assert session.promised_bytes > 25 << 20
+
+
+@case
+async def a_device_that_was_refused_waits_for_its_share_again_after_a_deletion(world):
+    Cluster.quota_bytes = 7 << 20
+    laptop, desktop, _ = await world.start()
+    await desktop.write("videos/old", VIDEO, syncs=True)
+    await trio.sleep(10)
+    keeper = desktop.space.session
+    claims = keeper._claims
+    keeper.on_claim(lambda _: claims(True))
+    await keeper.ask_promise()
+    with pytest.raises(OSError, match="others are using it up"):
+        await laptop.write("videos/new", VIDEO[:2_000_000])
+    await desktop.unlink("videos/old")
+    await desktop.sync()
+    await keeper.ask_promise()
+    keeper.on_claim(claims)
+    await laptop.write("videos/new", VIDEO, syncs=True)
+    assert await desktop.read("videos/new") == VIDEO
+
+
+@case
 async def a_guest_on_a_slow_network_reads_with_its_ticket_while_the_metaserver_is_away(world):
     laptop, guest = await world.start(names=("laptop", "desktop"), guests=("desktop",))
     contents = VIDEO * 6
