@@ -70,8 +70,8 @@ class Names:
     def chunk_done(self, chunk):
         pass
 
-    def blocks_write(self, ino):
-        return False
+    def blockers(self, ino):
+        return []
 
     def journaled_size(self, ino):
         return self.journaled.get(ino, 0)

@@ -180,8 +180,8 @@ class Sink(Protocol):
         """No later Write will name ``chunk``: write ChunkDone to the journal."""
         ...
 
-    def blocks_write(self, ino: InodeId) -> bool:
-        """Whether new bytes of ``ino`` can be committed only after an operation that waits for other bytes."""
+    def blockers(self, ino: InodeId) -> list[int]:
+        """The files whose bytes must be committed before new bytes of ``ino``, in that order."""
         ...
 
     def journaled_size(self, ino: InodeId) -> int:

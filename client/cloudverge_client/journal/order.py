@@ -150,6 +150,12 @@ class Holding:
             return self._before[ino] is not None
         return ino in self._last
 
+    def blockers(self, ino: int) -> list[int]:
+        """The files whose bytes a new Write of this file waits for, the earliest first."""
+        before = self._before[ino] if ino in self._waiting else self._last.get(ino)
+        earlier = sorted(with_earlier([before]), key=lambda held: held.hold) if before else []
+        return [file for held in earlier for file in held.sources]
+
     def blocks_done(self, chunk: int) -> bool:
         """Whether a waiting Write names ``chunk``."""
         return chunk in self._writes

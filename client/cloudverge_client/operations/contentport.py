@@ -72,9 +72,9 @@ class ContentPort:
     def _are_rows_whole(self) -> bool:
         return self._gate.closed is None and self._ledger.unbuilt is None
 
-    def blocks_write(self, ino: InodeId) -> bool:
+    def blockers(self, ino: InodeId) -> list[int]:
         """See ``Sink``."""
-        return self._ledger.holding.blocks_write(ino)
+        return self._ledger.holding.blockers(ino)
 
     def journaled_size(self, ino: InodeId) -> int:
         """See ``Sink``."""

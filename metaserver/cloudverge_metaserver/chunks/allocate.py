@@ -67,13 +67,14 @@ _HELD: Final = """
         coalesce(sum(c.unreferenced) filter (where c.space = $1), 0)::bigint as unreferenced,
         coalesce(sum(c.unreferenced), 0)::bigint as unreferenced_of_owner,
         (select coalesce(sum(s.used_bytes), 0)::bigint from meta.spaces s where s.owner = $3) as used_of_owner,
-        coalesce(sum(c.unreferenced) filter (where is_open and not is_own and c.space = $1), 0)::bigint as others_open,
-        coalesce(sum(c.unreferenced) filter (where is_open and not is_own), 0)::bigint as others_open_of_owner,
+        coalesce(sum(c.unreferenced) filter (where is_ignored and c.space = $1), 0)::bigint as ignored,
+        coalesce(sum(c.unreferenced) filter (where is_ignored), 0)::bigint as ignored_of_owner,
         coalesce(sum(c.unreferenced) filter (where is_open and is_small), 0)::bigint as open_small,
         coalesce(sum(c.unreferenced) filter (where is_open and is_small and is_own), 0)::bigint as own_open_small
     from (select $1::bigint union select s.space from meta.spaces s where s.owner = $3 and $3 <> 0) k(space)
     cross join lateral (
         select space, session = $2 as is_own, state = 1 as is_open, limit_bytes <= $4 as is_small,
+            session <> $2 and (state = 1 or limit_bytes > $4) as is_ignored,
             greatest(0, case when state = 1 then limit_bytes else sealed_length end - live_bytes) as unreferenced
         from meta.chunks where pinned_by is not null and space = k.space and not exists (
             -- a device that may be lost must not use up the quota
@@ -133,15 +134,15 @@ class _Held(NamedTuple):
     unreferenced_bytes: int
     unreferenced_of_owner_bytes: int
     used_of_owner_bytes: int
-    others_open_bytes: int  # the part of ``unreferenced_bytes`` in open chunks of other sessions
-    others_open_of_owner_bytes: int
+    ignored_bytes: int  # the part of ``unreferenced_bytes`` in open or large chunks of other sessions
+    ignored_of_owner_bytes: int
     open_small_bytes: int
     own_open_small_bytes: int
 
     def may_use_reserve(self, quota_bytes: int, used_bytes: int, owner_quota_bytes: int) -> bool:
-        """Whether the session gets a small chunk. For this, the open chunks of others count as empty."""
-        in_space = self.unreferenced_bytes - self.others_open_bytes
-        of_owner = self.unreferenced_of_owner_bytes - self.others_open_of_owner_bytes
+        """Whether the session gets a small chunk. Others may sleep for days, so most of theirs do not count."""
+        in_space = self.unreferenced_bytes - self.ignored_bytes
+        of_owner = self.unreferenced_of_owner_bytes - self.ignored_of_owner_bytes
         has_few = self.own_open_small_bytes + SMALL_CHUNK_BYTES <= SESSION_MIN_BYTES
         left = min(
             limit_within(quota_bytes, used_bytes, in_space - RESERVE_BYTES),

@@ -80,8 +80,8 @@ class Names:
     def chunk_done(self, chunk):
         self.done.append(chunk)
 
-    def blocks_write(self, ino):
-        return False
+    def blockers(self, ino):
+        return []
 
     def journaled_size(self, ino):
         return self.journaled.get(ino, 0)

@@ -11,6 +11,7 @@ from cloudverge_chunkserver import fences
 from cloudverge_client.filedata.upload.packer import Packer
 from cloudverge_metaserver.access.sessions import Sessions
 from cloudverge_metaserver.chunks import allocate
+from cloudverge_metaserver.upkeep import jobs
 from tests.simulation.world.cases import VIDEO, _takes
 from tests.simulation.world.cluster import Cluster
 
@@ -51,7 +52,7 @@ async def _save_by_rename(writer, reader):
 async def a_mount_that_sends_later_saves_early_still_gets_chunks_for_the_first(world):
     laptop, _, tablet = await _reserve_the_quota(world, 50 << 20)
     allocate.RESERVE_BYTES = 0
-    Packer._next_stream = lambda packer: next(iter(packer._bulk))  # as released mounts do
+    Packer._first_needed = lambda _, stream: stream  # as released mounts do
     await _save_by_rename(tablet, laptop)
 
 
@@ -60,6 +61,19 @@ async def later_saves_do_not_take_the_chunks_that_the_first_one_needs(world):
     laptop, _, tablet = await _reserve_the_quota(world, 50 << 20)
     allocate.PINNED_MAX, allocate.SMALL_CHUNKS_PER_PIN = 8, 1
     await _save_by_rename(tablet, laptop)
+
+
+@case
+async def the_overwritten_bytes_of_a_sleeping_device_do_not_use_up_the_quota(world):
+    jobs.AWAY_AFTER_S, allocate.OVER_QUOTA_BYTES, allocate.RESERVE_BYTES = 5, 4 << 20, 2 << 20
+    (laptop,) = await world.start(names=("laptop",))
+    for _ in range(3):
+        await laptop.write("videos/large", VIDEO, syncs=True)
+    laptop.link.is_cut, Cluster.quota_bytes = True, 5 << 20
+    await trio.sleep(30)
+    phone = await world.add_device("phone")
+    with _takes(0, 6):
+        await phone.write("note", b"fits", syncs=True)
 
 
 @case

@@ -9,8 +9,8 @@ lanes. Each lane appends to its own chunk, so that an fsync of 4 KiB never waits
   latest goes first. The other files of *recalled* folders follow. They can be hundreds.
 - ``bulk``: streams. A file that once had ``bulk_bytes`` unsent stays in this lane until it is clean, so that its
   bytes are in one chunk and in order. It is sent in full parcels, and the rest waits until it is due. The streams
-  take turns, but the last one that another device has asked for gets every second parcel. A *blocked* stream, which
-  can be committed only after another file, goes last. Otherwise it could use up the chunks that this file needs.
+  take turns, but the last one that another device has asked for gets every second parcel. A stream that can be
+  committed only after another gives its turn to that one. Otherwise it could use up the chunks that both need.
 
 Closed files are due together: when the oldest has waited for ``gather_s``, or when they fill a parcel.
 
@@ -72,13 +72,13 @@ class Packer:
     def __init__(
         self, parcel_bytes: int = PARCEL_BYTES, bulk_bytes: int = BULK_BYTES,
         gather_s: float = GATHER_S, age_s: float = AGE_S,
-        is_blocked: Callable[[InodeId], bool] = lambda _: False,
+        blockers: Callable[[InodeId], list[int]] = lambda _: [],
     ) -> None:  # fmt: skip
         self._parcel_bytes = parcel_bytes
         self._bulk_bytes = bulk_bytes
         self._gather_s = gather_s
         self._age_s = age_s
-        self._is_blocked = is_blocked
+        self._blockers = blockers
         self._aging: dict[DirtyFile, float] = {}  # file -> time when it is due, sorted by time
         self._closing: dict[DirtyFile, tuple[float, int]] = {}  # file -> due, bytes counted
         self._closing_bytes = 0
@@ -276,21 +276,24 @@ class Packer:
 
     def _fill_bulk(self, parcel: Parcel, limit: int, now: float) -> None:
         while self._bulk and parcel.length < limit:
-            file = self._next_stream()
+            turn = next(iter(self._bulk))
+            file = self._first_needed(turn)
             all_due = self._bulk[file]
             self._take(file, parcel, limit)
             if file.unsent and (all_due or file.unsent >= self._parcel_bytes):
                 if parcel.length >= limit:
-                    del self._bulk[file]
-                    self._bulk[file] = all_due  # moves the file behind the other streams
+                    self._bulk[turn] = self._bulk.pop(turn)  # moves the file behind the other streams
                 continue
             del self._bulk[file]
             if file.unsent:
                 self._aging[file] = now + self._age_s
             parcel.hurried = parcel.hurried or all_due
 
-    def _next_stream(self) -> DirtyFile:
-        return next((file for file in self._bulk if not self._is_blocked(file.ino)), next(iter(self._bulk)))
+    def _first_needed(self, stream: DirtyFile) -> DirtyFile:
+        if not (blockers := self._blockers(stream.ino)):
+            return stream
+        streams: dict[int, DirtyFile] = {file.ino: file for file in self._bulk}
+        return next((streams[ino] for ino in blockers if ino in streams), stream)
 
     def _advance_awaited(self, sent: Parcel) -> None:
         file = self._awaited_stream

@@ -61,7 +61,7 @@ class Uploader:
         keep: Keep,
         pace: Pace,
     ) -> None:
-        self.packer = Packer(is_blocked=sink.blocks_write)
+        self.packer = Packer(blockers=sink.blockers)
         self._files = files
         self._budget = budget
         self._sink = sink
