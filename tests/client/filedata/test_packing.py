@@ -81,6 +81,13 @@ def test_streams_take_turns(packer):
     assert order == [0, 1, 0, 1]
 
 
+def test_a_stream_gives_its_turn_to_the_earliest_one_that_it_waits_for():
+    packer = Packer(blockers=lambda ino: list(range(1, ino)))
+    for ino in range(4):
+        packer.wrote(file_with(ino, 10 * MIB), 0.0)
+    assert [inos(packer.fill(LaneName.BULK, 64 * MIB, 0.0))[0] for _ in range(5)] == [0, 1, 1, 1, 0]
+
+
 def test_an_urgent_file_is_uploaded_first_in_a_small_parcel(packer):
     for number in range(1, 40):
         packer.closed(file_with(number, 60 * KIB), 0.0)
