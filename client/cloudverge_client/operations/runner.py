@@ -169,14 +169,15 @@ class Runner:
 
     def _is_starved(self, now: float) -> bool:
         """Whether a call has just waited in vain, and no room has become free since."""
-        pairs = zip(self._unused_quota(), self._starved_with, strict=True)
-        return now < self._starved_until and all(unused <= before for unused, before in pairs)
+        if now >= self._starved_until or len(self._ledger.outbox):  # an entry can be a deletion
+            return False
+        return all(
+            unused <= then for unused, then in zip(self._unused_quota(), self._starved_with, strict=True)
+        )
 
     def _unused_quota(self) -> tuple[int, int]:
-        rights = self._ledger.rights
-        return max(0, rights.quota_bytes - rights.used_bytes), max(
-            0, rights.quota_inodes - rights.used_inodes
-        )
+        rights, quota = self._ledger.rights, self._ledger.quota
+        return max(0, rights.quota_bytes - quota.used_bytes), max(0, rights.quota_inodes - quota.used_inodes)
 
     async def room(self) -> None:
         """Wait for the gate and for room in the buffers. Raises Unavailable if that takes too long."""

@@ -89,10 +89,9 @@ class Measure(NamedTuple):
         if self.owner_quota:
             left = min(left, self.owner_quota - self.others - self.reserved - self.used)
         if self.active:
-            unused = max(
-                0, self.kept - max(1, self.used)
-            )  # the mount may have filled it with uncommitted bytes
-            left = min(left, unused + max(self.least, min(self.share, free // (self.active + 1))))
+            # The mount may have filled its promise with uncommitted bytes, so it gets a share of the rest.
+            own = max(0, self.kept - max(1, self.used))
+            left = min(left, own + max(self.least, min(self.share, (free - own) // (self.active + 1))))
             left = min(left, claim - self.used)
         return max(1, self.used + max(0, left), min(claim, self.kept))
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from cloudverge_client.filedata.buffers import body_crcs, joined
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
 from cloudverge_client.filedata.upload.openchunk import Chain, landings
-from cloudverge_client.filedata.upload.packer import NEVER, LaneName, Packer
+from cloudverge_client.filedata.upload.packer import NEVER, LaneName, Packer, Priority
 from cloudverge_protocol.checksum import piece_crcs
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code
 from cloudverge_protocol.messages import AppendReply, ChunkGrant, Place, Receipt
@@ -86,6 +86,15 @@ def test_a_stream_gives_its_turn_to_the_earliest_one_that_it_waits_for():
     for ino in range(4):
         packer.wrote(file_with(ino, 10 * MIB), 0.0)
     assert [inos(packer.fill(LaneName.BULK, 64 * MIB, 0.0))[0] for _ in range(5)] == [0, 1, 1, 1, 0]
+
+
+def test_an_awaited_stream_that_gives_its_turn_away_starves_no_other():
+    packer = Packer(blockers=lambda ino: [1] if ino == 2 else [])
+    files = [file_with(ino, 20 * MIB) for ino in range(3)]
+    for file in files:
+        packer.wrote(file, 0.0)
+    packer.prefer(files[2], Priority.AWAITED)
+    assert [inos(packer.fill(LaneName.BULK, 64 * MIB, 0.0))[0] for _ in range(6)] == [1, 0, 1, 1, 1, 0]
 
 
 def test_an_urgent_file_is_uploaded_first_in_a_small_parcel(packer):

@@ -47,6 +47,10 @@ def test_beside_another_mount_a_claim_gets_a_share():
     assert beside.promise(GIB + 5 * MIB) == GIB + 5 * MIB
 
 
+def test_a_further_claim_gets_a_share_of_the_rest():
+    assert measure(quota=100 * MIB + 1, used=1, active=1, kept=50 * MIB + 1).promise(MUCH) == 75 * MIB + 1
+
+
 def test_the_last_bytes_are_not_cut_into_ever_smaller_parts():
     assert measure(owner_quota=6 * MIB, used=MIB, active=5).promise(MUCH) == 6 * MIB
 

@@ -203,8 +203,7 @@ class Packer:
         self._flights += 1
         parcel = Parcel(self._flights)
         if lane is LaneName.BULK:
-            self._fill_bulk(parcel, min(limit, self._parcel_bytes), now)
-            self._advance_awaited(parcel)
+            self._advance_awaited(self._fill_bulk(parcel, min(limit, self._parcel_bytes), now))
             parcel.depth = min((taken[0].start for _, taken in parcel.items), default=0)
         else:
             limit = min(limit, self._parcel_bytes)
@@ -274,9 +273,12 @@ class Packer:
         for queue in self._preferred.values():
             self._fill_from(queue, parcel, limit)
 
-    def _fill_bulk(self, parcel: Parcel, limit: int, now: float) -> None:
+    def _fill_bulk(self, parcel: Parcel, limit: int, now: float) -> list[DirtyFile]:
+        """Returns the streams that have had a turn."""
+        turns = []
         while self._bulk and parcel.length < limit:
             turn = next(iter(self._bulk))
+            turns.append(turn)
             file = self._first_needed(turn)
             all_due = self._bulk[file]
             self._take(file, parcel, limit)
@@ -288,6 +290,7 @@ class Packer:
             if file.unsent:
                 self._aging[file] = now + self._age_s
             parcel.hurried = parcel.hurried or all_due
+        return turns
 
     def _first_needed(self, stream: DirtyFile) -> DirtyFile:
         if not (blockers := self._blockers(stream.ino)):
@@ -295,9 +298,9 @@ class Packer:
         streams: dict[int, DirtyFile] = {file.ino: file for file in self._bulk}
         return next((streams[ino] for ino in blockers if ino in streams), stream)
 
-    def _advance_awaited(self, sent: Parcel) -> None:
+    def _advance_awaited(self, turns: list[DirtyFile]) -> None:
         file = self._awaited_stream
-        if file is not None and file in self._bulk and all(each is not file for each, _ in sent.items):
+        if file is not None and file in self._bulk and file not in turns:
             self._bulk = {file: self._bulk[file], **self._bulk}
 
     def _take(self, file: DirtyFile, parcel: Parcel, limit: int) -> None:
