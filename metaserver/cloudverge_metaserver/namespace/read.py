@@ -59,11 +59,12 @@ class Reading:
         for keys in (message.inodes, message.dentries, message.regions, message.xattrs):
             if len(keys) > LOAD_MAX:
                 raise ProtocolFault(Code.BAD_REQUEST, f"more than {LOAD_MAX} rows of a kind at once")
+        if not (identity.is_confined or (names_past(message) and identity.sees_past)):
+            async with self._database.connection() as connection:
+                return await load(connection, message)
         async with self._database.snapshot() as connection:
             if names_past(message) and identity.sees_past:
                 return await load_moments(connection, load_parts(message))
-            if not identity.is_confined:
-                return await load(connection, message)
             scope = Scope(identity.root)
             within = await _load_within(connection, identity, _load_inward(message, scope))
             reply = _load_outward(await load(connection, within), scope)

@@ -1,48 +1,54 @@
-"""The queries of LOAD: one statement for each kind of row. A reply always fits a frame, or the request is refused."""
+"""The query of LOAD: one statement, so it sees one state. A reply always fits a frame, or the request is refused."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from itertools import chain
 from typing import Final
 
+from cloudverge_metaserver.access.admission import no_space
 from cloudverge_metaserver.database.past import enter
 from cloudverge_metaserver.database.rows import DENTRY, INODE, Connection, dentry_of, inode_of, unpack_extents
-from cloudverge_metaserver.namespace.listings import SMALL, is_id, seq_of
+from cloudverge_metaserver.namespace.listings import EXTENTS_AT_MOST, is_id
 from cloudverge_metaserver.namespace.past import load_then
 from cloudverge_protocol.errors import Code, ProtocolFault
-from cloudverge_protocol.ids import ID_MAX, InodeId, Seq, SpaceId
-from cloudverge_protocol.inodes import Dentry, Extents, Inode
+from cloudverge_protocol.ids import ID_MAX, InodeId, Seq
 from cloudverge_protocol.messages import Load, LoadReply
 
 FILES_WITH_EXTENTS: Final = 16  # names in a LOAD; with more, the extents of their files must be asked for
 LOAD_BYTES: Final = 6 * 1024 * 1024
-_DENTRIES: Final = f"""
-    select {DENTRY} from unnest($2::bigint[], $3::bytea[]) k(parent, name)
-    cross join lateral (
-        select * from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0
-    ) d
-"""  # noqa: S608
-_INODES: Final = f"""
-    select {INODE} from (
-        select i.*, sum(length(i.target)) over (rows unbounded preceding) as so_far
-        from unnest($2::bigint[]) k(ino)
-        cross join lateral (select * from meta.inodes where space = $1 and ino = k.ino offset 0) i
-    ) i where so_far - length(target) <= {LOAD_BYTES}
-"""  # noqa: S608
-_REGIONS: Final = f"""
-    select ino, region, packed from (
-        select e.*, sum(length(e.packed)) over (rows unbounded preceding) as so_far
-        from unnest($2::bigint[], $3::bigint[]) k(ino, region)
+# Of each kind, the rows beyond the limit are not sent, except the first of them. For lateral and offset, see
+# ``commit.load``. The last column has the extents of files that were asked for by name: they will probably be read.
+_ROWS: Final = f"""
+    with d as (
+        select d.* from unnest($2::bigint[], $3::bytea[]) k(parent, name)
         cross join lateral (
-            select * from meta.extents where space = $1 and ino = k.ino and region = k.region offset 0
-        ) e
-    ) f where so_far - length(packed) <= {LOAD_BYTES}
-"""  # noqa: S608  # rows beyond the limit are not sent, except the first of them
-_XATTRS: Final = f"""
-    select ino, name, value from (
-        select x.*, sum(length(x.name) + length(x.value)) over (rows unbounded preceding) as so_far
-        from unnest($2::bigint[]) k(ino)
-        cross join lateral (select * from meta.xattrs where space = $1 and ino = k.ino offset 0) x
-    ) f where so_far - length(name) - length(value) <= {LOAD_BYTES}
+            select * from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0
+        ) d
+    )
+    select seq, array(select row({DENTRY}) from d), array(
+        select row({INODE}) from (
+            select i.*, sum(length(i.target)) over (rows unbounded preceding) as so_far
+            from (select unnest($4::bigint[]) union select ino from d) k(ino)
+            cross join lateral (select * from meta.inodes where space = $1 and ino = k.ino offset 0) i
+        ) i where so_far - length(target) <= {LOAD_BYTES}
+    ), array(
+        select row(ino, region, packed) from (
+            select e.*, sum(length(e.packed)) over (rows unbounded preceding) as so_far
+            from unnest($5::bigint[], $6::bigint[]) k(ino, region)
+            cross join lateral (
+                select * from meta.extents where space = $1 and ino = k.ino and region = k.region offset 0
+            ) e
+        ) f where so_far - length(packed) <= {LOAD_BYTES}
+    ), array(
+        select row(ino, name, value) from (
+            select x.*, sum(length(x.name) + length(x.value)) over (rows unbounded preceding) as so_far
+            from unnest($7::bigint[]) k(ino)
+            cross join lateral (select * from meta.xattrs where space = $1 and ino = k.ino offset 0) x
+        ) f where so_far - length(name) - length(value) <= {LOAD_BYTES}
+    ), array(
+        select row(e.ino, e.region, case when e.pieces <= {EXTENTS_AT_MOST} then e.packed end)
+        from (select distinct ino from d where (select count(*) from d) <= {FILES_WITH_EXTENTS}) k
+        cross join lateral (select * from meta.extents where space = $1 and ino = k.ino and region = 0 offset 0) e
+    ) from meta.spaces where space = $1
 """  # noqa: S608
 
 
@@ -65,58 +71,44 @@ async def load_moments(connection: Connection, parts: Mapping[int, Load]) -> Loa
 
 async def load(connection: Connection, message: Load) -> LoadReply:
     """The requested rows; those that do not exist are left out."""
-    space = message.space
-    seq = await seq_of(connection, space)
-    size = 0
-    dentries: list[Dentry] = []
     names = [(parent, name) for parent, name in message.dentries if is_id(parent)]
-    if names:
-        parents, texts = zip(*names, strict=True)
-        rows = await connection.fetch(_DENTRIES, space, parents, texts)
-        dentries = [dentry_of(row) for row in rows]
-    inodes: list[Inode] = []
-    wanted = {ino for ino in message.inodes if is_id(ino)} | {dentry.ino for dentry in dentries}
-    if wanted:
-        inodes = [inode_of(row) for row in await connection.fetch(_INODES, space, list(wanted))]
-    regions: list[tuple[InodeId, int, Extents]] = []
     pairs = {(ino, region) for ino, region in message.regions if is_id(ino) and 0 <= region <= ID_MAX}
-    if pairs:
-        inos, numbers = zip(*pairs, strict=True)
-        for ino, region, packed in await connection.fetch(_REGIONS, space, inos, numbers):
-            size += len(packed)
-            _check_size(size)
-            regions.append((InodeId(ino), region, unpack_extents(packed)))
-    first = await _first_regions(connection, space, dentries, inodes)
+    found = await connection.fetchrow(
+        _ROWS,
+        message.space,
+        *_columns(names),
+        list(filter(is_id, message.inodes)),
+        *_columns(pairs),
+        list(set(filter(is_id, message.xattrs))),
+    )
+    if found is None:
+        raise no_space()
+    seq, dentries, inode_rows, regions, values, first = found
+    inodes = tuple(map(inode_of, inode_rows))
+    _check_size(
+        160 * (len(inodes) + len(dentries))
+        + sum(len(inode.target) for inode in inodes)
+        + sum(len(packed) for _, _, packed in regions)
+        + sum(len(name) + len(value) for _, name, value in values)
+    )
+    has_first = 0 < len(dentries) <= FILES_WITH_EXTENTS and all(packed is not None for _, _, packed in first)
+    if has_first:
+        regions += first
     xattrs: dict[InodeId, list[tuple[bytes, bytes]]] = {}
-    holders = {ino for ino in message.xattrs if is_id(ino)}
-    if holders:
-        for ino, name, value in await connection.fetch(_XATTRS, space, list(holders)):
-            size += len(name) + len(value)
-            _check_size(size)
-            xattrs.setdefault(InodeId(ino), []).append((name, value))
-    _check_size(size + 160 * (len(inodes) + len(dentries)) + sum(len(inode.target) for inode in inodes))
+    for ino, name, value in values:
+        xattrs.setdefault(ino, []).append((name, value))
     return LoadReply(
         seq,
-        tuple(inodes),
-        tuple(dentries),
-        (*regions, *(first or ())),
-        tuple((ino, tuple(values)) for ino, values in xattrs.items()),
-        has_first_regions=first is not None,
+        inodes,
+        tuple(map(dentry_of, dentries)),
+        tuple((ino, region, unpack_extents(packed)) for ino, region, packed in regions),
+        tuple((ino, tuple(each)) for ino, each in xattrs.items()),
+        has_first_regions=has_first,
     )
 
 
-async def _first_regions(
-    connection: Connection, space: SpaceId, dentries: list[Dentry], inodes: list[Inode]
-) -> list[tuple[InodeId, int, Extents]] | None:
-    """The extents of files that were asked for by name, because they will probably be read. None: too many."""
-    if not 0 < len(dentries) <= FILES_WITH_EXTENTS:
-        return None
-    named = {dentry.ino for dentry in dentries}
-    files = [inode.ino for inode in inodes if inode.ino in named and inode.is_file and inode.size]
-    rows = await connection.fetch(SMALL, space, files) if files else []
-    if any(packed is None for _, _, packed in rows):
-        return None
-    return [(InodeId(ino), region, unpack_extents(packed)) for ino, region, packed in rows if region == 0]
+def _columns(pairs: Collection[tuple[object, object]]) -> tuple[list[object], list[object]]:
+    return [first for first, _ in pairs], [second for _, second in pairs]
 
 
 def _check_size(size_bytes: int) -> None:

@@ -217,15 +217,15 @@ async def test_a_load_reads_little_more_than_a_reply_can_hold(mount, world):
         ino, bytes(1 << 16),
     )  # fmt: skip
     async with world.database.connection() as connection:
-        regions = await connection.fetch(singlerows._REGIONS, 1, [ino] * 64, list(range(64)))
-        xattrs = await connection.fetch(singlerows._XATTRS, 1, [ino])
+        keys = [], [], [], [ino] * 64, list(range(64)), [ino]
+        *_, regions, xattrs, _ = await connection.fetchrow(singlerows._ROWS, 1, *keys)
     assert (
         singlerows.LOAD_BYTES
-        < sum(len(row["packed"]) for row in regions)
+        < sum(len(packed) for *_, packed in regions)
         <= singlerows.LOAD_BYTES + (1 << 20)
     )
     assert (
-        singlerows.LOAD_BYTES <= sum(len(row["value"]) for row in xattrs) <= singlerows.LOAD_BYTES + (1 << 17)
+        singlerows.LOAD_BYTES <= sum(len(value) for *_, value in xattrs) <= singlerows.LOAD_BYTES + (1 << 17)
     )
     assert (await refused(world.reading.load(mount.who, Load(1, xattrs=(ino,))))).code == Code.BAD_REQUEST
 
