@@ -53,15 +53,19 @@ class Subscribers:
 
     def __init__(self) -> None:
         self._all: tuple[Subscriber, ...] = ()
+        self._accepting: list[Subscriber] = []  # few want this most frequent event
 
     def add(self, subscriber: Subscriber) -> None:
         self._all += (subscriber,)
+        if type(subscriber).accepted is not Subscriber.accepted:
+            self._accepting = [*self._accepting, subscriber]
 
     def remove(self, subscriber: Subscriber) -> None:
         self._all = tuple(each for each in self._all if each is not subscriber)
+        self._accepting = [each for each in self._accepting if each is not subscriber]
 
     def accepted(self, op: Operation) -> None:
-        for each in self._all:
+        for each in self._accepting:
             each.accepted(op)
 
     def written(self, ino: int) -> None:

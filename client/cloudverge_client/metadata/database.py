@@ -10,8 +10,8 @@ unknown, not absent. For each inode, ``known`` marks the complete parts:
 
 In a folder that is not LISTED, a name that is known to be absent has a row with inode 0.
 
-The event loop's thread reads and sees only committed data. ``write`` and ``forget`` run in a worker thread, one at a
-time, on a separate connection. Only the writer makes checkpoints of the write-ahead log.
+The event loop's thread reads and sees only committed data. ``write`` and ``forget`` may run in a worker thread, one at
+a time, on a separate connection. Only ``write`` makes checkpoints of the write-ahead log.
 """
 
 import contextlib
@@ -251,7 +251,6 @@ class Replica:
             for table in ("inode", "region", "xattr"):
                 run(f"delete from {table} where ino = ?", gone)  # noqa: S608
             run("delete from dentry where parent = ? and name = ?", names)
-        self._checkpoint()
 
     def note_seq(self, seq: int) -> None:
         """The rows contain all changes by others up to this seq."""

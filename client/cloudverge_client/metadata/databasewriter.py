@@ -20,6 +20,7 @@ from cloudverge_protocol.errors import Code, Unavailable
 AGE_S: Final = 1.0
 MANY: Final = 16_000
 FEW: Final = 500
+DIRECT_ROWS: Final = 8  # so few take less time than the switch to a thread
 RETRY: Final = RetryPolicy(2.0)
 CALM_S: Final = 0.2  # between two checks, with more than FEW changes
 REST: Final = 10  # times as long as the last group took
@@ -148,17 +149,19 @@ class ReplicaWriter:
         async with self._lock:
             seq = self._state()["seq"]
             with contextlib.suppress(sqlite3.Error):  # the next group contains it
-                await self._in_thread(lambda: self._rows.replica.note_seq(seq))
+                await self._in_thread(lambda: self._rows.replica.note_seq(seq), rows=1)
 
     async def _delete(self, inodes: set[int], names: set[tuple[int, bytes]]) -> None:
         try:
             with trio.CancelScope(shield=True):
-                await self._in_thread(lambda: self._rows.replica.forget(inodes, names))
+                await self._in_thread(
+                    lambda: self._rows.replica.forget(inodes, names), len(inodes) + len(names)
+                )
         except sqlite3.Error as error:  # usually a full disk
             raise Unavailable(Code.INTERNAL, f"the metadata cache cannot be written: {error}") from error
 
-    async def _in_thread(self, work: Callable[[], None]) -> None:
-        if self.in_thread:
+    async def _in_thread(self, work: Callable[[], None], rows: int = MANY) -> None:
+        if self.in_thread and rows > DIRECT_ROWS:
             await trio.to_thread.run_sync(work)
         else:
             work()

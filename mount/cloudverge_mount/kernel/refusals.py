@@ -36,6 +36,8 @@ def errno_after(error: BaseException, operation: str, verdict: int = 0) -> int:
         if verdict == errno.ETIMEDOUT:
             _log.error("a request took too long and was cancelled", operation=operation)
         return verdict
+    if isinstance(error, CloudVergeError) and (found := errno_of(error)) != errno.EIO:
+        return found
     causes = [cause for cause in _causes(error) if not isinstance(cause, trio.Cancelled)]
     if not causes:
         return errno.ENOTCONN

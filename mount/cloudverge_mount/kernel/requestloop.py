@@ -143,6 +143,7 @@ class RequestLoop:
         self._workers = 0
         self._due: set[Task] = set()  # other tasks that trio could run now
         self._yield_at = 0.0
+        self._expects_reply = False  # the last request waits, so a server is probably next, not its program
         self._nursery: trio.Nursery | None = None
         self.ended = False
 
@@ -208,7 +209,7 @@ class RequestLoop:
             if handler is None or (self._only_uid is not None and not self._admits(request)):
                 self._refuse(request, errno.ENOSYS if handler is None else errno.EACCES)
                 continue
-            coroutine = handler(request, request.body)
+            coroutine, self._expects_reply = handler(request, request.body), False
             try:
                 trap = coroutine.send(None)
             except StopIteration as done:
@@ -216,6 +217,7 @@ class RequestLoop:
             except BaseException as error:
                 self._refuse(request, self._errno_after(error, request, 0))
             else:
+                self._expects_reply = True
                 self._pass_on()
                 await self._wait(scope, request, coroutine, trap)
                 if scope.cancel_called:
@@ -254,7 +256,7 @@ class RequestLoop:
         """The next request, if it arrives within a moment and other tasks have run recently."""
         readiness = self._readiness
         while monotonic() < self._yield_at:
-            if not (readiness.now() if self._due else readiness.soon()):
+            if not (readiness.now() if self._due or self._expects_reply else readiness.soon()):
                 break
             request = self._read()
             if request is not None:
@@ -263,15 +265,18 @@ class RequestLoop:
 
     async def _next(self) -> Request | None:
         """Wait for the next request. None if the mount has ended."""
-        await trio.lowlevel.checkpoint()
+        may_read = False  # other tasks get one turn first
         while not self.ended:
-            if self._readiness.now():
+            if not self._readiness.now():
+                await trio.lowlevel.wait_readable(self._fd)
+            elif not may_read:
+                await trio.lowlevel.checkpoint()
+            else:
                 self._yield_at = monotonic() + QUANTUM_S
                 request = self._read()
                 if request is not None:
                     return request
-            else:
-                await trio.lowlevel.wait_readable(self._fd)
+            may_read = True
         return None
 
     def _read(self) -> Request | None:
