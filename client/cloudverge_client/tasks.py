@@ -46,6 +46,7 @@ class Task(Enum):
     TICKETS = "tickets", OnFailure.RESTART
     DISK_CACHE = "disk cache", OnFailure.RESTART
     CACHE_GAPS = "filling gaps", OnFailure.RESTART
+    IDLE_CACHE = "shrinking the disk cache", OnFailure.RESTART
     LANE = "upload lane", OnFailure.RESTART
     SPARE_CHUNKS = "spare chunks", OnFailure.RESTART
     SEALING = "sealing", OnFailure.RESTART

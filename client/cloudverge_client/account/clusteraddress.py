@@ -117,6 +117,19 @@ def load_cluster(folder: Path) -> Endpoints:
         raise ProtocolFault(Code.BAD_REQUEST, f"{path} is damaged: {error!r}") from None
 
 
+def stores_on_disk_of(folder: Path, path: Path) -> bool:
+    """Whether the cluster in ``folder`` has no bucket, and its own chunkservers use the file system of ``path``."""
+    try:
+        servers = json.loads((folder / REPORT).read_bytes())["servers"]
+        if any(server["name"].startswith("gateway") for server in servers):
+            return False
+        stores = [Path(server["data_dir"]) for server in servers if server["name"].startswith("chunkserver")]
+        existing = next(each for each in (path, *path.parents) if each.exists())
+        return {store.stat().st_dev for store in stores} == {existing.stat().st_dev}
+    except (OSError, ValueError, KeyError, TypeError):
+        return False
+
+
 def supervisor_runs(folder: Path) -> bool:
     """Whether the supervisor of the cluster in ``folder`` runs. It keeps the servers running."""
     try:

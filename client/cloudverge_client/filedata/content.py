@@ -26,6 +26,7 @@ import trio
 from cloudverge_client.filedata.download.access import Access, GuestAccess, MemberAccess
 from cloudverge_client.filedata.download.diskcache import DiskCache
 from cloudverge_client.filedata.download.evicting import unwanted_of
+from cloudverge_client.filedata.download.idlecache import shrink_when_idle
 from cloudverge_client.filedata.download.memorycache import BlockCache
 from cloudverge_client.filedata.download.rangetickets import RangeBook
 from cloudverge_client.filedata.download.reader import Reader
@@ -437,6 +438,12 @@ class Content:
             self._cache.drop(
                 lambda chunk, start, end: chunk in unwanted and unwanted[chunk].meets(start, end)
             )
+
+    async def shrink_idle_cache(
+        self, is_wanted: Callable[[], bool], is_redundant: Callable[[], bool]
+    ) -> None:
+        """See ``idlecache``."""
+        await shrink_when_idle(self._disk, is_wanted, is_redundant)
 
     def set_limits(self, limits: Limits) -> None:
         """Use these limits from now on. Unsent bytes above a new limit stay."""

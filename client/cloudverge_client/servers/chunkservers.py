@@ -27,6 +27,7 @@ FADE_S = 10.0  # half of what is known of a server's speed is forgotten in this 
 SHUN_S = 3.0  # a server that failed is asked last for so long
 FIRST_GUESS_S = 0.005
 LOCATIONS_MAX = 8192
+SHARED_ASK_S = 0.2  # for the same request of another task; its time limit must not add to ours
 
 HelloTo = Callable[[ServerId], Awaitable[Hello]]  # how we introduce ourselves to one server
 
@@ -131,11 +132,22 @@ class Locations:
         self._rights = rights
         self._own = own
         self._known: OrderedDict[ChunkId, tuple[Place, ...]] = OrderedDict()
+        self._asking: dict[ChunkId, trio.Event] = {}
 
     async def of(self, chunk: ChunkId) -> tuple[Place, ...]:
         """The replicas of ``chunk``; raises ChunkFault(MOVED) if it does not exist (any more)."""
         known = self._known.get(chunk) or self._own(chunk)
-        return known or await self.ask(chunk)
+        if known:
+            return known
+        if chunk in self._asking:  # all read-ahead of a stream reaches a new chunk at once
+            with trio.move_on_after(SHARED_ASK_S):
+                await self._asking[chunk].wait()
+            return self._known.get(chunk) or await self.ask(chunk)
+        self._asking[chunk] = trio.Event()
+        try:
+            return await self.ask(chunk)
+        finally:
+            self._asking.pop(chunk).set()
 
     async def ask(self, chunk: ChunkId) -> tuple[Place, ...]:
         """As ``of``, but not from memory."""

@@ -75,8 +75,16 @@ class OnDevice:
     """``handlers`` has the function for each request. ``limits``: of the mount's options."""
 
     def __init__(
-        self, vfs: Vfs, content: Content, store: KeptStore, folder: Path, limits: Mapping[str, int]
+        self,
+        vfs: Vfs,
+        content: Content,
+        store: KeptStore,
+        folder: Path,
+        limits: Mapping[str, int],
+        *,
+        shrinks_cache: bool = False,
     ) -> None:
+        self._shrinks_cache = shrinks_cache
         self._vfs, self._content, self._store, self._folder = vfs, content, store, folder
         pins = PinList(folder)
         renames = RecentRenames(vfs.catch_up, pins, vfs.ledger.seq, uncommitted(vfs.ledger, Others(0)))
@@ -105,6 +113,16 @@ class OnDevice:
             Task.LISTINGS.start(nursery, self._vfs.listings.run)
             Task.PINS.start(nursery, self._keeper.run)
             Task.PINNED_BYTES.start(nursery, self._fetcher.run)
+            if self._shrinks_cache:
+                Task.IDLE_CACHE.start(nursery, self._shrink_cache)
+
+    async def _shrink_cache(self) -> None:
+        await self._content.shrink_idle_cache(lambda: not self._limits.get("cache"), self._is_cache_redundant)
+
+    def _is_cache_redundant(self) -> bool:
+        ledger = self._vfs.ledger
+        has_unsent = len(ledger.outbox) or len(ledger.holding) or ledger.pendings
+        return not (has_unsent or ledger.rights.contact.is_away)
 
     async def finish(self) -> None:
         """Before an unmount: give what has just changed a moment to be kept."""

@@ -102,6 +102,7 @@ class SpaceUse:
     names: tuple[str, ...] = ()
     limits: Mapping[str, int] = field(default_factory=dict)
     saves_refused: bool = True  # refused files are copied to the recovery folder
+    shrinks_cache: bool = False  # see ``idlecache``; not while the user has chosen a limit
 
 
 class OpenSpace:
@@ -327,7 +328,9 @@ class OpenSpace:
         )
         session.on_reopened(self.content.reopened)
         if store is not None:
-            self.on_device = OnDevice(self.vfs, self.content, store, cache, use.limits)
+            self.on_device = OnDevice(
+                self.vfs, self.content, store, cache, use.limits, shrinks_cache=use.shrinks_cache
+            )
             session.contact.on_change(lambda _: self._offline.note_use(session))
 
     async def _open_session(self, session: Session) -> range | None:

@@ -8,6 +8,7 @@ from typing import Final, Self, TypeVar
 import trio
 
 from cloudverge_client.account.authserver import AuthClient
+from cloudverge_client.account.clusteraddress import stores_on_disk_of
 from cloudverge_client.space import lastsession
 from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.entering import Entry, continued, enter, loss_of
@@ -49,6 +50,13 @@ Taken = Callable[[Entry, CacheFolder], Mapping[str, int]]
 
 def _is_strict(config: MountConfig) -> bool:
     return "offline" in config.options.values
+
+
+def _has_redundant_cache(config: MountConfig, folder: CacheFolder) -> bool:
+    """Whether the default cache folder is on the disk of the servers."""
+    if config.cache_folder is not None or config.cluster_folder is None:
+        return False
+    return stores_on_disk_of(config.cluster_folder, folder.blocks)
 
 
 async def _entry_if_rolled_back(config: MountConfig, auth: AuthClient, last: LastSession) -> Entry | None:
@@ -113,6 +121,7 @@ class ServedSpace:
                 outlasts_sign_in=True,
                 names=entry.names,
                 limits={**taken(entry, folder), **parse_limits(options.values)},
+                shrinks_cache=_has_redundant_cache(config, folder),
             )
             space = OpenSpace(entry.identity, ticket, lambda last: locate(config, last), folder, use)
         except BaseException:

@@ -42,6 +42,7 @@ from cloudverge_client.filedata.download.segments import Segments
 from cloudverge_client.filedata.download.writequeue import QUEUE_BYTES, WriteQueue
 from cloudverge_client.filedata.ranges import Ranges
 from cloudverge_client.localdisk import disk_fault
+from cloudverge_client.waiting import Signal
 from cloudverge_protocol.bufferpool import buffer_of
 from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.ids import BLOCK_BYTES
@@ -82,6 +83,8 @@ class DiskCache:
         self._writing = trio.Lock()
         self._new_limit: int | None = limit_bytes  # until ``run`` has applied it
         self._has_ended = False
+        self.written_bytes = 0
+        self.changed = Signal()  # its contents, or its limit
 
     @property
     def _off(self) -> bool:
@@ -97,6 +100,13 @@ class DiskCache:
         with contextlib.suppress(OSError):
             return self._segments.give_way(count) if self._is_scanned.is_set() else 0
         return 0
+
+    async def shrink(self, kept_bytes: int, is_allowed: Callable[[], bool]) -> None:
+        """Remove all but this much once, large files first. ``is_allowed`` is asked at that moment."""
+        async with self._writing:
+            if is_allowed():
+                with contextlib.suppress(OSError):
+                    self._segments.shrink(kept_bytes)
 
     @property
     def held_bytes(self) -> int:
@@ -145,7 +155,7 @@ class DiskCache:
         grown = self._growing.get(chunk, offset)
         if grown is not None or not self.has(chunk, offset):
             return grown
-        blocks = self._neighbours(key_of(chunk, offset), -(-(end - offset) // BLOCK_BYTES))
+        blocks = self._neighbours(key_of(chunk, offset), (end - 1) // BLOCK_BYTES - offset // BLOCK_BYTES + 1)
         length = sum(block.length for block in blocks)
         view = await self._read(blocks[0].segment, blocks[0].position, length)
         if _matches(view, blocks):
@@ -332,6 +342,7 @@ class DiskCache:
                     async with self._writing:
                         self._apply_limit()
                         await self._write_queued()
+                    self.changed.notify()
                 except FileNotFoundError:
                     self._segments.repair()
                     self._wake.set()
@@ -363,6 +374,7 @@ class DiskCache:
             position = self._segments[segment].size
             records = await trio.to_thread.run_sync(self._write_all, segment, position, batch)
             self.queue.done(len(batch))
+            self.written_bytes += sum(stretch.length for stretch in batch)
             left -= len(batch)
             for record in records:
                 self._add(record)

@@ -72,6 +72,11 @@ class LineSpeed:
         """Whether another request costs less than bytes that may never be read."""
         return min(self.round_trips_s, default=0.0) < NEARBY_S
 
+    @property
+    def is_fast(self) -> bool:
+        """Whether the network has shown that it brings a few MiB in a moment."""
+        return min(self.usable, self._best_bytes_per_s) >= FAST_BYTES_PER_S
+
     def of_miss(self, most: int) -> int:
         """``of_request``, but little before the line has shown that it is fast. A long request would time out."""
         return self.of_request(int(min(most, max(UNTRIED_BYTES, self._best_bytes_per_s * FETCH_S))))

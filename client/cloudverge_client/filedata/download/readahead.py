@@ -7,10 +7,11 @@ There are three patterns:
 - *Starts*: a short first read at the start of a file. Usually the program reads many small files, which are in their
   chunk in the order in which they were written. The *trail* of such reads in a chunk decides how much of the chunk is
   fetched: at least ``FIRST_TRAIL``, and twice as much each time while the reads follow the trail. The next part is
-  fetched in advance.
+  fetched in advance. Reads in another order *jump*. If two of them soon miss the same area of a chunk, the program
+  will probably read all files there.
 - *Random* reads: one aligned piece of ``RANDOM_BYTES``, or what ``access`` chooses for short ones.
 
-Both tables are bounded, and drop the least recently used entry.
+All tables are bounded, and drop the least recently used entry.
 """
 
 from collections import OrderedDict
@@ -35,6 +36,7 @@ LARGEST_TRAIL = 2 * MIB
 TRAIL_REACH = 512 * KIB
 STREAMS_MAX = 4096
 TRAILS_MAX = 512
+AREAS_MAX = 4096
 BUSY_READS = 200  # a stream is active for this number of reads of all files
 
 
@@ -146,15 +148,35 @@ class Trails:
 
     def __init__(self) -> None:
         self._trails: OrderedDict[ChunkId, _Trail] = OrderedDict()
+        self._missed: OrderedDict[tuple[ChunkId, int], bool] = OrderedDict()  # by the start of the area
+
+    def is_jump(self, chunk: ChunkId, at: int) -> bool:
+        """Whether a small file that starts here is off the trail."""
+        trail = self._trails.get(chunk)
+        return trail is None or not trail.start <= at <= trail.end + TRAIL_REACH
+
+    def missed(self, chunk: ChunkId, at: int, room_bytes: int) -> Range | None:
+        """A jump needs a server. Returns the area around it if that is worth fetching.
+
+        Only as many areas are remembered as fit ``room_bytes`` of the cache. So the files of a much larger data set are
+        fetched one by one: their neighbours would be evicted before they are read.
+        """
+        start = at - at % LARGEST_TRAIL
+        if self._missed.pop((chunk, start), False):
+            return Range(start, start + LARGEST_TRAIL)
+        self._missed[chunk, start] = True
+        while len(self._missed) > min(AREAS_MAX, room_bytes // LARGEST_TRAIL):
+            self._missed.popitem(last=False)
+        return None
 
     def note(self, chunk: ChunkId, at: int) -> Range | None:
         """A small file starts at ``at`` of ``chunk``. Returns the next part of the trail if it must be fetched now."""
-        trail = self._trails.get(chunk)
-        if trail is None or not trail.start <= at <= trail.end + TRAIL_REACH:
+        if self.is_jump(chunk, at):
             trail = self._trails[chunk] = _Trail(at)
             if len(self._trails) > TRAILS_MAX:
                 self._trails.popitem(last=False)
             return Range(at, trail.end)
+        trail = self._trails[chunk]
         self._trails.move_to_end(chunk)
         if at < trail.end - trail.size // 2 or trail.end >= CHUNK_BYTES:
             return None

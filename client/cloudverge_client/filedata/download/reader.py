@@ -17,6 +17,7 @@ import trio
 from cloudverge_client.filedata.download.access import Access, Wanted
 from cloudverge_client.filedata.download.aheadgate import AheadGate, Turn
 from cloudverge_client.filedata.download.diskcache import DiskCache
+from cloudverge_client.filedata.download.longreads import LongReads
 from cloudverge_client.filedata.download.memorycache import BlockCache, ChunkRange, RangeIndex, Run, key_of
 from cloudverge_client.filedata.download.readahead import SHORT_READ, Advice, Readahead, Trails
 from cloudverge_client.filedata.download.replicas import AHEAD, IN_USE, Sources
@@ -66,6 +67,7 @@ class Reader:
         self._disk = disk
         self._patterns = Readahead()
         self._trails = Trails()
+        self._long = LongReads()
         self._gate = AheadGate(sources.speed)
         self._fetches: RangeIndex[_Fetch] = RangeIndex()
         self._doubted: set[int] = set()  # blocks of fetches that have met damage
@@ -159,7 +161,10 @@ class Reader:
                     views.append(part)
                     at += len(part)
                     continue
-            if run is None and self._disk.has_part(chunk, at):
+            # A file that fills blocks of its own would only displace others from memory.
+            if run is None and (
+                self._disk.has_part(chunk, at) or (pattern == "start" and stop - at > BLOCK_BYTES)
+            ):
                 run = await self._disk.range(chunk, at, stop)
             if run is None:
                 run = await self._fetched(Wanted(ino, extent, at, stop), pattern)
@@ -276,7 +281,13 @@ class Reader:
                 if fetch.turn is not None and not await self._gate.passed(fetch.turn):
                     raise Unavailable(Code.UNAVAILABLE, "the program reads elsewhere now")
                 run = await self._access.read(fetch.wanted, fetch.start, fetch.end, purpose)
-                self._disk.offer(run, _depth(fetch.wanted))
+                depth = _depth(fetch.wanted)
+                if (
+                    purpose != AHEAD
+                    or depth is None
+                    or not self._long.bypasses(run, depth, trio.current_time())
+                ):
+                    self._disk.offer(run, depth)
             self._cache.put(run)
             fetch.run = run
             return run
@@ -287,9 +298,16 @@ class Reader:
     # --- ahead of need ----------------------------------------------------------------------------------
 
     def _follow_trail(self, ino: InodeId, extent: Extent, at: int) -> None:
-        piece = self._trails.note(extent.chunk, at)
+        chunk = extent.chunk
+        is_jump = self._trails.is_jump(chunk, at)
+        is_miss = is_jump and not (self._disk.has(chunk, at) or self._is_near(chunk, at, at))
+        piece = self._trails.note(chunk, at)
         if piece is not None:
-            self._ahead(-extent.chunk, Wanted(ino, extent, *piece), need=0)
+            self._ahead(-chunk, Wanted(ino, extent, *piece), need=0, loads_disk=not is_jump)
+        if is_miss and self._sources.speed.is_fast:
+            area = self._trails.missed(chunk, at, self._disk.queue.whole_bytes)
+            if area is not None:
+                self._ahead(-chunk, Wanted(ino, extent, *area), need=0, loads_disk=False)
 
     async def _read_ahead(self, ino: InodeId, advice: Advice) -> None:
         start, end = advice.ahead_start, advice.ahead_end
@@ -300,16 +318,19 @@ class Reader:
                 stop = at + high - low
                 self._ahead(ino, Wanted(ino, extent, at, stop), need=stop)
 
-    def _ahead(self, stream: int, wanted: Wanted, need: int) -> None:
-        """Fetch what of ``wanted`` is not here yet. The bytes from ``need`` on may not exist."""
+    def _ahead(self, stream: int, wanted: Wanted, need: int, *, loads_disk: bool = True) -> None:
+        """Fetch what of ``wanted`` is not here yet. The bytes from ``need`` on may not exist.
+
+        ``loads_disk``: bytes of the disk cache are loaded into memory, because they will probably be read next.
+        """
         speed, chunk = self._sources.speed, wanted.extent.chunk
         start, end = self._access.rounded(wanted.start, wanted.end)
         while start < end and self._nursery is not None:
             last = _last_needed(start, need)
-            if self._is_near(chunk, start, last):
+            is_on_disk = self._disk.has(chunk, last)
+            if (is_on_disk and not loads_disk) or self._is_near(chunk, start, last):
                 start = _next_block(start)
                 continue
-            is_on_disk = self._disk.has(chunk, last)
             most = speed.of_request(FETCH_BYTES) if is_on_disk else speed.of_piece(FETCH_BYTES)
             stop = self._end_alike(
                 chunk, start, min(end, start - start % BLOCK_BYTES + most), need, is_on_disk

@@ -90,6 +90,14 @@ class Segments:
             self._remove(number)
         return freed
 
+    def shrink(self, kept_bytes: int) -> None:
+        """Remove files until they have ``kept_bytes`` at most. No write may be in progress."""
+        self._current.clear()
+        for number in sorted(self._all, key=lambda number: not self._all[number].is_large):
+            if self.held_bytes <= kept_bytes:
+                break
+            self._remove(number)
+
     def replace(self, number: int, scratch: Path) -> None:
         """Put a new file in the place of one. Its keys are forgotten. No write may be in progress."""
         segment = self._all[number]

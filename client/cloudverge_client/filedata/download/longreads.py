@@ -1,0 +1,45 @@
+"""Decides which bytes of long reads bypass the disk cache. Pure.
+
+On a network that is faster than a hard disk, the cache slows a stream down, and saves its next reader little. So the
+bytes beyond ``CACHED_BYTES`` of a file are cached only when they are fetched for the second time.
+"""
+
+from collections import OrderedDict
+from typing import Final
+
+from cloudverge_client.filedata.download.memorycache import ChunkRange
+from cloudverge_client.filedata.ranges import Ranges
+
+CACHED_BYTES: Final = 64 << 20
+FAST_BYTES_PER_S: Final = 125e6  # gigabit Ethernet carries a little less
+SAMPLE_BYTES: Final = 48 << 20  # twice all read-ahead, which can arrive at once
+CHUNKS_MAX: Final = 4096
+
+
+class LongReads:
+    """The speed of all streams together, and the bytes that have bypassed the cache."""
+
+    def __init__(self) -> None:
+        self._began_at = 0.0  # of the sample
+        self._sample_bytes = 0
+        self._was_fast = False
+        self._bypassed: OrderedDict[int, Ranges] = OrderedDict()  # by chunk
+
+    def bypasses(self, fetched: ChunkRange, depth: int, now: float) -> bool:
+        """Note read-ahead that has arrived for the offset ``depth`` of its file. Returns whether to skip the cache."""
+        if not self._is_fast(fetched.end - fetched.start, now) or depth < CACHED_BYTES:
+            return False
+        earlier = self._bypassed.setdefault(fetched.chunk, Ranges())
+        if earlier.meets(fetched.start, fetched.end):
+            return False
+        earlier.add(fetched.start, fetched.end)
+        if len(self._bypassed) > CHUNKS_MAX:
+            self._bypassed.popitem(last=False)
+        return True
+
+    def _is_fast(self, length: int, now: float) -> bool:
+        self._sample_bytes += length
+        is_in_time = now - self._began_at < SAMPLE_BYTES / FAST_BYTES_PER_S
+        if self._sample_bytes >= SAMPLE_BYTES or not is_in_time:
+            self._began_at, self._sample_bytes, self._was_fast = now, 0, is_in_time
+        return self._was_fast
