@@ -277,6 +277,9 @@ class Replica:
         log = self.path.with_name(self.path.name + "-wal")
         if log.exists() and log.stat().st_size > WAL_BYTES_MAX:
             self._writer.execute("pragma wal_checkpoint(truncate)")
+            # The first write to an empty log waits for the disk. That must not happen in the loop's thread.
+            with contextlib.suppress(sqlite3.Error):
+                self._writer.execute("pragma user_version = 0")
 
 
 class _Transaction:

@@ -6,7 +6,7 @@ Requests and answers have the form of ``pastrequests``.
 import contextlib
 import os
 import stat
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -82,9 +82,9 @@ class OnDevice:
         folder: Path,
         limits: Mapping[str, int],
         *,
-        shrinks_cache: bool = False,
+        is_on_servers_disk: Callable[[], bool] = lambda: False,
     ) -> None:
-        self._shrinks_cache = shrinks_cache
+        self._is_on_servers_disk = is_on_servers_disk
         self._vfs, self._content, self._store, self._folder = vfs, content, store, folder
         pins = PinList(folder)
         renames = RecentRenames(vfs.catch_up, pins, vfs.ledger.seq, uncommitted(vfs.ledger, Others(0)))
@@ -113,7 +113,7 @@ class OnDevice:
             Task.LISTINGS.start(nursery, self._vfs.listings.run)
             Task.PINS.start(nursery, self._keeper.run)
             Task.PINNED_BYTES.start(nursery, self._fetcher.run)
-            if self._shrinks_cache:
+            if self._is_on_servers_disk():
                 Task.IDLE_CACHE.start(nursery, self._shrink_cache)
 
     async def _shrink_cache(self) -> None:
@@ -122,7 +122,7 @@ class OnDevice:
     def _is_cache_redundant(self) -> bool:
         ledger = self._vfs.ledger
         has_unsent = len(ledger.outbox) or len(ledger.holding) or ledger.pendings
-        return not (has_unsent or ledger.rights.contact.is_away)
+        return not (has_unsent or ledger.rights.contact.is_away) and self._is_on_servers_disk()
 
     async def finish(self) -> None:
         """Before an unmount: give what has just changed a moment to be kept."""

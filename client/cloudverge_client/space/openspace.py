@@ -102,7 +102,7 @@ class SpaceUse:
     names: tuple[str, ...] = ()
     limits: Mapping[str, int] = field(default_factory=dict)
     saves_refused: bool = True  # refused files are copied to the recovery folder
-    shrinks_cache: bool = False  # see ``idlecache``; not while the user has chosen a limit
+    is_on_servers_disk: Callable[[], bool] = lambda: False  # of the cache; see ``idlecache``
 
 
 class OpenSpace:
@@ -329,7 +329,7 @@ class OpenSpace:
         session.on_reopened(self.content.reopened)
         if store is not None:
             self.on_device = OnDevice(
-                self.vfs, self.content, store, cache, use.limits, shrinks_cache=use.shrinks_cache
+                self.vfs, self.content, store, cache, use.limits, is_on_servers_disk=use.is_on_servers_disk
             )
             session.contact.on_change(lambda _: self._offline.note_use(session))
 

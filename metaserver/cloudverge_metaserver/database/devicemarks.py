@@ -24,7 +24,7 @@ ENDED_MAX: Final = 12  # devices keep 256 bytes
 HISTORY_DIGITS: Final = 10
 AHEAD: Final = (
     "this device has seen changes that the servers lack: they were rolled back to an older state, or are a copy. "
-    f"The device keeps its files and waits for the administrator. {ADVICE}"
+    f"The device keeps its pinned and cached files, and waits for the administrator. {ADVICE}"
 )
 
 

@@ -52,7 +52,7 @@ def _is_strict(config: MountConfig) -> bool:
     return "offline" in config.options.values
 
 
-def _has_redundant_cache(config: MountConfig, folder: CacheFolder) -> bool:
+def _is_on_servers_disk(config: MountConfig, folder: CacheFolder) -> bool:
     """Whether the default cache folder is on the disk of the servers."""
     if config.cache_folder is not None or config.cluster_folder is None:
         return False
@@ -121,7 +121,7 @@ class ServedSpace:
                 outlasts_sign_in=True,
                 names=entry.names,
                 limits={**taken(entry, folder), **parse_limits(options.values)},
-                shrinks_cache=_has_redundant_cache(config, folder),
+                is_on_servers_disk=partial(_is_on_servers_disk, config, folder),
             )
             space = OpenSpace(entry.identity, ticket, lambda last: locate(config, last), folder, use)
         except BaseException:

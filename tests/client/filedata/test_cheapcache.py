@@ -11,6 +11,7 @@ from cloudverge_client.filedata.download import idlecache, linespeed, longreads,
 from cloudverge_client.filedata.download.diskcache import DiskCache
 from cloudverge_client.filedata.download.memorycache import Run
 from cloudverge_client.filedata.limits import Budgets
+from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.messages import FrameType
 from tests.client.filedata.conftest import INO, asked, name_file, store
 from tests.fixtures.waiting import until
@@ -85,6 +86,32 @@ async def test_shuffled_files_take_few_requests_on_a_fast_network(open_mount, mo
         assert mount.content.received_bytes < 1.1 * len(data)
 
 
+async def test_reading_only_the_headers_of_larger_files_fetches_no_areas(open_mount, monkeypatch):
+    monkeypatch.setattr(linespeed, "FAST_BYTES_PER_S", 1)
+    async with open_mount(Budgets()) as mount:
+        store(mount, bytes(16 * MIB))
+        for number in reversed(range(16)):
+            name_file(mount, (0, MIB, number * MIB), ino=INO + number)
+            await mount.names.read(INO + number, 0, 100)
+        assert mount.content.received_bytes < 5 * MIB
+
+
+async def test_a_cache_that_a_program_keeps_reading_is_not_idle(tmp_path, nursery, monkeypatch):
+    cache, reads = DiskCache(tmp_path, 1024 * MIB), []
+
+    async def read_meanwhile(_):
+        reads.append(await cache.range(1, 0, idlecache.BUSY_BYTES))
+        await trio.lowlevel.checkpoint()
+
+    monkeypatch.setattr(idlecache, "KEPT_BYTES", MIB)
+    monkeypatch.setattr(idlecache, "LOOKS", SimpleNamespace(pause=read_meanwhile))
+    nursery.start_soon(cache.run)
+    nursery.start_soon(idlecache.shrink_when_idle, cache, lambda: True, lambda: True)
+    cache.appended(1, 0, [bytes(idlecache.BUSY_BYTES)], depth=0)
+    await until(lambda: len(reads) > 2)
+    assert all(reads)
+
+
 async def test_shuffled_files_of_a_set_far_larger_than_the_cache_seldom_fetch_their_area():
     trails, choose = readahead.Trails(), random.Random(1).randrange
     areas = [trails.missed(choose(1600), choose(64 * MIB), 512 * MIB) for _ in range(10_000)]
@@ -93,7 +120,7 @@ async def test_shuffled_files_of_a_set_far_larger_than_the_cache_seldom_fetch_th
 
 async def test_an_idle_cache_gives_up_large_files_once_the_servers_have_all(tmp_path, nursery, monkeypatch):
     monkeypatch.setattr(idlecache, "KEPT_BYTES", 2 * MIB)
-    monkeypatch.setattr(idlecache, "ROUND_S", 0.01)
+    monkeypatch.setattr(idlecache, "LOOKS", RetryPolicy(0.01))
     cache, questions, is_committed = DiskCache(tmp_path, 1024 * MIB), [], trio.Event()
 
     def is_redundant():

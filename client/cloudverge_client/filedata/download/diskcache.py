@@ -83,7 +83,7 @@ class DiskCache:
         self._writing = trio.Lock()
         self._new_limit: int | None = limit_bytes  # until ``run`` has applied it
         self._has_ended = False
-        self.written_bytes = 0
+        self.used_bytes = 0  # written and read
         self.changed = Signal()  # its contents, or its limit
 
     @property
@@ -257,6 +257,7 @@ class DiskCache:
     async def _read(self, segment: int, position: int, length: int) -> memoryview:
         """Read a part of a segment file. Returns fewer bytes after an error."""
         data: Buffer | None
+        self.used_bytes += length
         try:
             fd = self._segments.reading(segment)
             data = self._read_at_hand(fd, position, length)
@@ -374,7 +375,7 @@ class DiskCache:
             position = self._segments[segment].size
             records = await trio.to_thread.run_sync(self._write_all, segment, position, batch)
             self.queue.done(len(batch))
-            self.written_bytes += sum(stretch.length for stretch in batch)
+            self.used_bytes += sum(stretch.length for stretch in batch)
             left -= len(batch)
             for record in records:
                 self._add(record)

@@ -7,7 +7,7 @@ There are three patterns:
 - *Starts*: a short first read at the start of a file. Usually the program reads many small files, which are in their
   chunk in the order in which they were written. The *trail* of such reads in a chunk decides how much of the chunk is
   fetched: at least ``FIRST_TRAIL``, and twice as much each time while the reads follow the trail. The next part is
-  fetched in advance. Reads in another order *jump*. If two of them soon miss the same area of a chunk, the program
+  fetched in advance. Reads in another order *jump*. If two of the latest miss the same area of a chunk, the program
   will probably read all files there.
 - *Random* reads: one aligned piece of ``RANDOM_BYTES``, or what ``access`` chooses for short ones.
 

@@ -19,7 +19,7 @@ from cloudverge_client.filedata.download.aheadgate import AheadGate, Turn
 from cloudverge_client.filedata.download.diskcache import DiskCache
 from cloudverge_client.filedata.download.longreads import LongReads
 from cloudverge_client.filedata.download.memorycache import BlockCache, ChunkRange, RangeIndex, Run, key_of
-from cloudverge_client.filedata.download.readahead import SHORT_READ, Advice, Readahead, Trails
+from cloudverge_client.filedata.download.readahead import LONG_READ, SHORT_READ, Advice, Readahead, Trails
 from cloudverge_client.filedata.download.replicas import AHEAD, IN_USE, Sources
 from cloudverge_client.filedata.interface import Sink
 from cloudverge_client.tasks import Task
@@ -304,7 +304,8 @@ class Reader:
         piece = self._trails.note(chunk, at)
         if piece is not None:
             self._ahead(-chunk, Wanted(ino, extent, *piece), need=0, loads_disk=not is_jump)
-        if is_miss and self._sources.speed.is_fast:
+        # Of a longer file, the program may want only the header.
+        if is_miss and extent.length <= LONG_READ and self._sources.speed.is_fast:
             area = self._trails.missed(chunk, at, self._disk.queue.whole_bytes)
             if area is not None:
                 self._ahead(-chunk, Wanted(ino, extent, *area), need=0, loads_disk=False)
