@@ -19,7 +19,8 @@ from cloudverge_protocol.ids import ChunkId
 
 log = structlog.get_logger("cloudverge.chunkserver.scrub")
 
-ROUND_AT_LEAST_S: Final = 600.0
+ROUND_AT_LEAST_S: Final = 24 * 3600.0  # so that the disk of a small cluster can sleep
+AGE_EVERY_S: Final = 600.0  # a restart loses the time that files in lost/ have not counted yet
 LOST_DAYS: Final = 7
 
 
@@ -33,20 +34,22 @@ class Scrub:
         self.checked_bytes = 0
 
     async def run(self) -> None:
-        """Run forever."""
+        """Verify chunks, and delete files that were set aside long ago, forever."""
+        now, disk = asyncio.get_running_loop().time, self._replicas.store.disk
+        due_s = now()
         while self._bytes_per_s:
-            started = asyncio.get_running_loop().time()
+            started_s = now()
             try:
-                await self.round()
+                await self._workers.run(disk.forget_aside, LOST_DAYS * 86400.0)
+                if started_s >= due_s:
+                    await self.round()
+                    due_s = started_s + ROUND_AT_LEAST_S
             except (CloudVergeError, OSError) as error:
                 log.error("a scrub round ended early", why=str(error))
-            elapsed = asyncio.get_running_loop().time() - started
-            await asyncio.sleep(max(1.0, ROUND_AT_LEAST_S - elapsed))
+            await asyncio.sleep(max(1.0, started_s + AGE_EVERY_S - now()))
 
     async def round(self) -> None:
-        """Verify every chunk that is sealed now, and delete files that were set aside long ago."""
-        disk = self._replicas.store.disk
-        await self._workers.run(disk.forget_aside, LOST_DAYS * 86400.0)
+        """Verify every chunk that is sealed now."""
         for chunk in await self._workers.run(self._sealed):
             await self._check(ChunkId(chunk))
 

@@ -1,11 +1,13 @@
 """Background checks find damage before a read does."""
 
+import asyncio
 import os
 
 import pytest
 
 from cloudverge_chunkserver.disk import Part
 from cloudverge_chunkserver.scrub import Scrub
+from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.anyio
 
@@ -54,3 +56,17 @@ async def test_a_chunk_that_is_deleted_during_its_check_is_not_damaged(cluster, 
     monkeypatch.setattr(server.replicas, "bad_blocks", read_late)
     await Scrub(server.replicas, server.workers, 1 << 40).round()
     assert server.report().damaged == []
+
+
+async def test_lost_files_age_between_two_rounds_without_a_read_of_the_chunks(cluster, monkeypatch):
+    server, agings = await cluster.start(1), []
+    client = await cluster.client(1)
+    await client.append(5, 0, DATA, sync=True)
+    await client.seal(5, len(DATA))
+    monkeypatch.setattr("cloudverge_chunkserver.scrub.AGE_EVERY_S", 0.0)
+    monkeypatch.setattr(server.store.disk, "forget_aside", agings.append)
+    scrub = Scrub(server.replicas, server.workers, 1 << 40)
+    running = asyncio.create_task(scrub.run())
+    await until(lambda: len(agings) >= 3, "the files have aged three times")
+    running.cancel()
+    assert scrub.checked_bytes == len(DATA)
