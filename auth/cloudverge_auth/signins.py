@@ -7,6 +7,9 @@ If the answer with the next token is lost, the client would be signed out. There
 itself and store it before the request. A client that sends both again, the used one and the chosen one, is accepted
 if the chosen one is still unused. A thief with the first token does not know the second one.
 
+Replacing a token writes to the disks of both sides. So until the next full hour, a client that shows both its access
+token and its unused refresh token gets a new access token without that. A thief with one of the two gains nothing.
+
 A database that was restored from a backup lacks the tokens that were given out since. For this case, each sign-in also
 has a spare token, which works only if the database was restored after the token was made.
 
@@ -222,6 +225,14 @@ async def _refresh(connected: "PoolConnectionProxy", hashed: bytes, chosen: str)
     return SignIn(UserId(row["user_id"]), DeviceId(row["device"]), family, token, spare)
 
 
+async def prolong(pool: asyncpg.Pool, caller: Caller, token: str) -> SignIn:
+    """The caller's sign-in as it is. Raises Denied(FORBIDDEN) if ``token`` must go to ``refresh`` instead."""
+    async with connection(pool) as connected:
+        if not await connected.fetchval(_IS_YOUNG, hash_of(token), caller.family):
+            raise Denied(Code.FORBIDDEN, "this refresh token must be exchanged: use /v1/refresh")
+    return SignIn(caller.user, caller.device, caller.family, token)
+
+
 async def _end_if_reused(connected: "PoolConnectionProxy", hashed: bytes) -> None:
     row = await connected.fetchrow(_USED, hashed)
     if row is None:
@@ -312,6 +323,13 @@ update refresh_tokens set used_at = now()
 where hash = $1 and used_at is null and expires_at > now()
     and (not spare or created_at < (select began_at from histories order by number desc limit 1))
 returning family_id
+"""
+
+# The hour is the same for all devices, so that their writes come together.
+_IS_YOUNG = """
+select true from refresh_tokens
+where hash = $1 and family_id = $2 and used_at is null and not spare and expires_at > now()
+    and date_trunc('hour', created_at) = date_trunc('hour', now())
 """
 
 _KEEP_SPARE = """

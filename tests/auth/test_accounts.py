@@ -238,6 +238,28 @@ async def test_unknown_and_expired_refresh_tokens_get_the_same_refusal(auth):
     assert await ann.is_in()
 
 
+async def test_only_both_tokens_of_one_sign_in_prolong_it_and_only_within_their_hour(auth):
+    ann, other = await auth.sign_up(), await auth.log_in()
+
+    async def prolong(token, age="0 s"):
+        while True:  # again if the hour has just changed
+            hour = time.time() // 3600
+            await auth.sql(f"update refresh_tokens set created_at = now() - interval '{age}'")
+            answer = await ann.ask("POST", "/v1/prolong", refresh_token=token)
+            if hour == time.time() // 3600:
+                return answer
+
+    first = ann.refresh
+    ann.take((await prolong(first)).json())
+    assert ann.refresh == first
+    assert await ann.is_in()
+    assert (await auth.post("/v1/prolong", refresh_token=first)).status_code == 401
+    assert (await prolong(other.refresh)).status_code == 403
+    assert (await prolong(first, "1 h")).status_code == 403
+    assert (await auth.post("/v1/refresh", refresh_token=first)).status_code == 200
+    assert (await prolong(first)).status_code == 403
+
+
 async def test_logout_ends_only_the_current_sign_in(auth):
     ann, again = await auth.sign_up(), await auth.log_in()
     assert (await ann.request("POST", "/v1/logout")).status_code == 200

@@ -81,6 +81,7 @@ ROWS = {
         ("POST", "/v1/links"): ACCESS,
         ("POST", "/v1/logout/others"): ACCESS,
         ("POST", "/v1/proof"): ACCESS,
+        ("POST", "/v1/prolong"): ACCESS,
         ("POST", "/v1/devices/waiting"): ACCESS,
         ("GET", "/v1/factors"): ACCESS,
         ("POST", "/v1/factors/recovery-codes"): ACCESS,

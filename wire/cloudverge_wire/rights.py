@@ -82,7 +82,7 @@ AUTH: Final = _routes(
     """),
     (Rule(Role.USER), """
         GET /v1/whoami  POST /v1/logout  POST /v1/logout/others  POST /v1/password  POST /v1/claim  POST /v1/proof
-        GET /v1/factors
+        GET /v1/factors  POST /v1/prolong
         GET /v1/devices  DELETE /v1/devices/{device}  GET,DELETE /v1/devices/{device}/additions
         GET,POST /v1/spaces  GET /v1/spaces/deleted  POST /v1/tickets
         GET /v1/grants  PATCH,DELETE /v1/grants/{grant}

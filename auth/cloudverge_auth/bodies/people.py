@@ -46,6 +46,12 @@ class Refresh(Body):
     next_token: Annotated[str, Field(pattern=rf"^([A-Za-z0-9_-]{{{REFRESH_CHARS}}})?$")] = ""
 
 
+class Prolong(Body):
+    """The last refresh token of the caller's sign-in."""
+
+    refresh_token: Annotated[str, Field(max_length=MAX_REFRESH_CHARS)]
+
+
 class PasswordChange(Body):
     """The old and the new password."""
 

@@ -5,6 +5,7 @@ from fastapi import APIRouter, Request
 from cloudverge_auth import devices, invites, signins
 from cloudverge_auth.bodies import people as bodies
 from cloudverge_auth.bodies.fields import Fine
+from cloudverge_auth.routes.entry import signed_in
 from cloudverge_auth.routes.requests import address_of, caller_of_request, refusals
 from cloudverge_auth.services import Services
 from cloudverge_wire.database import transaction
@@ -13,21 +14,7 @@ from cloudverge_wire.database import transaction
 def make_people_routes(services: Services) -> APIRouter:
     """The routes for signed-in users."""
     router = APIRouter(responses=refusals(401))
-
-    @router.post("/v1/logout")
-    async def log_out(request: Request, leave: bool = False) -> Fine:
-        """End this sign-in: its refresh and access tokens are refused from now on. ``leave``: end the device, too."""
-        if leave:
-            await devices.leave(services.pool, caller_of_request(request))
-        async with transaction(services.pool) as connected:
-            await signins.end(connected, caller_of_request(request).family, "logout")
-        return Fine()
-
-    @router.post("/v1/logout/others")
-    async def log_out_others(request: Request) -> Fine:
-        """End all your other sign-ins."""
-        await devices.sign_out_others(services.pool, caller_of_request(request))
-        return Fine()
+    _add_sign_ins(router, services)
 
     @router.get("/v1/whoami")
     async def whoami(request: Request) -> bodies.Who:
@@ -59,3 +46,26 @@ def make_people_routes(services: Services) -> APIRouter:
         return Fine()
 
     return router
+
+
+def _add_sign_ins(router: APIRouter, services: Services) -> None:
+    @router.post("/v1/prolong", responses=refusals(403))
+    async def prolong(request: Request, body: bodies.Prolong) -> bodies.SignedIn:
+        """A new access token, if the refresh token is unused and from the present hour. It stays unused."""
+        caller = caller_of_request(request)
+        return signed_in(services, await signins.prolong(services.pool, caller, body.refresh_token))
+
+    @router.post("/v1/logout")
+    async def log_out(request: Request, leave: bool = False) -> Fine:
+        """End this sign-in: its refresh and access tokens are refused from now on. ``leave``: end the device, too."""
+        if leave:
+            await devices.leave(services.pool, caller_of_request(request))
+        async with transaction(services.pool) as connected:
+            await signins.end(connected, caller_of_request(request).family, "logout")
+        return Fine()
+
+    @router.post("/v1/logout/others")
+    async def log_out_others(request: Request) -> Fine:
+        """End all your other sign-ins."""
+        await devices.sign_out_others(services.pool, caller_of_request(request))
+        return Fine()

@@ -137,6 +137,11 @@ class AuthClient(JsonHttp):
         body: dict[str, object] = {"refresh_token": refresh_token, "next_token": next_token}
         return await self.ask("POST", "/v1/refresh", Tokens, body=body, params={"explain": "true"})
 
+    async def prolong(self, access_token: str, refresh_token: str) -> Tokens:
+        """A new access token. ``refresh_token`` stays unused; one from an earlier hour is refused."""
+        body: dict[str, object] = {"refresh_token": refresh_token}
+        return await self.ask("POST", "/v1/prolong", Tokens, body=body, token=access_token)
+
     async def ticket(self, access_token: str, space: int | str, grant: int | None = None) -> Ticket:
         """An identity ticket for a space (id, name, or "" for the user's first), or for a grant."""
         body: dict[str, object] = {"space": space} if grant is None else {"space": "", "grant": grant}

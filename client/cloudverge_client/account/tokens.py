@@ -35,7 +35,7 @@ from cloudverge_protocol.errors import (
 )
 from cloudverge_protocol.refusals import Deletion, SignInStep, deletion_in, step_after
 
-ACCESS_LIFE_MIN_S: Final = 30.0
+ACCESS_LIFE_MIN_S: Final = 90.0  # an idle mount asks within this time, so its token can still be prolonged
 LOCK_WAIT_S: Final = 30.0
 LOCK_RETRY: Final = RetryPolicy(0.05)
 PASSWORD_BYTES: Final = 32
@@ -163,7 +163,21 @@ class SignIn:
                 )
             known = replace(self._new, password=secrets.token_urlsafe(PASSWORD_BYTES))
             self._file.save(known)  # before the account is created, so that its password cannot be lost
-        await self._keep(known, await self._tokens_for(known))
+        if not await self._prolong(known):
+            await self._keep(known, await self._tokens_for(known))
+
+    async def _prolong(self, known: Credentials) -> bool:
+        """Try to get an access token without a write to any disk."""
+        is_valid = self._access and self._clock() < self._access_until + ACCESS_LIFE_MIN_S
+        if not is_valid or not known.refresh_token or known.next_token:
+            return False
+        try:
+            self._use(await self._auth.prolong(self._access, known.refresh_token))
+        except CloudVergeError as error:
+            if error.code in (Code.TIMEOUT, Code.UNREACHABLE):
+                raise
+            return False  # an older auth lacks the route, and a refresh explains all other refusals
+        return True
 
     async def _tokens_for(self, known: Credentials) -> Tokens:
         if known.refresh_token:
@@ -243,6 +257,9 @@ class SignIn:
         self._new = known.without_secrets()
         with trio.CancelScope(shield=True):  # the old token is used up, so the new one must not be lost
             await trio.to_thread.run_sync(self._file.save, known)
+        self._use(tokens)
+
+    def _use(self, tokens: Tokens) -> None:
         self._access = tokens.access_token
         self._access_until = self._clock() + tokens.access_expires_s - ACCESS_LIFE_MIN_S
 

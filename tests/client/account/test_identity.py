@@ -79,6 +79,9 @@ class PlayedAuth:
         self.traded[token] = following
         return self.tokens(following)
 
+    def prolong(self, body):
+        return self.tokens(body["refresh_token"])
+
     def tickets(self, body):
         if self.page:
             return httpx.Response(self.page, text="<h1>no such page</h1>")
@@ -151,6 +154,20 @@ async def test_an_embedded_clusters_user_is_signed_up_and_remembered(sign, auth,
     assert (await sign(may_sign_up=True).ticket()).ticket == "ticket-2"
     assert auth.asked.count("/v1/signup") == 1
     assert "/v1/refresh" in auth.asked
+
+
+@pytest.mark.parametrize("refusal", [None, (403, "FORBIDDEN"), (404, "NOT_FOUND")])
+async def test_an_idle_mount_writes_its_file_only_if_auth_does_not_prolong(sign, auth, clock, file, refusal):
+    identity = sign(may_sign_up=True)
+    await identity.ticket()
+    before = file.load()
+    if refusal:
+        auth.prolong = lambda body: auth.refusal(*refusal)
+    for _ in range(50):
+        clock.now += 40
+        await identity.ticket()
+    assert (auth.asked.count("/v1/prolong"), auth.asked.count("/v1/refresh")) == (2, 2 if refusal else 0)
+    assert (file.load() == before) == (refusal is None)
 
 
 async def test_a_crash_between_the_note_and_the_sign_up_is_repaired(sign, auth, file):
@@ -287,7 +304,7 @@ async def test_the_page_of_a_proxy_is_an_absence_of_auth_and_no_refusal(sign, au
 async def test_a_full_disk_delays_a_new_sign_in_token_and_ends_nothing(sign, auth, clock, monkeypatch):
     identity = sign(may_sign_up=True)
     await identity.ticket()
-    clock.now += 890
+    clock.now += 900
     with monkeypatch.context() as patched:
         patched.setattr("os.fsync", no_space)
         with pytest.raises(Unavailable, match="No space left on device"):
