@@ -76,13 +76,14 @@ def test_an_external_database_is_restored_from_a_dump_of_newer_programs(make_clu
         cluster.down()
 
 
+async def sql(dsn, text):
+    async with make.connected(dsn) as connection:
+        return await connection.fetchval(text)
+
+
 @needs_newer
 @pytest.mark.parametrize("fault", ["the dump ends early", "the server refuses a statement"])
 def test_a_restore_through_psql_that_fails_leaves_nothing(postgres, tmp_path, fault):
-    async def sql(dsn, text):
-        async with make.connected(dsn) as connection:
-            return await connection.fetchval(text)
-
     newer, dump = Binaries(NEWER, (18, 0)), tmp_path / DUMP
     with postgres.database() as first, postgres.database() as second:
         asyncio.run(sql(first, "create table public.a as select 1 as n"))
@@ -95,7 +96,7 @@ def test_a_restore_through_psql_that_fails_leaves_nothing(postgres, tmp_path, fa
         else:
             asyncio.run(sql(second, "create table public.b ()"))
         with pytest.raises(Unavailable, match=r"end of file|already exists"):
-            restore_through_psql(newer, ("--no-owner",), second, dump)
+            restore_through_psql(newer, ("--no-owner",), second, dump, 15)
         assert asyncio.run(sql(second, "select to_regclass('a')")) is None
 
 
@@ -126,3 +127,15 @@ def test_the_programs_that_the_first_release_installed_are_found(tmp_path, monke
 def test_the_database_has_checksums_and_nothing_that_a_logout_removes(cluster):
     assert cluster.sql("show data_checksums")[0][0] == "on"
     assert cluster.sql("show dynamic_shared_memory_type")[0][0] == "mmap"
+
+
+@needs_newer
+@pytest.mark.parametrize(("major", "persistence"), [(14, "p"), (15, "u")])
+def test_only_a_server_without_unlogged_sequences_gets_logged_ones(postgres, tmp_path, major, persistence):
+    newer, dump = Binaries(NEWER, (18, 0)), tmp_path / DUMP
+    with postgres.database() as first, postgres.database() as second:
+        asyncio.run(sql(first, "create unlogged sequence public.s"))
+        make.run_client(newer, "pg_dump", ("--format=custom",), first, dump, yields=False)
+        restore_through_psql(newer, ("--no-owner",), second, dump, major)
+        query = "select relpersistence::text from pg_class where relname = 's'"
+        assert asyncio.run(sql(second, query)) == persistence

@@ -1,7 +1,7 @@
 """Restores a dump into a server that is older than the programs which can read the dump.
 
 From version 17 on, ``pg_restore`` begins with ``SET transaction_timeout``, which older servers refuse. It has no option
-to leave that out, so its SQL goes through ``psql`` without this line.
+to leave that out, so its SQL goes through ``psql`` without this line. Likewise, version 14 has no unlogged sequences.
 """
 
 import shutil
@@ -18,12 +18,21 @@ from cloudverge_embedded.binaries import Binaries
 from cloudverge_embedded.processes import leash
 from cloudverge_protocol.errors import Code, Unavailable
 
-SETTING_SINCE: Final = 17
+_SETTING_SINCE: Final = 17
+_UNLOGGED_SINCE: Final = 15
+_UNLOGGED: Final = b"CREATE UNLOGGED SEQUENCE "
 _SETTING: Final = b"SET transaction_timeout = 0;\n"
 _PSQL_OPTIONS: Final = ("--no-psqlrc", "--quiet", "--no-password", "--set=ON_ERROR_STOP=1")
 
 
-def restore_through_psql(binaries: Binaries, options: Sequence[str], dsn: str, dump: Path) -> None:
+def needs_psql(server_major: int, binaries: Binaries) -> bool:
+    """Whether the server may refuse the SQL of these programs."""
+    return any(server_major < since <= binaries.version[0] for since in (_SETTING_SINCE, _UNLOGGED_SINCE))
+
+
+def restore_through_psql(
+    binaries: Binaries, options: Sequence[str], dsn: str, dump: Path, server_major: int
+) -> None:
     """Restore all or nothing; raises Unavailable with the last words of the programs.
 
     The COMMIT must come from pg_restore. With its own ``--single-transaction``, psql would commit a script that ends
@@ -48,17 +57,20 @@ def restore_through_psql(binaries: Binaries, options: Sequence[str], dsn: str, d
                 raise Unavailable(Code.UNAVAILABLE, f"the restore could not be started: {error}") from error
             assert reader.stdout is not None
             assert writer.stdin is not None
-            _copy_without_setting(reader.stdout, writer.stdin)
+            _copy_for(server_major, reader.stdout, writer.stdin)
         if writer.wait() or reader.wait():
             errors.seek(0)
             said = errors.read().decode(errors="replace").strip()[-2000:]
             raise Unavailable(Code.UNAVAILABLE, f"the restore failed:\n{said}")
 
 
-def _copy_without_setting(script: IO[bytes], target: IO[bytes]) -> None:
-    """Only the first such line is the statement, because it comes before all data."""
+def _copy_for(server_major: int, script: IO[bytes], target: IO[bytes]) -> None:
+    """These statements come before all data, which may have the same lines."""
     for line in script:
-        if line == _SETTING:
+        if server_major < _UNLOGGED_SINCE and line.startswith(_UNLOGGED):
+            target.write(line.replace(_UNLOGGED, b"CREATE SEQUENCE "))
+        elif line != _SETTING:
+            target.write(line)
+        if line.startswith(b"COPY "):
             break
-        target.write(line)
     shutil.copyfileobj(script, target)

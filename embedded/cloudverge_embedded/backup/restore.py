@@ -21,7 +21,7 @@ from cloudverge_embedded.atomicfile import write_atomically
 from cloudverge_embedded.backup.dumps import check_dump, reader_of
 from cloudverge_embedded.backup.folders import DUMP, load_info, restore_files
 from cloudverge_embedded.backup.make import connected, run_client, server_major
-from cloudverge_embedded.backup.olderserver import SETTING_SINCE, restore_through_psql
+from cloudverge_embedded.backup.olderserver import needs_psql, restore_through_psql
 from cloudverge_embedded.binaries import Binaries, installed, major_of, oldest_first, remember
 from cloudverge_embedded.children import Fleet
 from cloudverge_embedded.database import create_schemas, prepare_server
@@ -210,8 +210,9 @@ def _restore_external(folder: Folder, dsn: str, backup: Path) -> None:
     _check_empty(dsn)
     binaries, dump = _reader(folder, backup, is_external=True), backup / DUMP
     options = ("--exit-on-error", "--no-owner", "--no-privileges")
-    if asyncio.run(server_major(dsn)) < SETTING_SINCE <= binaries.version[0]:
-        restore_through_psql(binaries, options, dsn, dump)
+    major = asyncio.run(server_major(dsn))
+    if needs_psql(major, binaries):
+        restore_through_psql(binaries, options, dsn, dump, major)
     else:
         run_client(binaries, "pg_restore", (*options, "--single-transaction"), dsn, dump)
 
