@@ -42,5 +42,9 @@ class RunningRestores:
             waited_s = self._clock() - self._since_s.setdefault(space, self._clock())
             if waited_s < (URGENT_WAIT_MAX_S if is_urgent else WAIT_MAX_S):
                 return True
-        self._since_s.pop(space, None)
+        self.stop_waiting(space)
         return False
+
+    def stop_waiting(self, space: SpaceId) -> None:
+        """The next restore gets the whole time again."""
+        self._since_s.pop(space, None)

@@ -104,6 +104,8 @@ _FREE: Final = """
         idle_since = clock_timestamp()
     from unnest($2::bigint[], $3::bigint[]) k(chunk, freed) where c.space = $1 and c.chunk = k.chunk
 """
+_OLD_ROWS: Final = " union all ".join(f"select 1 from meta.past_{each} where {_OLD}" for each in TABLES)
+_HAS_ROWS_TO_REMOVE: Final = f"select exists ({_GAPS}) or exists ({_OLD_ROWS})"
 _OLDEST: Final = """
     select extract(epoch from ended_at)::float8 from meta.past_dentries where space + 0 = $1 and deleted
     order by ended_at limit 1
@@ -198,6 +200,9 @@ class Thinning:
 
         Returns False if that must wait for a restore.
         """
+        if not before_s and not await self._is_due(space, kept, now_s):
+            self._restores.stop_waiting(space)
+            return True
         async with self._database.on_space(space) as connection:
             if await self._restores.hold(connection, space, is_urgent=before_s > 0):
                 return False
@@ -218,6 +223,14 @@ class Thinning:
         for low_seq, high_seq in found:
             await self._close(space, low_seq, high_seq)
         return True
+
+    async def _is_due(self, space: SpaceId, kept: Retention, now_s: float) -> bool:
+        """Looks without the lock of the space, because taking that is a write."""
+        async with self._database.connection() as connection:
+            return bool(
+                expired(await moments_of(connection, space), now_s, kept)
+                or await connection.fetchval(_HAS_ROWS_TO_REMOVE, space, now_s - kept.trash_s)
+            )
 
     async def _close(self, space: SpaceId, low: int, high: int) -> None:
         """Delete the rows that were true only between these two moments."""

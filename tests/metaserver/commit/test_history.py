@@ -83,6 +83,15 @@ async def play(world, make_identity, space, drawn, cuts, names, trims, ages) -> 
     assert progress.findings == []
 
 
+async def test_thinning_writes_nothing_while_nothing_has_expired(world):
+    space = (await world.open()).who.space
+    version = await world.value("select xmin::text from meta.spaces")
+    assert await Thinning(world.database, world.servers, "none").forget(
+        space, retention_of("all=2d"), time.time()
+    )
+    assert await world.value("select xmin::text from meta.spaces") == version
+
+
 async def trim(world, space: int, *, is_interrupted: bool) -> None:
     """Remove all history except snapshots, as if there were no room. If interrupted, the rows go later."""
     thinning = Thinning(world.database, world.servers, "none")
