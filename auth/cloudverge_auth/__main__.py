@@ -34,7 +34,7 @@ async def serve(settings: AuthSettings) -> AsyncIterator[Endpoints]:
             insecure=settings.insecure,
             join_token=services.join_token,
         )
-        watching = asyncio.create_task(end_with_history(services.pool, services.ids))
+        watching = asyncio.create_task(end_with_history(services.history_ended))
         try:
             yield Endpoints(http=server.url)
         finally:

@@ -59,14 +59,12 @@ async def raise_spaces_of_caller(connected: "PoolConnectionProxy", user: UserId)
 async def lately(pool: asyncpg.Pool) -> Ended:
     """The recent revocations, for servers."""
     async with connection(pool) as connected:
-        raised = await connected.fetch(_RAISED, LATELY_S)
-        links = await connected.fetch(_LINKS, LATELY_S)
-        deleted = await connected.fetch(_DELETED, MAX_TO_PURGE)
+        ((raised, links, deleted),) = await connected.fetch(_LATELY, LATELY_S, MAX_TO_PURGE)
     return Ended(
-        {SpaceId(row["id"]): Epoch(row["membership_epoch"]) for row in raised},
-        {SpaceId(row["id"]): UserId(row["owner_id"]) for row in raised},
-        [GrantId(row["id"]) for row in links],
-        [SpaceId(row["id"]) for row in deleted],
+        {SpaceId(space): Epoch(epoch) for space, epoch, _ in raised},
+        {SpaceId(space): UserId(owner) for space, _, owner in raised},
+        links,
+        deleted,
     )
 
 
@@ -89,7 +87,8 @@ where id in (
 )
 """
 _RAISED = """
-select id, membership_epoch, owner_id from spaces where epoch_raised_at > clock_timestamp() - make_interval(secs => $1)
+select array[id, membership_epoch, owner_id] from spaces
+where epoch_raised_at > clock_timestamp() - make_interval(secs => $1)
 """
 # Revoked, expired, or given by a user who was disabled.
 _LINKS = """
@@ -104,8 +103,9 @@ where g.kind = 'link' and g.ended_at is null and u.disabled_at > since
 order by id
 """
 _DELETED = """
-select id from spaces where purge_from <= cluster_time() and purged_at is null order by purge_from limit $1
+select id from spaces where purge_from <= cluster_time() and purged_at is null order by purge_from limit $2
 """
+_LATELY = f"select array({_RAISED}), array({_LINKS}), array({_DELETED})"
 _PURGED = """
 update spaces set purged_at = coalesce(purged_at, now())
 where id = $1 and purge_from <= cluster_time() returning id

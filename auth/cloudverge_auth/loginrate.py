@@ -16,7 +16,9 @@ import asyncpg
 import msgspec
 
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_wire import database
 from cloudverge_wire.accept import network_of
+from cloudverge_wire.clusterclock import ClockKeeper
 from cloudverge_wire.database import transaction
 
 if TYPE_CHECKING:
@@ -110,8 +112,12 @@ async def charge(pool: asyncpg.Pool, charges: Sequence[Charge]) -> None:
     """Charge an attempt to all subjects. If one of them must wait, charge none and raise Refused(BUSY) with
     ``retry_after_s``.
     """
-    async with transaction(pool) as connection:
-        await _charge_all(connection, charges)
+    async with database.connection(pool) as connection:
+        await ClockKeeper("auth").check(
+            connection
+        )  # unsaved time that a power failure loses would become debt
+        async with connection.transaction():
+            await _charge_all(connection, charges)
 
 
 async def affords(connection: "PoolConnectionProxy", charges: Sequence[Charge]) -> bool:

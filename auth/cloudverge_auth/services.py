@@ -67,6 +67,7 @@ class Services:
     meter: RequestMeter = field(default_factory=RequestMeter)
     one_address: str = ""
     changes: Changes = field(default_factory=Changes)
+    history_ended: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
     def passkeys(self) -> Passkeys:
@@ -88,11 +89,10 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
     join_token = _secret(settings.join_token_file, "join token")
     admin_invite = _read_invite(settings.admin_invite_file)
     ca_pem, authority = _read_ca(settings)
-    dsn, changes = read_dsn(settings.dsn_file), Changes()
+    dsn, changes, clock, ended = read_dsn(settings.dsn_file), Changes(), ClockKeeper(SCHEMA), asyncio.Event()
     pool = await open_pool(dsn, schema=SCHEMA, application="cloudverge-auth")
     tasks: list[asyncio.Task[None]] = []
     try:
-        clock = ClockKeeper(SCHEMA)
         ids = await _prepare(pool, settings.cluster_id, clock)
         keys = SigningKeys(pool)
         await keys.load()
@@ -101,7 +101,7 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
         await passwords.prepare()
         tasks = [
             asyncio.ensure_future(keys.keep_fresh(settings.key_days, changes)),
-            asyncio.ensure_future(changes.run(dsn, partial(_keep_time, clock))),
+            asyncio.ensure_future(changes.run(dsn, partial(_probe, clock, ids.history, ended))),
             asyncio.ensure_future(_sweep(pool)),
             asyncio.ensure_future(ssorefresh.keep_fresh(pool)),
         ]
@@ -122,6 +122,7 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
             meter=RequestMeter(settings.tls_certificate),
             one_address=settings.url.rstrip("/"),
             changes=changes,
+            history_ended=ended,
         )
     finally:
         for task in tasks:
@@ -142,13 +143,18 @@ async def _prepare(pool: asyncpg.Pool, cluster_id: str, clock: ClockKeeper) -> C
     return ids
 
 
-async def _keep_time(clock: ClockKeeper, connected: asyncpg.Connection) -> None:
+async def _probe(
+    clock: ClockKeeper, history: str, ended: asyncio.Event, connected: asyncpg.Connection
+) -> None:
+    """One query moves the clock on, and shows whether the history has ended."""
     try:
-        await clock.check(connected)
+        await clock.check(connected, may_rest=True)
     except asyncpg.PostgresError as error:
         if not isinstance(error, AWAY):
             log.error("the cluster clock was not moved on", why=str(error))
         raise
+    if clock.history != history:
+        ended.set()
 
 
 def _accounts(

@@ -16,17 +16,19 @@ OVERSLEPT_S: Final = 5.0
 
 
 class Activity:
-    """``count`` grows with each ``note``."""
+    """``count`` grows with each ``note``. ``is_quiet``: a job has found that there was none for ``QUIET_AFTER_S``."""
 
     def __init__(self, longest_pause_s: float = LONGEST_PAUSE_S) -> None:
         self._longest_pause_s = longest_pause_s
         self.count = 0
+        self.is_quiet = False
         self._last_s = time.monotonic()
         self._extended: dict[asyncio.Timeout, float] = {}  # pauses, with their usual lengths
 
     def note(self) -> None:
         """Something has happened that may give work to a job, or change the answer to a renewal."""
         self.count += 1
+        self.is_quiet = False
         self._last_s = time.monotonic()
         while self._extended:
             pause, usual_s = self._extended.popitem()
@@ -37,6 +39,7 @@ class Activity:
         """Wait for ``usual_s``, or longer while the cluster is quiet, or until ``kicked`` is set."""
         began_s = time.monotonic()
         quiet_s = began_s - self._last_s - QUIET_AFTER_S
+        self.is_quiet = quiet_s > 0
         pause_s = max(usual_s, min(self._longest_pause_s, PAUSE_SHARE * quiet_s))
         with suppress(TimeoutError):
             async with asyncio.timeout(pause_s) as pause:

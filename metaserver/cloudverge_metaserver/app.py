@@ -45,7 +45,7 @@ from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.continuity import MARK_EVERY_S, Continuity
-from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.database import KEEP_TIME_EVERY_S, Database
 from cloudverge_metaserver.database.devicemarks import DeviceMarks
 from cloudverge_metaserver.database.roster import Member, Roster
 from cloudverge_metaserver.joining import (
@@ -138,6 +138,7 @@ async def _continued(stack: AsyncExitStack, joined: Joined, activity: Activity) 
 
     stack.push_async_callback(write_last_mark)
     _keep_running(stack, Job("mark", write_mark, MARK_EVERY_S, activity=activity).loop)
+    _keep_running(stack, Job("clock", joined.database.keep_time, KEEP_TIME_EVERY_S).loop)
     return continuity
 
 
@@ -180,14 +181,14 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
     async with AsyncExitStack() as stack:
         joined = await join(stack, settings, partial(_report_standby, settings), _stop)
         settings, roster, ids, database = joined.settings, joined.roster, joined.ids, joined.database
-        activity = _activity(settings, roster)
+        activity = database.activity = _activity(settings, roster)
         continuity = await _continued(stack, joined, activity)
         signing = await load_keys(database)
         as_client = client_tls(settings.tls_ca) if settings.tls_ca else None
         authority, wake = await _authority(stack, joined, join_token), Wakeups()
         revocations = Revocations(authority, wake.purge.set)
         desk = TicketDesk(signing.signer, ids.cluster)
-        servers = Servers(database, settings.lost_after_s, wake.copies_changed, settings.replicas, activity)
+        servers = await _servers(stack, joined, wake, activity)
         audit = AuditLog(database, Auditor(database, settings.audit_days, authority.replaced))
         links = _links(stack, joined, desk, servers, as_client)
         barring = Barring(revocations, database, servers, links, desk, activity.note)
@@ -223,6 +224,23 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         stack.callback(leasing.close)  # first of all: the frame port waits for its requests
         await _announce(settings, roster, endpoints)
         yield endpoints
+
+
+async def _servers(stack: AsyncExitStack, joined: Joined, wake: Wakeups, activity: Activity) -> Servers:
+    settings, roster = joined.settings, joined.roster
+    servers = Servers(
+        joined.database, settings.lost_after_s, wake.copies_changed, settings.replicas, activity
+    )
+    roster.on_break.append(servers.idle.distrust_rows)
+    if roster.leads:
+        await servers.idle.end_unheard()
+
+    async def watch_idle() -> None:
+        await roster.until(lambda: roster.leads)
+        await servers.idle.run()
+
+    _keep_running(stack, watch_idle)
+    return servers
 
 
 async def _keys_of_auth(
@@ -310,7 +328,7 @@ def _rotating(stack: AsyncExitStack, cluster: Cluster, signing: KeySet, revocati
     of_auth = Job(
         "auth's keys", lambda: cluster.keys.follow(revocations.keys), POLL_S, activity=cluster.activity
     )
-    ours = Job("keys", own.run, ownkeys.EVERY_S)
+    ours = Job("keys", own.run, ownkeys.EVERY_S, activity=cluster.activity, keeps_pace=own.is_rotating)
     revocations.on_keys.extend((of_auth.kicked.set, ours.kicked.set))
     _keep_running(stack, ours.loop, of_auth.loop)
     return own

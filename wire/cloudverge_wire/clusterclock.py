@@ -6,6 +6,9 @@ databases.
 
 PostgreSQL has no monotonic clock. So SQL computes the cluster time from the date, but keeps it within a window of
 half a minute, which servers move on. A leap that no server has noticed yet can only reach an end of this window.
+
+While nothing else commits, the window moves only in PostgreSQL's memory (the sequence ``clock_unsaved``), so that the
+disk can sleep. A power failure loses that time, which only makes retention longer.
 """
 
 import asyncio
@@ -18,7 +21,15 @@ from typing import TYPE_CHECKING, Final
 import asyncpg
 import structlog
 
-from cloudverge_wire.clockleaps import RENEW_AFTER_S, WINDOW_S, Period, believed, snapped, true_time
+from cloudverge_wire.clockleaps import (
+    RENEW_AFTER_S,
+    TOLERATED_S,
+    WINDOW_S,
+    Period,
+    believed,
+    snapped,
+    true_time,
+)
 
 if TYPE_CHECKING:
     from asyncpg.pool import PoolConnectionProxy
@@ -28,17 +39,23 @@ _log = structlog.get_logger("cloudverge.wire")
 CHECK_EVERY_S: Final = 1.0
 ANSWER_WITHIN_S: Final = 1.0  # a later answer does not tell when the database has read its date
 TRIES: Final = 3
+UNSAVED_MAX_S: Final = 2 * 3600.0
 PERIODS_MAX: Final = 1000  # the dates of older ones are not judged again
 
 _READ: Final = """
     select extract(epoch from pg_catalog.clock_timestamp())::float8 as date_s, h.history, c.*,
         extract(epoch from c.valid_from)::float8 as from_s, extract(epoch from c.valid_until)::float8 as until_s,
-        extract(epoch from c.shift)::float8 as shift_s
+        extract(epoch from c.shift)::float8 as shift_s,
+        (select last_value from {schema}.clock_unsaved) as unsaved_s, pg_current_snapshot()::text as commits
     from public.cluster h left join {schema}.clock c on true
 """
 _PERIODS: Final = """
     select extract(epoch from since)::float8, extract(epoch from seen_shift)::float8 from {schema}.clock_periods
     order by since desc limit $1
+"""
+_SLIDE: Final = """
+    select setval('{schema}.clock_unsaved', greatest(last_value, $2)) from {schema}.clock_unsaved, {schema}.clock
+    where one and revision = $1
 """
 # One statement, so that a server that freezes holds no lock. Of two servers that have read one row, the first wins.
 _WRITE: Final = """
@@ -78,34 +95,48 @@ class ClockKeeper:
 
     def __init__(self, schema: str) -> None:
         assert schema.isidentifier()
-        self._read, self._periods, self._write = (
-            text.format(schema=schema) for text in (_READ, _PERIODS, _WRITE)
+        self._read, self._periods, self._slide, self._write = (
+            text.format(schema=schema) for text in (_READ, _PERIODS, _SLIDE, _WRITE)
         )
         self._checking = asyncio.Lock()
+        self.history = ""  # of the database at the last check
+        self._commits = ""  # changes with each transaction that has written something
+        self._is_resting = False  # the row is left behind
         self._checked_s = self._booted_s = -math.inf
         self._seen: tuple[int, float] | None = (
             None  # a revision of the row, and the uptime when it was new to us
         )
 
-    @property
-    def _is_due(self) -> bool:
+    def doubt(self) -> None:
+        """The database may have crashed, and lost the unsaved time: the next check must read."""
+        self._checked_s = -math.inf
+
+    def _is_due(self, may_rest: bool) -> bool:
         now_s = uptime_s()
         has_leapt = abs(time.time() - now_s - self._booted_s) > CHECK_EVERY_S
-        return has_leapt or now_s >= self._checked_s + CHECK_EVERY_S
+        return has_leapt or now_s >= self._checked_s + CHECK_EVERY_S or (self._is_resting and not may_rest)
 
-    async def check(self, connection: "asyncpg.Connection | PoolConnectionProxy") -> None:
-        """Bring the clock up to date. It reads once a second at most, and writes three times a minute."""
-        if not self._is_due:
+    async def check(
+        self, connection: "asyncpg.Connection | PoolConnectionProxy", *, may_rest: bool = False
+    ) -> None:
+        """Bring the clock up to date. It reads once a second, and writes three times a minute.
+
+        ``may_rest``: the caller expects to store no time, so the clock is saved only after other commits.
+        """
+        if not self._is_due(may_rest):
             return
         async with self._checking:
-            if not self._is_due:
+            if not self._is_due(may_rest):
                 return
             for tries_left in reversed(range(TRIES)):
                 asked_s = uptime_s()
                 booted_s = time.time() - asked_s
                 (row,) = await connection.fetch(self._read)
+                self.history = row["history"]
                 if uptime_s() <= asked_s + ANSWER_WITHIN_S or not tries_left:
-                    await self._move(connection, row, asked_s)
+                    is_unused = may_rest and row["commits"] == self._commits
+                    self._is_resting = await self._move(connection, row, asked_s, may_rest=is_unused)
+                    self._commits = row["commits"]
                     self._checked_s, self._booted_s = asked_s, booted_s
                     return
 
@@ -121,22 +152,30 @@ class ClockKeeper:
         return now_s - seen[1] if seen[0] == row["revision"] else 0.0
 
     async def _move(
-        self, connection: "asyncpg.Connection | PoolConnectionProxy", row: asyncpg.Record, now_s: float
-    ) -> None:
+        self,
+        connection: "asyncpg.Connection | PoolConnectionProxy",
+        row: asyncpg.Record,
+        now_s: float,
+        *,
+        may_rest: bool,
+    ) -> bool:
+        """Returns whether the time is left unsaved."""
         # With the history in it, the time between a backup and its restore does not count.
         boot = _boot_id() and f"{_boot_id()} {row['history']}"
         date_s, periods = row["date_s"], list[Period]()
         if row["revision"] is None:
             from_s, shift_s, periods = date_s, 0.0, [Period(date_s, 0.0)]
         else:
-            shift_s = row["shift_s"]
-            from_s = true_time(
-                row["from_s"], row["until_s"], date_s - shift_s, self._elapsed_s(row, boot, now_s)
-            )
+            shift_s, elapsed_s = row["shift_s"], self._elapsed_s(row, boot, now_s)
+            from_s = _after_leap(row, elapsed_s)
             if from_s is None:
                 from_s = date_s - shift_s
                 if from_s < min(row["from_s"] + RENEW_AFTER_S, row["until_s"]):
-                    return
+                    return False
+                if may_rest and _may_stay_unsaved(from_s - row["from_s"], elapsed_s):
+                    if from_s >= row["unsaved_s"] + RENEW_AFTER_S:
+                        await connection.execute(self._slide, row["revision"], int(from_s))
+                    return True
             else:
                 found = await connection.fetch(self._periods, PERIODS_MAX)
                 periods = [Period(*each) for each in reversed(found) if each[0] < from_s]
@@ -151,3 +190,19 @@ class ClockKeeper:
         )  # fmt: skip
         if revision is not None:
             self._seen = revision, now_s
+        return False
+
+
+def _after_leap(row: asyncpg.Record, elapsed_s: float | None) -> float | None:
+    """``true_time`` for the present window. ``elapsed_s``: since the row was written."""
+    from_s, until_s = max(row["from_s"], row["unsaved_s"]), max(row["until_s"], row["unsaved_s"] + WINDOW_S)
+    if elapsed_s is not None:
+        elapsed_s = max(0.0, elapsed_s - (from_s - row["from_s"]))
+    return true_time(from_s, until_s, row["date_s"] - row["shift_s"], elapsed_s)
+
+
+def _may_stay_unsaved(by_date_s: float, elapsed_s: float | None) -> bool:
+    """Both are the age of the row. They must agree, or small steps of the date would add up to a leap."""
+    return (
+        elapsed_s is not None and abs(by_date_s - elapsed_s) < TOLERATED_S / 2 and elapsed_s < UNSAVED_MAX_S
+    )

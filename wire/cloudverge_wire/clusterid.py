@@ -22,7 +22,6 @@ import asyncpg
 import structlog
 
 from cloudverge_protocol.errors import Code, ProtocolFault
-from cloudverge_wire.database import AWAY
 from cloudverge_wire.migrate import Database, locked
 
 _log = structlog.get_logger("cloudverge.wire")
@@ -30,7 +29,6 @@ _log = structlog.get_logger("cloudverge.wire")
 IDS_PER_S: Final = 1 << 24
 _JUMP: Final = 1 << 32
 _BEGAN_S: Final = 1_796_083_200  # 2026-12-01
-_WATCH_EVERY_S: Final = 2.0
 TIMELINE: Final = "left(pg_walfile_name(pg_current_wal_lsn()), 8)"
 # Returns a row if the timeline has changed.
 ACCEPT_TIMELINE: Final = f"""
@@ -121,20 +119,11 @@ async def present_ids(connection: "asyncpg.Connection", schema: str) -> ClusterI
     return ClusterIds(row["cluster"], row["history"]) if row else None
 
 
-async def end_with_history(pool: "asyncpg.Pool", ids: ClusterIds) -> None:
+async def end_with_history(has_ended: asyncio.Event) -> None:
     """End this process when another one has begun a new history. It enters that history at its next start."""
-    while True:
-        await asyncio.sleep(_WATCH_EVERY_S)
-        try:
-            history = await pool.fetchval("select history from public.cluster")
-        except (*AWAY, asyncpg.PostgresError):
-            continue
-        if history != ids.history:
-            _log.critical(
-                "the database has begun a new history: this server stops, and must be started again"
-            )
-            os.kill(os.getpid(), signal.SIGTERM)
-            return
+    await has_ended.wait()
+    _log.critical("the database has begun a new history: this server stops, and must be started again")
+    os.kill(os.getpid(), signal.SIGTERM)
 
 
 _INSERT = "insert into public.cluster (cluster, history) values ($1, $2) returning cluster, history"
@@ -169,5 +158,5 @@ where (h.history, h.place, t.timeline) = (c.history, $1, {TIMELINE})
 """  # noqa: S608  # our own text
 _RAISE_SEQUENCES = f"""
 select setval(format('%I.%I', schemaname, sequencename)::regclass, {raised("coalesce(last_value, 0)")})
-from pg_sequences where schemaname = $1
+from pg_sequences where schemaname = $1 and sequencename <> 'clock_unsaved'  -- a time, not a counter
 """  # noqa: S608  # our own numbers

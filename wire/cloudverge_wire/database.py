@@ -34,6 +34,7 @@ COMMAND_WITHIN_S = 25.0
 CONNECT_WITHIN_S = 5.0
 START_WITHIN_S = 60.0
 RETRY_S = 0.25
+UNUSED_FOR_S = 75.0  # each connection costs a process. Those that a job needs every minute stay open
 
 log = structlog.get_logger("cloudverge.wire")
 
@@ -132,6 +133,7 @@ async def open_pool(
         dsn,
         min_size=0,
         max_size=max_size,
+        max_inactive_connection_lifetime=UNUSED_FOR_S,
         timeout=CONNECT_WITHIN_S,
         command_timeout=COMMAND_WITHIN_S,
         server_settings=settings,

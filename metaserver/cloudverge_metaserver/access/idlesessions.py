@@ -39,7 +39,7 @@ QUIET_AGE_MAX_S: Final = 600.0
 SHORTEST_PAUSE_S: Final = 0.25
 ABANDONED_EVERY_S: Final = 60.0
 
-Renew = Callable[[Identity, SessionRef], Awaitable[SessionRenewed]]
+Renew = Callable[[Identity, SessionRef, bool], Awaitable[SessionRenewed]]
 _Scope = tuple[str, int]
 
 
@@ -101,6 +101,7 @@ class IdleSessions:
 
     def begin_change(self, identity: Identity) -> None:
         """A request begins that may change this space or its sessions. ``end_change`` must follow."""
+        self._activity.note()  # so the clock is saved before this request stores a time
         for scope in _scopes(identity):
             self._changing[scope] += 1
 
@@ -132,7 +133,7 @@ class IdleSessions:
             return await self._renew_again(session, identity, message)
         self.begin_change(identity)  # other claims or quotas change what other sessions are promised
         try:
-            renewed = await self._renew(identity, message)
+            renewed = await self._renew(identity, message, False)
         finally:
             self.end_change(identity)
         if (session := self._sessions.get(key)) is not None:
@@ -176,6 +177,7 @@ class IdleSessions:
         sees_changes = len(members) == 1 or not _shares_quota(identity)
         # What another session holds of a quota can become free by time alone.
         is_waiting = last is not None and _lacks_quota(message, last.renewed)
+        is_idle = False
         if (
             last is None
             or last.versions != versions
@@ -184,24 +186,28 @@ class IdleSessions:
             or is_waiting
         ):
             session.repeats = 0
-        elif self._may_repeat(session, last):
+        elif is_idle := self._may_extend(session, last):
             session.heard_s = uptime_s()
-            return last.renewed
+            if self._is_fresh(last):
+                return last.renewed
         session.answer = last and last._replace(row=0)  # if the database fails or refuses, it is not repeated
         session.repeats += 1
         if session.repeats >= IDLE_AFTER_RENEWALS and not session.row:
             await self._add_row(session, identity.space, message)
         before = versions, members, session.row, self._activity.count, uptime_s()
-        renewed = await self._renew(identity, message)
+        renewed = await self._renew(identity, message, is_idle)
         session.answer, session.heard_s = _Answer(renewed, *before), uptime_s()
         return renewed
 
-    def _may_repeat(self, session: _Session, last: _Answer) -> bool:
-        now_s, age_max_s = uptime_s(), QUIET_AGE_MAX_S
+    def _may_extend(self, session: _Session, last: _Answer) -> bool:
+        is_alive = uptime_s() < session.heard_s + self._lease_s
+        return is_alive and last.row in self._rows_in_use and self._roster.is_current
+
+    def _is_fresh(self, last: _Answer) -> bool:
+        age_max_s = QUIET_AGE_MAX_S
         if last.activity != self._activity.count:
             age_max_s = min(BUSY_AGE_MAX_S, len(self._sessions) / REFRESHES_PER_S)
-        is_fresh = now_s < min(last.asked_s + age_max_s, session.heard_s + self._lease_s)
-        return is_fresh and last.row in self._rows_in_use and self._roster.is_current
+        return uptime_s() < last.asked_s + age_max_s
 
     def _version_of(self, scope: _Scope) -> _Version:
         return _Version() if scope in self._changing else self._versions.setdefault(scope, _Version())
@@ -228,6 +234,7 @@ class IdleSessions:
         for session in sessions:
             session.is_forgotten = True
             self._rows_in_use.discard(session.row)
+            self._activity.note()  # so the clock is saved before the expiry
         try:
             await self._rows.end({each.row: uptime_s() - each.heard_s for each in sessions if each.row})
         except BaseException:

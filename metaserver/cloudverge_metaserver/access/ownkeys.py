@@ -23,7 +23,7 @@ from cloudverge_wire.linkcookie import LIFE_S, LinkCookies
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-EVERY_S: Final = 2.5  # its query also moves the cluster clock on, and must come within ``database.STALL_S``
+EVERY_S: Final = 2.5
 KEY_LIFE: Final = timedelta(days=30)
 PUBLISH_AHEAD_S: Final = 180
 RETIRED_FOR_S: Final = LIFE_S + 60
@@ -122,6 +122,10 @@ class OwnKeys:
             async with self._database.connection() as connection:
                 await connection.execute(_ERASE)
         return self.present.is_changing
+
+    def is_rotating(self) -> bool:
+        """Whether time alone will change the keys, or a change of auth's keys is still to be followed."""
+        return len(self.present.keys) > 1 or self._of_auth() != self._followed
 
     async def _follow(self, of_auth: AuthKeys) -> None:
         async with self._database.transaction() as connection:

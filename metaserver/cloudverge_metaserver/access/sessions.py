@@ -33,6 +33,10 @@ _RENEW: Final = """
         and s.space = l.space and ss.session = l.session and ss.user_id = $6 and ss.grant_id = $7
     returning s.replicas
 """
+_HOLDS: Final = """
+    select s.replicas from meta.leases l join meta.spaces s on s.space = l.space
+    where l.space = $1 and l.session = $2 and l.incarnation = $3 and l.epoch = $4
+"""
 _READS: Final = "update meta.sessions set read_at = clock_timestamp() where session = $1"
 _STILL_HOLDS: Final = """
     select 1 from meta.leases where space = $1 and session = $2 and epoch = $3 for update
@@ -55,28 +59,17 @@ class Sessions:
         self._skips = InodeSkips()
         self.open = SessionOpener(database, lease_s, replicas, self._spare_ids, self._skips).open
 
-    async def renew(self, identity: Identity, message: SessionRef) -> SessionRenewed:
-        """Extend the lease. This works after it has expired, too, unless the session has been fenced."""
+    async def renew(self, identity: Identity, message: SessionRef, is_idle: bool = False) -> SessionRenewed:
+        """Extend the lease. This works after it has expired, too, unless the session has been fenced.
+
+        ``is_idle``: this caller's lease is extended in memory, so only the answer is needed.
+        """
         if not identity.may_write and message.lease_epoch != NO_LEASE:
             raise fenced()  # the user has become a reader: the mount must open a session for reading
         async with self._database.connection() as connection:
             if identity.is_confined:
                 await check_root(connection, identity)
-            if _may_write(identity, message):
-                row = await connection.fetchrow(
-                    _RENEW,
-                    identity.space,
-                    message.session,
-                    message.incarnation,
-                    message.lease_epoch,
-                    self._lease_s,
-                    identity.user,
-                    identity.grant,
-                )
-            else:
-                row = await self._reader_row(connection, identity, message)
-                if row is not None:
-                    await connection.execute(_READS, message.session)
+            row = await self._extend(connection, identity, message, is_idle)
             if row is None:
                 raise fenced()
             await connection.execute(_QUOTA, identity.space, identity.membership_epoch, *terms_of(identity))
@@ -98,6 +91,19 @@ class Sessions:
             attribute_bytes,
             await self._mark(identity, told.seq, message),
         )
+
+    async def _extend(
+        self, connection: Connection, identity: Identity, message: SessionRef, is_idle: bool
+    ) -> asyncpg.Record | None:
+        if not _may_write(identity, message):
+            row = await self._reader_row(connection, identity, message)
+            if row is not None and not is_idle:
+                await connection.execute(_READS, message.session)
+            return row
+        lease = identity.space, message.session, message.incarnation, message.lease_epoch
+        if is_idle:
+            return await connection.fetchrow(_HOLDS, *lease)
+        return await connection.fetchrow(_RENEW, *lease, self._lease_s, identity.user, identity.grant)
 
     async def _mark(self, identity: Identity, seq: int, message: SessionRef) -> str:
         if self._marks is None or seq <= message.marked_seq:

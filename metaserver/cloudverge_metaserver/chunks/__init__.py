@@ -1,7 +1,7 @@
 """Where bytes are stored: chunkservers, placement, allocation, durability, sealing.
 
-Reading order: ``durability`` (counts receipts, pure) and ``rows`` (chunks in the database); ``servers`` and
-``connections`` (the chunkservers); ``placement`` (selects servers for a chunk, pure); ``allocate`` and
+Reading order: ``durability`` (counts receipts, pure) and ``rows`` (chunks in the database); ``idleservers``,
+``servers`` and ``connections`` (the chunkservers); ``placement`` (selects servers for a chunk, pure); ``allocate`` and
 ``rangetickets`` (requests of mounts); ``sealplan`` (decides the final length, pure) and ``seal``; ``digests`` (compares
 copies); ``counts`` (for operators); ``objects`` and ``buckets`` (chunks in buckets).
 """

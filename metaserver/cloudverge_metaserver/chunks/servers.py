@@ -13,6 +13,7 @@ import math
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import astuple, dataclass, replace
 from hashlib import sha256
 from typing import Final
@@ -22,6 +23,7 @@ import structlog
 
 from cloudverge_metaserver.access.freespace import BUCKET_HAS_ROOM, Room, shares
 from cloudverge_metaserver.activity import Activity
+from cloudverge_metaserver.chunks.idleservers import IdleServers
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
@@ -54,7 +56,7 @@ _REGISTER: Final = """
         http_url = excluded.http_url, rack = excluded.rack, capacity_bytes = excluded.capacity_bytes,
         free_bytes = excluded.free_bytes, last_seen = clock_timestamp(), node = excluded.node,
         draining = s.draining and s.removed_at is null, removed_at = null, folder = excluded.folder,
-        bucket_owner = '', bucket_trouble = ''
+        bucket_owner = '', bucket_trouble = '', last_stored = null
     where s.receipt_key = excluded.receipt_key and s.bucket is not distinct from excluded.bucket
     returning server
 """
@@ -84,8 +86,9 @@ _MAY_LEAVE: Final = f"select exists (select from meta.buckets b where {BUCKET_HA
 # A heartbeat need not survive a crash of PostgreSQL, because the next one follows in seconds. So it waits for no disk.
 _BEAT: Final = """
     update meta.servers set free_bytes = $2, capacity_bytes = $3, open_bytes = $4, chunks = $5, "full" = $6,
-        disk = $7, disk_free_bytes = $8, stored_bytes = $9, last_seen = clock_timestamp(),
-        bucket_owner = $10, bucket_trouble = $11
+        disk = $7, disk_free_bytes = $8, stored_bytes = $9, bucket_owner = $10, bucket_trouble = $11,
+        last_seen = case when $12 then 'infinity' else clock_timestamp() end,
+        last_stored = case when $12 then clock_timestamp() end
     where server = $1 and removed_at is null and set_config('synchronous_commit', 'off', true) = 'off'
     returning server
 """
@@ -95,11 +98,12 @@ _SNAPSHOT: Final = f"""
         s.bucket, s.bucket_owner, s.bucket_trouble,
         s.bucket is not null and s.bucket_owner = (select history from public.cluster)
             and not {HAS_WITNESS} as owns_bucket,
-        extract(epoch from clock_timestamp() - s.last_seen)::float8 as unheard_s,
+        extract(epoch from clock_timestamp() - nullif(s.last_seen, 'infinity'))::float8 as unheard_s,
         o.chunks as open_chunks, o.promised
     from meta.servers s cross join lateral (
         select count(*) as chunks,
-            coalesce(sum(c.limit_bytes) filter (where c.created_at > s.last_seen), 0)::bigint as promised
+            coalesce(sum(c.limit_bytes) filter (where c.created_at > least(s.last_seen, s.last_stored)), 0)::bigint
+                as promised
         from meta.replicas r join meta.chunks c on c.chunk = r.chunk
         where r.server + 0 = s.server and r.state = 1
     ) o where s.removed_at is null {{}} order by s.server
@@ -202,6 +206,7 @@ class Servers:
         activity: Activity | None = None,
     ) -> None:
         self._activity = activity or Activity()
+        self.idle = IdleServers(database)
         self._noted: dict[ServerId, Heartbeat] = {}  # the last one that counted as activity
         self._database, self._lost_after_s, self.copies = database, lost_after_s, copies
         self._freed_at_s = -HEARD_AFTER_S
@@ -271,6 +276,7 @@ class Servers:
                 Code.FORBIDDEN, "a chunkserver with this uuid is registered under another receipt key"
             )
         self._beating.discard(server)
+        self.idle.end(server)
         self._recent = (0.0, ())
         return ServerId(server)
 
@@ -296,13 +302,20 @@ class Servers:
                 raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
 
     async def beat(self, server: ServerId, said: Heartbeat) -> None:
-        """Store a heartbeat; raises Refused(NOT_FOUND) for a server that has never registered."""
-        async with self._database.connection() as connection:
-            known = await connection.fetchval(_BEAT, server, *astuple(said))
-        if known is None:
-            raise Refused(Code.NOT_FOUND, _NOT_REGISTERED)
+        """Take a heartbeat; raises Refused(NOT_FOUND) for a server that has never registered."""
+        has_news = server not in self._noted or not said.is_like(self._noted[server])
+        is_idle = self._activity.is_quiet and not has_news
+        if is_idle and self.idle.hear(server):
+            return
+        self.idle.end(server)
+        async with (
+            self.idle.beginning(server) if is_idle else nullcontext(),
+            self._database.connection() as connection,
+        ):
+            if await connection.fetchval(_BEAT, server, *astuple(said), is_idle) is None:
+                raise Refused(Code.NOT_FOUND, _NOT_REGISTERED)
         self._beating.add(server)
-        if server not in self._noted or not said.is_like(self._noted[server]):
+        if has_news:
             self._noted[server] = said
             self._activity.note()
 
@@ -392,13 +405,17 @@ class Servers:
 
     def _rows(self, records: Sequence[asyncpg.Record]) -> list[ServerRow]:
         steady_s = time.monotonic() - self._database.steady_since_s
-        free = shares([_room(record, steady_s) for record in records])
+        free = shares([_room(record, self._unheard_s(record), steady_s) for record in records])
         return [
             self._row(record, steady_s, free_bytes) for record, free_bytes in zip(records, free, strict=True)
         ]
 
+    def _unheard_s(self, record: asyncpg.Record) -> float:
+        stored_s: float | None = record["unheard_s"]
+        return self.idle.unheard_s(record["server"]) if stored_s is None else stored_s
+
     def _row(self, record: asyncpg.Record, steady_s: float, free_bytes: int) -> ServerRow:
-        unheard_s = record["unheard_s"]
+        unheard_s = self._unheard_s(record)
         silent = is_silent(unheard_s, steady_s)
         state = ServerState(
             ServerId(record["server"]),
@@ -451,13 +468,13 @@ async def _admit_gateway(connection: Connection, said: Registration) -> None:
         )
 
 
-def _room(record: asyncpg.Record, steady_s: float) -> Room:
+def _room(record: asyncpg.Record, unheard_s: float, steady_s: float) -> Room:
     """The free space of a server. A silent server does not reduce the space of others on its disk."""
     promised = record["promised"]
     return Room(
         max(0, record["free_bytes"] - promised),
         record["open_bytes"] + promised,
-        "" if is_silent(record["unheard_s"], steady_s) else record["disk"],
+        "" if is_silent(unheard_s, steady_s) else record["disk"],
         record["disk_free_bytes"],
     )
 

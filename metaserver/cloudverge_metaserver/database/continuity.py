@@ -44,11 +44,15 @@ _LACKS_COMMITS: Final = """
     )
 """
 _LAST_CHUNK: Final = "select last_value - (not is_called)::int, now() from meta.chunk_ids"
-_HEARD_SINCE: Final = "select exists (select from meta.servers where receipt_key = $1 and last_seen > $2)"
+_HEARD_SINCE: Final = (
+    "select exists (select from meta.servers where receipt_key = $1 and least(last_seen, last_stored) > $2)"
+)
 _IS_AHEAD: Final = "select exists (select from meta.servers where receipt_key = $1 and ahead_of = $2)"
 _NOTE_AHEAD: Final = "update meta.servers set ahead_of = $2 where receipt_key = $1"
 _OF_OTHERS: Final = "select coalesce(sum(number), 0)::bigint from meta.marks where run <> $1"
-_PASSED: Final = "select receipt_key from meta.servers where removed_at is null and last_seen > $1"
+_PASSED: Final = (
+    "select receipt_key from meta.servers where removed_at is null and least(last_seen, last_stored) > $1"
+)
 
 
 class Continuity:

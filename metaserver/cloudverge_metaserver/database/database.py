@@ -22,17 +22,19 @@ from weakref import WeakValueDictionary
 import asyncpg
 import structlog
 
+from cloudverge_metaserver.activity import Activity
 from cloudverge_metaserver.database.grouping import Grouping
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import SpaceId, UserId
 from cloudverge_wire.clusterclock import ClockKeeper
-from cloudverge_wire.database import connect, needs_no_reset
+from cloudverge_wire.database import UNUSED_FOR_S, connect, needs_no_reset
 
 _log = structlog.get_logger()
 
 STATEMENT_TIMEOUT_S: Final = 20
 STALL_S: Final = 5.0  # mounts renew their sessions more often than this
+KEEP_TIME_EVERY_S: Final = 3.5
 ACQUIRE_TIMEOUT_S: Final = 8.0
 TURN_WITHIN_S: Final = 10.0
 ROLLBACK_WITHIN_S: Final = 2.0
@@ -112,13 +114,15 @@ class Database:
         self._turns: WeakValueDictionary[tuple[SpaceId | None, UserId], asyncio.Lock] = WeakValueDictionary()
         self.grouping = Grouping(self.connection)
         self._clock = ClockKeeper("meta")
+        self.activity = Activity()  # while it is quiet, the clock need not be saved
 
     async def open(self) -> None:
         """Connect for the first time; raises Unavailable."""
         try:
             self._pool = await asyncpg.create_pool(  # type: ignore[call-overload]  # they want a generic ``connect``
                 self._dsn,
-                min_size=2,
+                min_size=1,
+                max_inactive_connection_lifetime=UNUSED_FOR_S,
                 max_size=self._size,
                 command_timeout=STATEMENT_TIMEOUT_S + 5,
                 timeout=ACQUIRE_TIMEOUT_S,
@@ -149,7 +153,13 @@ class Database:
         """Heartbeats and renewals may have been lost until now."""
         self.steady_since_s = time.monotonic()
 
+    async def keep_time(self) -> bool:
+        """A job that must run within ``STALL_S``. Taking a connection reads the cluster clock and moves it on."""
+        async with self.connection():
+            return False
+
     async def _check(self, connection: Connection) -> None:
+        self._clock.doubt()
         if self.check_connection is not None:
             await self.check_connection(connection)
 
@@ -179,7 +189,7 @@ class Database:
         try:
             async with self._pool.acquire(timeout=ACQUIRE_TIMEOUT_S) as connection:
                 is_waiting = False
-                await self._clock.check(connection)
+                await self._clock.check(connection, may_rest=self.activity.is_quiet)
                 yield connection  # type: ignore[misc]  # a proxy of one
             self._stalled_until_s, self._answered_s = self.stalled_until_s, time.monotonic()
         except asyncpg.DataError as error:

@@ -33,9 +33,9 @@ class Home:
         parts = world.database, world.sessions, world.chunks, world.reading, world.leasing
         self._routes = lone_routes(*parts, idle=self.idle)
 
-    async def _ask(self, who, ref):
+    async def _ask(self, who, ref, is_idle):
         self.asked += 1
-        return await self.world.sessions.renew(who, ref)
+        return await self.world.sessions.renew(who, ref, is_idle)
 
     async def send(self, who, kind, message):
         return (await self._routes.answer(who, kind, message))[0]
@@ -160,6 +160,14 @@ async def test_an_idle_session_hears_of_new_free_space(world, home, mount):
     home.activity.note()
     home.now_s += 2
     assert (await home.renew(mount)).free_bytes > 0
+
+
+async def test_a_newer_answer_for_an_idle_session_writes_nothing(world, home, mount):
+    version = await world.value("select xmin::text from meta.leases")
+    home.activity.note()
+    home.now_s += 2
+    assert not await home.is_from_memory(mount)
+    assert await world.value("select xmin::text from meta.leases") == version
 
 
 async def test_a_row_whose_insertion_got_no_answer_keeps_no_session_alive(world, home):

@@ -9,11 +9,17 @@ from cloudverge_auth.services import PACKAGE
 from cloudverge_metaserver.app import prepare_database
 from cloudverge_wire import clusterclock, migrate
 from cloudverge_wire.clusterclock import ClockKeeper
-from cloudverge_wire.clusterid import ensure_cluster
+from cloudverge_wire.clusterid import ensure_cluster, enter_history
 
 pytestmark = pytest.mark.anyio
 
-YEAR, MINUTES = timedelta(days=365), timedelta(minutes=5)
+YEAR, HOUR, MINUTES = timedelta(days=365), timedelta(hours=1), timedelta(minutes=5)
+SAVED = "(select valid_from from meta.clock)"
+CRASH = "select setval('meta.clock_unsaved', 1)"
+AGE = """
+    update meta.clock set valid_from = valid_from - $1::interval, valid_until = valid_until - $1::interval,
+        uptime_s = uptime_s - extract(epoch from $1::interval)
+"""
 # A test cannot move the date of this PostgreSQL. To SQL, an opposite change of all shifts is the same.
 LEAP = """
     with periods as (update meta.clock_periods set shift = shift - $1::interval, seen_shift = seen_shift - $1::interval)
@@ -57,6 +63,65 @@ async def test_servers_on_two_machines_count_a_leap_once(running, monkeypatch):
             monkeypatch.setattr(clusterclock, "_boot_id", lambda machine=machine: machine)
             await clock.check(running)
     assert await running.fetchval("select count(*) from meta.clock_periods") == 2
+    assert abs(await behind(running)) < MINUTES
+
+
+@pytest.fixture
+async def resting(running, monkeypatch):
+    """A keeper that has not saved the last hour. Other tests commit all the time, so it is shown only our commits."""
+    monkeypatch.setattr(clusterclock, "CHECK_EVERY_S", 0.0)
+    monkeypatch.setattr(
+        clusterclock, "_READ", clusterclock._READ.replace("pg_current_snapshot()", "(table commits)")
+    )
+    await running.execute("create temporary table commits as select 0 as count")
+    keeper = ClockKeeper("meta")
+    await keeper.check(running)
+    await running.execute(AGE, HOUR)
+    await keeper.check(running, may_rest=True)
+    assert await behind(running, SAVED) >= HOUR
+    assert abs(await behind(running)) < MINUTES
+    return keeper
+
+
+async def test_moving_the_window_at_rest_is_no_write(running, resting):
+    await running.execute(CRASH)
+    async with running.transaction():
+        await resting.check(running, may_rest=True)
+        assert await running.fetchval("select pg_current_xact_id_if_assigned()") is None
+    assert abs(await behind(running)) < MINUTES
+
+
+@pytest.mark.parametrize("leap", [YEAR, -YEAR, HOUR / 2, -HOUR / 2])
+async def test_a_leap_does_not_move_a_clock_that_rests(running, resting, leap):
+    await running.execute(LEAP, leap)
+    assert abs(await behind(running)) < MINUTES
+    await resting.check(running, may_rest=True)
+    assert abs(await behind(running, SAVED)) < MINUTES
+
+
+@pytest.mark.parametrize("reason", ["a request", "a commit", "its age"])
+async def test_a_clock_that_rests_is_saved(running, resting, monkeypatch, reason):
+    if reason == "a request":
+        monkeypatch.setattr(clusterclock, "CHECK_EVERY_S", 1000.0)
+    elif reason == "a commit":
+        await running.execute("update commits set count = 1")
+    else:
+        await running.execute(AGE, HOUR)
+    await resting.check(running, may_rest=reason != "a request")
+    assert abs(await behind(running, SAVED)) < MINUTES
+
+
+async def test_a_power_failure_loses_the_unsaved_time_and_adds_none(running, resting, monkeypatch):
+    await running.execute(CRASH)
+    monkeypatch.setattr(clusterclock, "_boot_id", lambda: "the next one")
+    await ClockKeeper("meta").check(running)
+    assert abs(await behind(running) - HOUR) < MINUTES
+
+
+async def test_a_new_history_does_not_take_the_unsaved_time_for_a_counter(running, resting):
+    await running.execute("update public.cluster set history = repeat('1', 32)")
+    await enter_history(running, "meta", await ensure_cluster(running), "select")
+    assert await running.fetchval("select count(*) from meta.histories") == 2
     assert abs(await behind(running)) < MINUTES
 
 

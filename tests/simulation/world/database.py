@@ -32,6 +32,8 @@ _VIRTUAL = f"""
     alter function pg_catalog.clock_timestamp rename to real_clock_timestamp;
     alter function pg_catalog.pg_postmaster_start_time rename to real_start_time;
     alter function pg_catalog.pg_terminate_backend rename to real_terminate_backend;
+    alter function pg_catalog.pg_current_snapshot rename to real_snapshot;  -- it shows the commits of other runs
+    create function pg_catalog.pg_current_snapshot() returns pg_snapshot language sql return '1:1:'::pg_snapshot;
     create function pg_catalog.clock_timestamp() returns timestamptz language sql
         return to_timestamp(pg_sequence_last_value('public.virtual_us') / 1e6::float8);
     create function pg_catalog.now() returns timestamptz language plpgsql stable

@@ -8,7 +8,8 @@ from tests.simulation.world.cases import _takes
 from tests.simulation.world.database import DatabaseSocket
 from tests.simulation.world.programs import LOCK
 
-STATEMENTS_A_MINUTE = 220  # 60 are the heartbeats of three chunkservers
+STATEMENTS_A_MINUTE = 135
+TIMERS_A_MINUTE = 375  # of all servers. Each answer of the database is one, as it is a wake-up
 IDLE_AFTER_S = 45
 CASES = {}
 
@@ -18,16 +19,35 @@ def case(function):
     return function
 
 
+def _timers(world):
+    return sum(each.timers for each in world.cluster.processes.values())
+
+
+@case
+async def an_idle_chunkserver_that_stops_counts_as_silent_in_time(world):
+    await world.start(names=("laptop",))
+    await trio.sleep(IDLE_AFTER_S)
+    count = "select 1 from meta.servers where last_seen {} having count(*) = {}".format
+    assert world.cluster.database.has_rows(count("= 'infinity'", 3))
+    world.cluster.processes["chunkserver-1"].freeze()
+    await trio.sleep(10.1)
+    assert world.cluster.database.has_rows(count("< meta.now() - interval '10 s'", 1))
+    world.cluster.processes["chunkserver-1"].thaw()
+
+
 @case
 async def an_idle_cluster_stays_within_its_budget_and_its_jobs_wake_with_the_next_save(world):
     laptop, desktop, _ = await world.start()
     database = world.cluster.database
     await trio.sleep(330)
     database.record_writes()
-    before = database.statements
+    before = database.statements, _timers(world)
     await trio.sleep(60)
-    assert database.statements - before <= STATEMENTS_A_MINUTE, database.statements - before
-    assert database.has_rows("select 1 from written having array_agg(distinct name) = '{clock,servers}'")
+    statements, timers = database.statements - before[0], _timers(world) - before[1]
+    assert not database.has_rows("select 1 from written")
+    assert statements <= STATEMENTS_A_MINUTE, statements
+    assert timers <= TIMERS_A_MINUTE, timers
+    assert database.has_rows("select 1 where meta.now() > now() - interval '1 s'")
     with _takes(0, 2):
         await laptop.write("videos/new", b"after the quiet", syncs=True)
         assert await desktop.read("videos/new") == b"after the quiet"

@@ -46,6 +46,7 @@ class Process(asyncio.BaseEventLoop):
         self.is_frozen = self.is_dead = False
         self.resources = {}
         self._parked = []
+        self.timers = 0  # that have run
 
     def freeze(self):
         self.is_frozen = True
@@ -65,6 +66,7 @@ class Process(asyncio.BaseEventLoop):
         if self.is_frozen or self.is_dead:
             self._parked.append(handle)
         elif not handle.cancelled():
+            self.timers += isinstance(handle, asyncio.TimerHandle)
             hooks = sys.get_asyncgen_hooks()
             sys.set_asyncgen_hooks(None, self._asyncgen_finalizer_hook)
             asyncio._set_running_loop(self)
