@@ -25,7 +25,7 @@ from cloudverge_auth.routes.spaces import make_space_routes
 from cloudverge_auth.routes.sso import make_sso_routes
 from cloudverge_auth.services import Services
 from cloudverge_auth.signins import Caller, caller_of, not_recent
-from cloudverge_auth.tokens import INVALID_MESSAGE, verify_access
+from cloudverge_auth.tokens import INVALID_MESSAGE, AccessTokens
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_wire.bodylimit import LimitBody
 from cloudverge_wire.databasedisk import DatabaseDisk
@@ -62,6 +62,7 @@ def make_api(services: Services) -> FastAPI:
         title="CloudVerge auth", redoc_url=None, swagger_ui_oauth2_redirect_url=None, redirect_slashes=False
     )
     for make in (
+        make_right_routes,  # routes are tried in this order, and most requests are for tickets
         make_entry_routes,
         make_method_routes,
         make_enrolment_routes,
@@ -71,7 +72,6 @@ def make_api(services: Services) -> FastAPI:
         make_device_routes,
         make_space_routes,
         make_member_routes,
-        make_right_routes,
         make_admin_routes,
         make_server_routes,
         make_operator_routes,
@@ -85,13 +85,14 @@ def make_api(services: Services) -> FastAPI:
 
 def make_app(services: Services, disk: DatabaseDisk | None = None) -> "ASGIApp":
     """The application with all checks."""
+    tokens = AccessTokens(services.ids.cluster)
 
     async def verify(token: str) -> object:
         if is_join_token(token, services.join_token):
             return Role.OPERATOR
         if is_of_web(token, services.join_token):
             return Role.WEB
-        access = verify_access(services.keys.ring, token, services.ids.cluster, services.now_s())
+        access = tokens.verify(services.keys.ring, token, services.now_s())
         return await caller_of(services.pool, access)
 
     api = RefuseGrowth(MeasureHttp(make_api(services), services.meter), disk or DatabaseDisk())

@@ -15,6 +15,7 @@ error is the same Denied(UNAUTHORIZED), because the reason would help an attacke
 
 from collections import OrderedDict
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, Final, Generic, Literal, Protocol, TypeVar
 
 import jwt
@@ -208,8 +209,7 @@ def _verify(kind: type[Claims], ring: KeyRing, token: str, cluster: str, now_s: 
 def _signed_payload(ring: KeyRing, token: str) -> bytes:
     if len(token) > MAX_TOKEN_BYTES or not token.isascii():
         raise ValueError
-    kid = _jws.get_unverified_header(token)["kid"]
-    payload = _jws.decode(token, ring.keys[kid], algorithms=[ALGORITHM])
+    payload = _jws.decode(token, ring.keys[kid_of_token(token)], algorithms=[ALGORITHM])
     assert isinstance(payload, bytes)
     return payload
 
@@ -279,8 +279,13 @@ def verify_server(ring: KeyRing, token: str, cluster: str, now_s: float) -> Serv
 
 def kid_of_token(token: str) -> str:
     """The key id in a token, unverified, to decide whether newer keys must be fetched; "" if there is none."""
+    return _kid_in(token.partition(".")[0]) if len(token) <= MAX_TOKEN_BYTES else ""
+
+
+@lru_cache(maxsize=16)  # all tokens of one key have the same header
+def _kid_in(header: str) -> str:
     try:
-        kid = _jws.get_unverified_header(token)["kid"] if len(token) <= MAX_TOKEN_BYTES else ""
+        kid = _jws.get_unverified_header(f"{header}..")["kid"]
     except (jwt.PyJWTError, KeyError, ValueError):
         return ""
     return kid if isinstance(kid, str) else ""
@@ -323,3 +328,22 @@ class VerifiedTokens(Generic[Held]):
     def clear(self) -> None:
         """Forget all tokens, because the keys have changed."""
         self._known.clear()
+
+
+class AccessTokens:
+    """``verify_access`` with a memory, because an idle device shows each of its tokens about twenty times."""
+
+    def __init__(self, cluster: str, entries: int = 16_384) -> None:
+        self._ring = KeyRing({})
+        self._known = VerifiedTokens(
+            lambda token, now_s: verify_access(self._ring, token, cluster, now_s), entries
+        )
+
+    def verify(self, ring: KeyRing, token: str, now_s: float) -> Access:
+        """The token's claims; raises Denied(UNAUTHORIZED)."""
+        self._ring = ring
+        access = self._known.verify(token, now_s)
+        # Its key may have been dropped since, or a date in the future corrected.
+        if kid_of_token(token) not in ring or access.exp > now_s + ACCESS_LIFE_S + LEEWAY_S:
+            raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
+        return access

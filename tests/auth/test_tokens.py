@@ -18,6 +18,7 @@ from cloudverge_auth.tokens import (
     MAX_TOKEN_BYTES,
     SERVER_LIFE_S,
     Access,
+    AccessTokens,
     ChunkTicket,
     Identity,
     ServerTicket,
@@ -296,3 +297,12 @@ class TestVerifiedTokens:
         memory.clear()
         memory.verify(self.ticket(1), NOW)
         assert len(asked) == 2
+
+
+def test_a_remembered_access_token_is_bound_to_its_key_and_its_time():
+    key, tokens = SigningKey.generate(), AccessTokens("cluster")
+    token = sign_access(key, "cluster", Access("7", 3, 4), 1e9)
+    assert tokens.verify(key.ring(), token, 1e9) is tokens.verify(key.ring(), token, 1e9 + 1)
+    for signer, later_s in ((SigningKey.generate(), 0), (key, -10), (key, ACCESS_LIFE_S + 10)):
+        with pytest.raises(Denied):
+            tokens.verify(signer.ring(), token, 1e9 + later_s)

@@ -104,7 +104,7 @@ _FREE: Final = """
         idle_since = clock_timestamp()
     from unnest($2::bigint[], $3::bigint[]) k(chunk, freed) where c.space = $1 and c.chunk = k.chunk
 """
-_OLD_ROWS: Final = " union all ".join(f"select 1 from meta.past_{each} where {_OLD}" for each in TABLES)
+_OLD_ROWS: Final = " union all ".join(f"select 1 from meta.past_{each} where {_OLD}" for each in TABLES)  # noqa: S608
 _HAS_ROWS_TO_REMOVE: Final = f"select exists ({_GAPS}) or exists ({_OLD_ROWS})"
 _OLDEST: Final = """
     select extract(epoch from ended_at)::float8 from meta.past_dentries where space + 0 = $1 and deleted
