@@ -81,8 +81,8 @@ async def list_spaces(pool: asyncpg.Pool, user: UserId) -> list[Space]:
 
 async def list_share_names(pool: asyncpg.Pool, user: UserId) -> list[asyncpg.Record]:
     """The folder names of the user's further spaces and received grants. New ones get their names now."""
-    async with transaction(pool) as connected:
-        await connected.execute("select name_shares($1, false)", user)
+    async with connection(pool) as connected:
+        await connected.execute(_NAME_NEW_SHARES, user)
         return await connected.fetch(_SHARE_NAMES, user)
 
 
@@ -250,6 +250,15 @@ where m.user_id = $1 and s.deleted_at is null
 -- The first one must stay the first: apps know only that. Spaces of others come by the age of the membership, so that
 -- nobody can take the place of a team by a space with its name.
 order by s.owner_id <> $1, s.owner_id = $1 and s.kind <> 'personal', case when s.owner_id <> $1 then m.since end, s.id
+"""
+# Naming locks the user, which is a write, and each mount asks once a minute.
+_NAME_NEW_SHARES = """
+select name_shares($1, false) where exists (
+    select s.id, 0 from members m join spaces s on s.id = m.space_id
+    where m.user_id = $1 and s.deleted_at is null and not (s.owner_id = $1 and s.kind = 'personal')
+    union all select 0, id from grants where to_user = $1
+    except select space_id, grant_id from share_names where user_id = $1
+)
 """
 _SHARE_NAMES = """
 select space_id as space, grant_id as grant, name, extract(epoch from since)::float8 as since from share_names n

@@ -9,6 +9,7 @@ import ssl as tls
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
+from contextlib import suppress
 from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
@@ -63,6 +64,7 @@ class Member(ABC):
         self.rights = Rights(self.clock.now_s)
         self.links = Links(self._hello, security.client)
         self._frames: FrameServer | None = None
+        self._answered = asyncio.Event()  # by the metaserver
 
     @property
     def port(self) -> int:
@@ -84,6 +86,7 @@ class Member(ABC):
             member.server,
             KeyRing.from_public(member.meta_keys),
         )
+        self._answered.set()
         self.rights.removed = frozenset(removed)
         self._numbered(member.server)
         self._server_ticket = server_ticket or self._server_ticket
@@ -203,7 +206,10 @@ class ChunkServer(Member):
     async def _save_damage(self, poke: Callable[[], None]) -> None:
         known = len(self.store.damage)
         while True:
-            await asyncio.sleep(SAVE_S)
+            self._answered.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(SAVE_S):
+                    await self._answered.wait()  # shares the wake-up of the heartbeat
             for file in (self.store.damage, self.home.marks):
                 if not file.is_saved:  # an idle server wakes no thread
                     await self.workers.run(file.save)

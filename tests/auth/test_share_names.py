@@ -41,3 +41,13 @@ async def test_a_name_does_not_depend_on_whether_it_was_asked_for_before_a_revoc
     private, club = await give(ann, "/private/docs"), await give(ann, "/club/docs")
     await ann.do("DELETE", f"/v1/grants/{private}")
     assert await names(bob) == {club: "docs (ann) 2"}
+
+
+async def test_the_requests_of_an_idle_mount_lock_no_user(auth):
+    ann = await auth.sign_up()
+    await ann.do("POST", "/v1/spaces", name="team")
+    (team,) = await ann.get("/v1/spaces?view=folders")
+    locker = await auth.sql("select xmax::text from users")
+    assert await ann.get("/v1/spaces?view=folders") == [team]
+    await ann.do("POST", "/v1/tickets", space="")
+    assert await auth.sql("select xmax::text from users") == locker

@@ -151,6 +151,8 @@ class Auditor:
 
     async def _forget_in(self, space: SpaceId) -> bool:
         async with self._database.transaction() as connection:
+            if await connection.fetchrow(_OLD, space, self._keep_days, FORGET_AT_ONCE) is None:
+                return False  # without the lock, which is a write
             await connection.fetchrow(_HEAD, space)
             last = await connection.fetchrow(_OLD, space, self._keep_days, FORGET_AT_ONCE)
             if last is None:

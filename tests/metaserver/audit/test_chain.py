@@ -79,6 +79,9 @@ async def test_old_lines_are_dropped_and_the_chain_begins_where_it_is_told_to(to
     keeper = Auditor(world.database, keep_days=2)
     assert await keeper.run()
     assert not await keeper.run()
+    locker = await world.value("select xmax::text from meta.audited")
+    assert not await Auditor(world.database, keep_days=2).run()
+    assert await world.value("select xmax::text from meta.audited") == locker, "looking is no write"
     assert await world.value("select min(n) from meta.audit") == 3
     assert await told.log.check(1)
     assert [line[1] for line in await told.lines(mount.who)] == ["a/b/x", "a/y", "z"]

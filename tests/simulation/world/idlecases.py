@@ -9,7 +9,7 @@ from tests.simulation.world.database import DatabaseSocket
 from tests.simulation.world.programs import LOCK
 
 STATEMENTS_A_MINUTE = 135
-TIMERS_A_MINUTE = 375  # of all servers. Each answer of the database is one, as it is a wake-up
+TIMERS_A_MINUTE = 330  # of all servers. Each answer of the database is one, as it is a wake-up
 IDLE_AFTER_S = 45
 CASES = {}
 
