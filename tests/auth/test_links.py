@@ -153,7 +153,7 @@ async def test_concurrent_visitors_cannot_exceed_the_limit_of_downloads(auth, an
     link, secret = await make(ann, max_downloads=7)
     answers = await asyncio.gather(*(visit(auth, secret, count=True) for _ in range(50)))
     assert sorted(answer.status_code for answer in answers) == [200] * 7 + [404] * 43
-    assert {answer.content for answer in answers if answer.status_code == 404} == {answers[-1].content}
+    assert len({answer.content for answer in answers if answer.status_code == 404}) == 1
     assert await auth.sql("select downloads from grants where id = $1", link) == 7
     assert (await visit(auth, secret)).status_code == 404
     (listed,) = await ann.get("/v1/grants")

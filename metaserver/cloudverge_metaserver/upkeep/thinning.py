@@ -229,7 +229,7 @@ class Thinning:
         async with self._database.connection() as connection:
             return bool(
                 expired(await moments_of(connection, space), now_s, kept)
-                or await connection.fetchval(_HAS_ROWS_TO_REMOVE, space, now_s - kept.trash_s)
+                or await connection.fetchval(_HAS_ROWS_TO_REMOVE, space, max(now_s - kept.trash_s, 0.0))
             )
 
     async def _close(self, space: SpaceId, low: int, high: int) -> None:
