@@ -69,3 +69,10 @@ async def test_a_database_that_falls_silent_brings_the_polling_back(dsn_file, mo
     assert await watched.wait(watched.count, 3600)
     assert await watched.wait(watched.count, 3600)
     running.cancel()
+
+
+async def test_the_probe_notices_a_history_that_another_server_has_begun(start_auth):
+    auth = await start_auth()
+    assert not auth.services.history_ended.is_set()
+    await auth.sql("update public.cluster set history = repeat('1', 32)")
+    await auth.services.history_ended.wait()

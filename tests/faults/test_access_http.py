@@ -205,6 +205,7 @@ def _apps() -> dict[str, FastAPI]:
     nothing: Any = SimpleNamespace(
         activity=None, keys=None, join_token="", database=None, servers=None, replicas=0, meter=None
     )
+    nothing.ids = SimpleNamespace(cluster="")
     people: Any = SimpleNamespace(gateway=None, paths=None, log=None, health=None, finding=None)
     return {
         "auth": _innermost(auth_app.make_app(nothing)),
