@@ -18,6 +18,7 @@ SYSTEMS = {
     "moosefs-g3": ("MooseFS g3", "#d55e00", "three copies, not flushed"),
     "juicefs-pg": ("JuiceFS", "#009e73", "one copy in a local folder"),
     "juicefs-redis": ("JuiceFS Redis", "#56b4e9", "one copy in a local folder"),
+    "juicefs-s3": ("JuiceFS S3", "#000000", "two copies in SeaweedFS, not flushed"),
     "seaweedfs": ("SeaweedFS", "#cc79a7", "two copies, not flushed"),
 }
 FOOTNOTE = "All on one machine, with all stores in memory (tmpfs): a flush does not wait for a disk."

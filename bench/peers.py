@@ -17,7 +17,7 @@ its release. They add to the results that DIR has.
 All server storage, and the clients' own disk caches, lie on tmpfs in /dev/shm/peer-NAME; the clients mount at
 /tmp/mnt-NAME. Everything started is put in one cgroup per peer: it gives the CPU time of all servers and clients,
 and "stop" ends exactly the processes in it. MooseFS refuses 127.0.0.1 as the address of a storage server, so it
-runs in a network namespace whose only interface is loopback (with 10.77.0.1); so does SeaweedFS.
+runs in a network namespace whose only interface is loopback (with 10.77.0.1); so do SeaweedFS and juicefs-s3.
 Needs root, Debian 12, cgroup v1 cpuacct or v2; installs with apt, pip and micromamba what is not there.
 """
 
@@ -49,6 +49,7 @@ DEFAULT = [
     "cloudverge-user",
     "moosefs-g2",
     "juicefs-pg",
+    "juicefs-s3",
     "seaweedfs",
     "floor-noop",
 ]

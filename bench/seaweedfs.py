@@ -91,12 +91,15 @@ class SeaweedFS(Peer):
     def forget(self):
         shutil.rmtree(self.cache(self.mounts[0]))
 
-    def note(self):
+    def version(self) -> str:
         weed = find_weed()
         version = out([weed, "version"]).split()[2]
         from_conda = any(Path(weed).resolve().parents[1].glob("conda-meta/seaweedfs-*.json"))
+        return f"SeaweedFS {version}{' (conda-forge)' * from_conda}"
+
+    def note(self):
         return (
-            f"SeaweedFS {version}{' (conda-forge)' * from_conda}: master, 3 volume servers, filer with its embedded "
+            f"{self.version()}: master, 3 volume servers, filer with its embedded "
             "LevelDB, replication 001; fsync returns when two volume servers have the data and the filer has the entry, "
             "and none of them flushes; all stores and the client's cache on tmpfs; weed mount, defaults"
         )

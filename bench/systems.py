@@ -7,7 +7,7 @@ import tarfile
 import time
 from pathlib import Path
 
-from juicefs import JuiceFS
+from juicefs import JuiceFS, JuiceFSOnS3
 from measure import DATA
 from ours import RELEASE, CloudVerge, Noop, Released, Unprivileged
 from peer import ADDR, Peer, deb_version, out, wait
@@ -252,6 +252,7 @@ PEERS = {
         MooseFS("moosefs-g3"),
         JuiceFS("juicefs-pg"),
         JuiceFS("juicefs-redis"),
+        JuiceFSOnS3("juicefs-s3"),
         SeaweedFS("seaweedfs"),
         Sshfs("sshfs"),
         Rclone("rclone"),
