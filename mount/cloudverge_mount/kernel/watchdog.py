@@ -14,6 +14,7 @@ It must never touch another mount that has taken the place of its own.
 """
 
 import contextlib
+import ctypes
 import json
 import os
 import select
@@ -27,7 +28,9 @@ from typing import Final
 from cloudverge_mount.kernel.mounttable import connection_of, is_mounted, unmount
 from cloudverge_protocol.errors import CloudVergeError
 
-LOOK_EVERY_S: Final = 2.0
+LOOK_EVERY_S: Final = 2.0  # after the end of the mount's main thread
+UNTOLD_EVERY_S: Final = 25.0  # in case the kernel does not tell of that end
+PR_SET_PDEATHSIG: Final = 1
 END_WAIT_S: Final = 20.0
 PIPE_BYTES: Final = 65536
 
@@ -60,11 +63,20 @@ class Watchdog:
             self._process.wait(END_WAIT_S)
 
 
-def watch(mountpoint: Path, device: str, pid: int, pipe: int, *, unmounts: bool) -> None:
-    """Wait until the other end of ``pipe`` is closed, and help process ``pid`` to end if it was killed."""
+def watch(
+    mountpoint: Path, device: str, pid: int, pipe: int, *, unmounts: bool, alarm: int | None = None
+) -> None:
+    """Wait until the other end of ``pipe`` is closed, and help process ``pid`` to end if it was killed.
+
+    ``alarm`` becomes readable when that may have happened.
+    """
     mounts, unread = {mountpoint: device}, b""
+    alarms = [] if alarm is None or _is_stuck(pid) else [alarm]
     while True:
-        if not select.select([pipe], [], [], LOOK_EVERY_S)[0]:
+        ready = select.select([pipe, *alarms], [], [], UNTOLD_EVERY_S if alarms else LOOK_EVERY_S)[0]
+        if alarm in ready:
+            alarms = []  # the other threads get one pause to end by themselves
+        elif not ready:
             for each in _still_mounted(mounts) if _is_stuck(pid) else ():
                 _abort(each, mounts[each])
         elif received := os.read(pipe, PIPE_BYTES):
@@ -108,12 +120,24 @@ def _abort(mountpoint: Path, device: str) -> None:
                 os.close(busy)
 
 
+def _alarm_of_parent() -> int:
+    """A descriptor that becomes readable when the thread ends that has started us. A pidfd waits for all threads."""
+    alarm, bell = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    signal.set_wakeup_fd(bell, warn_on_full_buffer=False)
+    signal.signal(signal.SIGUSR2, lambda *_: None)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGUSR2])
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGUSR2, 0, 0, 0)
+    return alarm
+
+
 def _main() -> None:
     signal.pthread_sigmask(
         signal.SIG_BLOCK, signal.valid_signals()
     )  # signals for the mount must not end the watchdog
     mountpoint, device, pid, *rest = sys.argv[1:]
-    watch(Path(mountpoint), device, int(pid), sys.stdin.fileno(), unmounts=bool(rest))
+    watch(
+        Path(mountpoint), device, int(pid), sys.stdin.fileno(), unmounts=bool(rest), alarm=_alarm_of_parent()
+    )
 
 
 if __name__ == "__main__":

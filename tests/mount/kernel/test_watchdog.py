@@ -1,11 +1,33 @@
 """The watchdog unmounts the directory when the mount ends, and never another mount."""
 
 import os
+import subprocess
+import sys
 
 import pytest
 
 from cloudverge_mount.kernel import mounttable, watchdog
 from cloudverge_mount.kernel.mounttable import MountedThere
+
+WATCHDOG = """
+import os, select
+from cloudverge_mount.kernel import watchdog
+
+def sleep(*arguments, select=select.select):
+    print(arguments[-1], flush=True)
+    return select(*arguments)
+
+select.select, watchdog.UNTOLD_EVERY_S, watchdog.LOOK_EVERY_S = sleep, 3600, 0.01
+watchdog._still_mounted, watchdog._abort = list, lambda path, device: print("aborts", flush=True)
+watchdog._main()
+"""
+STUCK_MOUNT = """
+import ctypes, os, subprocess, sys, threading
+child = subprocess.Popen([sys.executable, "-c", *sys.argv[1:], "0:42", str(os.getpid())], stdin=subprocess.PIPE)
+threading.Thread(target=threading.Event().wait).start()
+sys.stdin.read()
+ctypes.CDLL(None).pthread_exit(0)
+"""
 
 
 @pytest.fixture
@@ -30,6 +52,17 @@ def test_only_the_mount_with_this_device_number_is_unmounted(
     watchdog.watch(tmp_path, "0:42", os.getpid(), ours, unmounts=True)
     os.close(ours)
     assert unmounted == ([(tmp_path, True)] if is_unmounted else [])
+
+
+def test_the_watchdog_sleeps_until_the_main_thread_of_the_mount_ends(tmp_path):
+    command = [sys.executable, "-c", STUCK_MOUNT, WATCHDOG, tmp_path]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as mount:
+        try:
+            assert mount.stdout.readline() == "3600\n"
+            mount.stdin.close()
+            assert "aborts\n" in mount.stdout
+        finally:
+            mount.kill()
 
 
 def test_a_released_watchdog_leaves_no_process(tmp_path):
