@@ -14,6 +14,8 @@ from cloudverge_protocol.errors import CloudVergeError, Unavailable
 
 T = TypeVar("T")
 DOUBLINGS_MAX: Final = 30
+IDLE_TICK_S: Final = 3.0  # less than a third of the usual lease, so the renewals share it
+IDLE_AFTER_S: Final = 20.0
 
 
 def is_unavailable(error: CloudVergeError) -> bool:
@@ -61,18 +63,43 @@ class RetryPolicy:
 
 
 def tick_within(pause_s: float) -> float:
-    """The end of a periodic pause, rounded down to a whole second. So an idle mount wakes once for all tasks."""
-    end = trio.current_time() + pause_s
-    return math.floor(end) if 1 <= pause_s < math.inf else end
+    """The end of a periodic pause, rounded down to a second or an idle tick. So a mount wakes once for all tasks."""
+    end, step_s = trio.current_time() + pause_s, IDLE_TICK_S if pause_s >= IDLE_TICK_S else 1
+    return end // step_s * step_s if 1 <= pause_s < math.inf else end
+
+
+class Pace:
+    """Slows a periodic task down to the idle ticks when it has had no work for a while.
+
+    It never stops the task, so work that nobody has announced is only late.
+    """
+
+    def __init__(self) -> None:
+        self._idle_at: float | None = None
+
+    def pause_s(self, usual_s: float, has_work: object) -> float:
+        """The next pause."""
+        now = trio.current_time()
+        if has_work or self._idle_at is None:
+            self._idle_at = now + IDLE_AFTER_S
+        return usual_s if now < self._idle_at else max(usual_s, IDLE_TICK_S)
 
 
 class Rounds:
     """``async for _ in Rounds(5):`` repeats its block for ever, with a pause of up to five seconds before each round.
 
-    With ``rest``, a pause is at least this many times as long as the last round.
+    With ``rest``, a pause is at least this many times as long as the last round. For ``has_work``, see ``Pace``.
     """
 
-    def __init__(self, pause_s: float, *, rest: float = 0, at_once: bool = False) -> None:
+    def __init__(
+        self,
+        pause_s: float,
+        *,
+        rest: float = 0,
+        at_once: bool = False,
+        has_work: Callable[[], object] = lambda: True,
+    ) -> None:
+        self._pace, self._has_work = Pace(), has_work
         self._pause_s, self._rest, self._at_once = pause_s, rest, at_once
         self._began_at = trio.current_time()
 
@@ -82,7 +109,8 @@ class Rounds:
     async def __anext__(self) -> None:
         if not self._at_once:
             rest_s = self._rest * (trio.current_time() - self._began_at)
-            await trio.sleep_until(max(tick_within(self._pause_s), trio.current_time() + rest_s))
+            pause_s = self._pace.pause_s(self._pause_s, self._has_work())
+            await trio.sleep_until(max(tick_within(pause_s), trio.current_time() + rest_s))
         self._began_at, self._at_once = trio.current_time(), False
 
 

@@ -30,6 +30,7 @@ from cloudverge_client.api.hosting import (
     serve_files,
     sole_error,
 )
+from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_web.cutoffs import Cutoffs
 from cloudverge_web.devices import Device, Place, signed_out
@@ -133,8 +134,7 @@ class Spaces:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             task_status.started()
-            while True:
-                await trio.sleep(LOOK_EVERY_S)
+            async for _ in Rounds(LOOK_EVERY_S, has_work=lambda: self.slots):
                 idle_since = trio.current_time() - IDLE_S
                 for slot in self.slots.values():
                     is_broken = slot.files is not None and slot.files.is_broken

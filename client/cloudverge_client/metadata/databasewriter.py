@@ -14,7 +14,7 @@ import structlog
 import trio
 
 from cloudverge_client.metadata.cache import Rows
-from cloudverge_client.waiting import RetryPolicy, tick_within
+from cloudverge_client.waiting import Pace, RetryPolicy, tick_within
 from cloudverge_protocol.errors import Code, Unavailable
 
 AGE_S: Final = 1.0
@@ -58,10 +58,13 @@ class ReplicaWriter:
 
     async def run(self) -> None:
         """Write changes; runs until cancelled."""
-        due_at = 0.0
+        due_at, pace, had_changes = 0.0, Pace(), False
         while True:
-            await trio.sleep_until(tick_within(CALM_S if self._rows.changes.count > FEW else AGE_S))
-            began_at = trio.current_time()
+            count = self._rows.changes.count
+            await trio.sleep_until(
+                tick_within(pace.pause_s(CALM_S if count > FEW else AGE_S, count or had_changes))
+            )
+            began_at, had_changes = trio.current_time(), self._rows.changes.count > 0
             if self._rows.changes.count >= MANY or began_at >= due_at:
                 try:
                     await self.write()

@@ -22,7 +22,7 @@ from cloudverge_client.pins.renames import RecentRenames
 from cloudverge_client.pins.store import KeptStore
 from cloudverge_client.pins.tables import Tables, Version
 from cloudverge_client.pins.walking import Walker
-from cloudverge_client.waiting import RetryPolicy, Signal, tick_within
+from cloudverge_client.waiting import IDLE_TICK_S, RetryPolicy, Signal, tick_within
 from cloudverge_protocol.errors import CloudVergeError, Refused
 from cloudverge_protocol.inodes import Extents, Inode
 from cloudverge_protocol.operations import Operation
@@ -161,7 +161,7 @@ class Keeper(Subscriber):
             self.progress.notify()
             await trio.sleep(min(REST_MAX_S, max(GATHER_S, REST * (trio.current_time() - began_at))))
             while self.is_current and not self._wake.is_set() and trio.current_time() < self._tidy_at:
-                with trio.move_on_at(tick_within(RETRY.pause_s())):  # the store does not tell of a loss
+                with trio.move_on_at(tick_within(IDLE_TICK_S)):  # the store does not tell of a loss
                     await self._wake.wait()
                 if self.pins.pins and seq != self._ledger.seq:
                     break  # our own commits; a guest may read the oplog only from a recent seq

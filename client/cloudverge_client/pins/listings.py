@@ -40,7 +40,7 @@ class Listings(Subscriber):
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        async for _ in Rounds(EVERY_S, rest=REST, at_once=True):
+        async for _ in Rounds(EVERY_S, rest=REST, at_once=True, has_work=lambda: self._todo):
             await self.restore()
 
     async def restore(self) -> None:

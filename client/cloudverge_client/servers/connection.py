@@ -21,7 +21,7 @@ from cloudverge_client.servers.congestion import Congestion
 from cloudverge_client.servers.dialing import dial
 from cloudverge_client.servers.tlserrors import tls_expected
 from cloudverge_client.servers.transport import Transport, speaks_tls
-from cloudverge_client.waiting import tick_within
+from cloudverge_client.waiting import IDLE_TICK_S, tick_within
 from cloudverge_protocol import codec
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Unavailable, make_error
@@ -31,18 +31,32 @@ from cloudverge_protocol.messages import ErrorReply, FrameType, Hello, HelloRepl
 STRETCH = 4
 WATCH_EVERY_S = 1.0
 WATCH_IDLE_S = 5.0  # the watchdog ends after this time without a call
+IDLE_CALLS = frozenset((FrameType.HELLO, FrameType.SESSION_RENEW, FrameType.EVENTS))  # those of an idle mount
 HelloSource = Callable[[], Awaitable[Hello]]
 
 
 class _Waiter:
     """A call in progress: its request, and later its reply."""
 
-    __slots__ = ("error", "event", "frame", "is_sent", "kind", "queued_until", "started", "timeout_s")
+    __slots__ = (
+        "error",
+        "event",
+        "frame",
+        "is_idle",
+        "is_sent",
+        "kind",
+        "queued_until",
+        "started",
+        "timeout_s",
+    )
 
     def __init__(self, kind: FrameType, timeout_s: float) -> None:
         self.kind = kind
         self.started = self.queued_until = trio.current_time()
         self.timeout_s = timeout_s
+        self.is_idle = (
+            kind in IDLE_CALLS and timeout_s >= IDLE_TICK_S
+        )  # the idle ticks are enough to watch it
         self.is_sent = False
         self.event = trio.Event()
         self.frame: Frame | None = None
@@ -60,6 +74,7 @@ class Connection:
         self._peer = peer
         self._nursery = nursery
         self._is_watched = False
+        self._long_pause: trio.CancelScope | None = None  # of the watchdog
         self._ids = itertools.count(1)
         self._waiting: dict[int, _Waiter] = {}
         self._sending = trio.Lock()
@@ -122,6 +137,8 @@ class Connection:
         if not self._is_watched:
             self._is_watched = True
             self._nursery.start_soon(self._watch)
+        elif self._long_pause is not None and not waiter.is_idle:
+            self._long_pause.cancel()
         try:
             head = codec.encode_request(kind, request_id, message, sum(map(len, body)))
             await self._send((head, *body))
@@ -162,9 +179,10 @@ class Connection:
 
     async def _watch(self) -> None:
         """Fail the calls that have waited too long without progress."""
-        idle_at = trio.current_time() + WATCH_IDLE_S
+        idle_at, was_woken = trio.current_time() + WATCH_IDLE_S, False
         while not self.closed and (self._waiting or trio.current_time() < idle_at):
-            now, next_look = trio.current_time(), WATCH_EVERY_S
+            is_idle = not was_woken and all(waiter.is_idle for waiter in self._waiting.values())
+            now, next_look = trio.current_time(), IDLE_TICK_S if is_idle else WATCH_EVERY_S
             if self._waiting:
                 idle_at = now + WATCH_IDLE_S
             for request_id, waiter in list(self._waiting.items()):
@@ -173,7 +191,10 @@ class Connection:
                     self._give_up(request_id, waiter)
                 else:
                     next_look = min(next_look, left)
-            await trio.sleep_until(tick_within(max(0.005, next_look)))
+            with trio.CancelScope() as pause:
+                self._long_pause = pause if is_idle else None
+                await trio.sleep_until(tick_within(max(0.005, next_look)))
+            was_woken = pause.cancel_called
         self._is_watched = False
 
     def _patience_left_s(self, waiter: _Waiter, now: float) -> float:

@@ -34,7 +34,7 @@ from cloudverge_client.servers.lease import Lease, boottime, holder_lives
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.servers.promise import Promise
 from cloudverge_client.servers.tlserrors import Untrusted
-from cloudverge_client.waiting import RetryPolicy, is_unavailable, tick_within
+from cloudverge_client.waiting import Pace, RetryPolicy, is_unavailable, tick_within
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import ID_MAX, EntryNumber, Epoch, Incarnation, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages import Ids, SessionOpen, SessionRef, SessionRenewed, SessionReply
@@ -79,7 +79,8 @@ class Session:
         self._lease = Lease(0.0, 0.0)
         self._callbacks: list[Callable[[], None]] = []
         self._on_seq: list[Callable[[int], None]] = []
-        self._seq_now = 0
+        self._seq_now = self._paced_seq = 0
+        self._pace = Pace()
         self._on_mark: Callable[[str], None] | None = None
         self._marked_seq = -1  # the seq that the last mark covers
         self._ids = IdSupply(self._ask_ids)
@@ -307,10 +308,17 @@ class Session:
             self._doubted.set()
 
     def _pause_s(self) -> float:
-        """Seconds until the next renewal. A session for reading renews more often, to notice changes by others."""
+        """Seconds until the next renewal.
+
+        A session for reading renews more often, to notice changes by others and the end of its right. One for writing
+        hears of these by its long poll, so it can slow down while the space does not change.
+        """
         if self.trouble:
             return REOPEN_EVERY_S
-        every_s = READER_EVERY_S if self._granted.read_only else WRITER_EVERY_S
+        has_changed, self._paced_seq = self._paced_seq != self._seq_now, self._seq_now
+        every_s = (
+            READER_EVERY_S if self._granted.read_only else self._pace.pause_s(WRITER_EVERY_S, has_changed)
+        )
         return min(self._lease.renewal_in(self._clock()), every_s)
 
     async def _renew(self) -> None:

@@ -125,7 +125,7 @@ class Recalls:
 
     async def run(self) -> None:
         """Return leases that no program uses, so that a sleeping device delays no other one."""
-        async for _ in Rounds(LOOK_EVERY_S):
+        async for _ in Rounds(LOOK_EVERY_S, has_work=lambda: len(self._leases.known.held) > HELD_MAX // 2):
             leases = self._leases
             if leases.others and leases.is_idle(REST_AFTER_S):
                 await self._return(Leaving(set(), is_all=True), rests=True)

@@ -2,6 +2,7 @@
 
 import ctypes
 import gc
+import time
 from typing import Final
 
 import trio
@@ -18,6 +19,7 @@ TRIM_THRESHOLD_BYTES: Final = 32 * 1024 * 1024
 # page faults would halve the speed of streams.
 MMAP_THRESHOLD_BYTES: Final = 8 * 1024 * 1024
 TRIM_EVERY_S: Final = 20.0
+BUSY_CPU_S: Final = 0.1  # between two trims
 YOUNG_OBJECTS: Final = 20_000  # before a collection; most of our values are not tracked at all
 
 
@@ -42,6 +44,11 @@ async def trim_now_and_then() -> None:
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is None:
         return
+    used_s = 0.0
     async for _ in Rounds(TRIM_EVERY_S):
         BUFFERS.release()
-        await trio.to_thread.run_sync(trim, 0)
+        before_s, used_s = used_s, time.process_time()
+        if used_s - before_s > BUSY_CPU_S:
+            await trio.to_thread.run_sync(trim, 0)
+        else:
+            trim(0)  # it has little to do, and a thread would cost an idle process several wake-ups

@@ -382,14 +382,17 @@ class OpenSpace:
     async def _watch(self) -> None:
         """Look for faults that raise no error."""
         ledger = self.vfs.ledger
-        async for _ in Rounds(WATCH_EVERY_S, at_once=True):
+
+        def has_unsent() -> bool:
+            return len(ledger.outbox) + len(ledger.holding) + self.content.pending_files > 0
+
+        async for _ in Rounds(WATCH_EVERY_S, at_once=True, has_work=has_unsent):
             if ledger.journal.is_deleted:
                 break
-            waiting = len(ledger.outbox) + len(ledger.holding) + self.content.pending_files
             self.stalls.look(
                 trio.current_time(),
                 ledger.outbox.settled + self.content.progress,
-                is_waiting=waiting > 0 and not self.session.contact.is_away,
+                is_waiting=has_unsent() and not self.session.contact.is_away,
             )
         self._stop_changes(f"the journal in {self.folder.path} was deleted")
 

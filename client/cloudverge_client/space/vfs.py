@@ -466,7 +466,12 @@ class Vfs:
 
     async def _keep_trying(self) -> None:
         """Repeat failed writes to the journal."""
-        async for _ in Rounds(RETRY_EVERY_S):
+
+        def has_work() -> object:
+            ledger = self.ledger
+            return self.shipper.old or ledger.unbuilt is not None or ledger.pendings or len(ledger.holding)
+
+        async for _ in Rounds(RETRY_EVERY_S, has_work=has_work):
             if self.shipper.old:
                 self.shipper.wake()
             if self.ledger.unbuilt is not None:

@@ -109,9 +109,21 @@ async def test_who_writes_asks_often_however_long_the_lease_is(autojump_clock, s
     meta.lease_s = 60.0
     await session.open()
     nursery.start_soon(session.run)
-    await trio.sleep(30)
+    for meta.seq in range(1, 7):
+        await trio.sleep(5)
     assert max(gaps_of(meta)) <= 2.01
     assert len(meta.renewals) <= 20, "but not all the time"
+
+
+async def test_who_writes_asks_less_often_until_the_space_changes(autojump_clock, session, meta, nursery):
+    meta.lease_s = 10.0
+    await session.open()
+    nursery.start_soon(session.run)
+    await trio.sleep(60)
+    assert gaps_of(meta)[-1] == max(gaps_of(meta)) == 3
+    meta.seq += 1
+    await trio.sleep(10)
+    assert gaps_of(meta)[-1] == 2
 
 
 async def test_without_an_answer_the_lease_runs_out_and_comes_back(autojump_clock, session, meta, nursery):

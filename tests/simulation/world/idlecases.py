@@ -67,7 +67,7 @@ async def the_lock_of_an_idle_device_lasts_as_long_as_its_last_renewal(world, re
         laptop.link.is_cut = True
         if restarts:
             world.cluster.restart("metaserver-1")
-        with _takes(8, within_s):
+        with _takes(7, within_s):
             await second.flock()
         assert laptop.space.session.offline
 

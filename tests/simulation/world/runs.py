@@ -36,6 +36,7 @@ from tests.simulation.world import (
     idlecases,
     leasecheck,
     pincases,
+    wakecases,
 )
 from tests.simulation.world.oracle import Violation
 from tests.simulation.world.scenarios import SCENARIOS
@@ -48,6 +49,7 @@ CASES = (
     | claimcases.CASES
     | databasecases.CASES
     | pincases.CASES
+    | wakecases.CASES
     | idlecases.CASES
 )
 STUCK_AFTER_S = 900

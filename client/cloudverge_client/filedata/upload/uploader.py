@@ -349,7 +349,7 @@ class Uploader:
         return () if chain is None or chain.broken is not None else chain.grant.places
 
     async def _tend(self) -> None:
-        async for _ in Rounds(TEND_EVERY_S):
+        async for _ in Rounds(TEND_EVERY_S, has_work=lambda: self._files or self._held):
             self.settle(list(self._held))
             if not self._files:
                 self._rest(trio.current_time())

@@ -25,6 +25,7 @@ from cloudverge_client.status import (
     problems,
     problems_in,
 )
+from cloudverge_client.waiting import IDLE_TICK_S, tick_within
 from cloudverge_mount.kernel.directmount import DirectMount
 from cloudverge_mount.kernel.kernelcache import KernelCache
 from cloudverge_mount.kernel.mountoptions import AUTO_UNMOUNT
@@ -43,7 +44,7 @@ from cloudverge_protocol.errors import CloudVergeError, Denied
 
 LIST_EVERY_S: Final = 60.0
 LIST_PAUSE_S: Final = 3.0  # also if the user looks at the shares all the time
-ROUND_EVERY_S: Final = 2.0
+ROUND_EVERY_S: Final = IDLE_TICK_S
 REMOUNT_S: Final = 20.0  # after a share has ended, or could not be mounted
 STATUS_WAIT_S: Final = 3.0
 COMMANDS_MAX: Final = 4
@@ -150,9 +151,10 @@ class AllShares:
                 _log.error("the list of shares failed, and is read again", exc_info=error)
             self._was_listed.set()
             self._is_due.set()
-            await trio.sleep(LIST_PAUSE_S)
-            with trio.move_on_after(LIST_EVERY_S - LIST_PAUSE_S):
+            earliest = trio.current_time() + LIST_PAUSE_S
+            with trio.move_on_at(tick_within(LIST_EVERY_S)):
                 await self._wants_list.wait()
+            await trio.sleep_until(earliest)
 
     async def _list(self) -> None:
         identity, home = self._own.entry.identity, self._own.entry.home
@@ -191,7 +193,7 @@ class AllShares:
                 _log.error("shares could not be mounted, and are tried again", exc_info=error)
             if was_listed:
                 self.is_ready.set()
-            with trio.move_on_after(ROUND_EVERY_S if self._names else LIST_EVERY_S):
+            with trio.move_on_at(tick_within(ROUND_EVERY_S if self._names else LIST_EVERY_S)):
                 await self._is_due.wait()
 
     async def _round(self) -> None:
