@@ -42,7 +42,10 @@ _CONFIGURATION = {
     "unix_socket_directories": "",
     "password_encryption": "scram-sha-256",
     "shared_buffers": "96MB",
-    "dynamic_shared_memory_type": "mmap",  # systemd-logind empties a user's part of /dev/shm at the last logout
+    # With "mmap", each look of autovacuum writes to the disk. At a user's last logout, systemd-logind deletes the
+    # segments of "posix", and those of "sysv" that no process has attached. So statistics stay in the main memory.
+    "dynamic_shared_memory_type": "sysv",
+    "min_dynamic_shared_memory": "16MB",
     "wal_level": "replica",  # so that pg_basebackup and standbys work
     "wal_writer_delay": "10s",  # only heartbeats commit without writing the WAL themselves
     "max_wal_senders": "4",

@@ -126,7 +126,8 @@ def test_the_programs_that_the_first_release_installed_are_found(tmp_path, monke
 
 def test_the_database_has_checksums_and_nothing_that_a_logout_removes(cluster):
     assert cluster.sql("show data_checksums")[0][0] == "on"
-    assert cluster.sql("show dynamic_shared_memory_type")[0][0] == "mmap"
+    assert cluster.sql("show dynamic_shared_memory_type")[0][0] == "sysv"
+    assert cluster.sql("show min_dynamic_shared_memory")[0][0] != "0"
 
 
 @needs_newer
