@@ -5,8 +5,10 @@ may be lost, but the children need no support for rotation.
 """
 
 import contextlib
+import json
 import os
 import shutil
+from datetime import UTC, datetime
 from pathlib import Path
 
 LIMIT_BYTES = 8 << 20
@@ -16,16 +18,14 @@ STDERR_FD = 2
 _TAIL_BYTES = 16_384
 
 
-class Forgiving:
-    """stderr for the log of a process that must go on when the disk is full. Lines that do not fit are lost."""
+def log_event(event: str, **facts: object) -> None:
+    """Write a line of the supervisor's log. It is lost if the disk is full.
 
-    def write(self, text: str) -> None:
-        """Write whole lines."""
-        with contextlib.suppress(OSError):
-            os.write(STDERR_FD, text.encode(errors="replace"))
-
-    def flush(self) -> None:
-        """Nothing is buffered."""
+    structlog would load asyncio and ssl, for which the supervisor has no use.
+    """
+    line = {**facts, "event": event, "timestamp": f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ}"}
+    with contextlib.suppress(OSError):
+        os.write(STDERR_FD, json.dumps(line, default=repr).encode() + b"\n")
 
 
 def turn_over(path: Path, limit_bytes: int = LIMIT_BYTES) -> bool:

@@ -4,7 +4,6 @@ A server that cannot do so runs as root, and ``as_root`` says why. The choice fo
 supervisor, so a ``cv up`` never restarts it for this reason.
 """
 
-import asyncio
 import contextlib
 import os
 import sys
@@ -12,8 +11,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
-
-import asyncpg
 
 from cloudverge_embedded.folder import Folder, lacks_disk
 from cloudverge_embedded.givenfiles import Given
@@ -177,8 +174,12 @@ def _check_database(user: User, dsn: str) -> None:
 
 
 async def _connect(dsn: str) -> None:
+    import asyncpg  # only for the trial's process, as is asyncio: the supervisor would keep them in memory
+
     await (await asyncpg.connect(for_asyncpg(dsn), timeout=_CONNECT_LIMIT_S)).close()
 
 
 if __name__ == "__main__":
+    import asyncio
+
     asyncio.run(_connect(sys.stdin.read()))

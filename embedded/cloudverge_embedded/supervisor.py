@@ -19,18 +19,16 @@ import time
 from pathlib import Path
 
 import msgspec
-import structlog
 
 from cloudverge_embedded.atomicfile import read_optional, write_json
 from cloudverge_embedded.backup.daily import daily_backups
 from cloudverge_embedded.binaries import find_binaries
-from cloudverge_embedded.certificates import ensure_certificates
 from cloudverge_embedded.children import Fleet
 from cloudverge_embedded.clusterfile import Report, build_report, keep_endpoints, load_report, save_report
 from cloudverge_embedded.diskspace import keep_reserve, with_limits
 from cloudverge_embedded.folder import Folder
 from cloudverge_embedded.locks import wait_for_lock
-from cloudverge_embedded.logs import Forgiving, turn_over
+from cloudverge_embedded.logs import log_event, turn_over
 from cloudverge_embedded.plan import DATABASE, POSTGRES, ChildSpec, server_plan
 from cloudverge_embedded.ports import Reserved
 from cloudverge_embedded.postgres import create_data_folder, evict_leftovers, postgres_spec
@@ -47,13 +45,12 @@ _LOCK_LIMIT_S = 5.0
 _STOP_GRACE_S = 15.0
 _BUSY_TICK_S = 0.02
 _RESTART_TICK_S = 0.2
-_IDLE_TICK_S = 1.0
+_DISK_TICK_S = 1.0
+_IDLE_TICK_S = 5.0  # the end of a child and a request come as signals
 _LOGS_EVERY_S = 5.0
 _COPIES_EVERY_S = 5.0
 _CERTIFICATES_EVERY_S = 6 * 3600.0
 _LEAP_S = 60.0
-
-log = structlog.get_logger("supervisor")
 
 
 class Request(msgspec.Struct):
@@ -130,7 +127,10 @@ class Supervisor:
     def _tick_s(self) -> float:
         if self._pending or self._fleet.is_starting:
             return _BUSY_TICK_S
-        return _IDLE_TICK_S if self._fleet.is_ready else _RESTART_TICK_S
+        if not self._fleet.is_ready:
+            return _RESTART_TICK_S
+        lacks_disk = any(child.waits_for_disk for child in self._fleet.children.values())
+        return _DISK_TICK_S if lacks_disk else _IDLE_TICK_S
 
     def _take_request(self) -> None:
         content = read_optional(self._folder.request_file)
@@ -153,7 +153,7 @@ class Supervisor:
                     self._privileges.apply(self._settings, self._specs), self._settings.restart
                 )
             except (CloudVergeError, OSError) as error:
-                log.error("the user for a disk cannot be chosen", why=str(error))
+                log_event("the user for a disk cannot be chosen", why=str(error))
         if time.monotonic() >= self._copies_due_s:
             self._copies_due_s = time.monotonic() + _COPIES_EVERY_S
             self._privileges.refresh()
@@ -179,7 +179,7 @@ class Supervisor:
         for name, child in self._fleet.children.items():
             if self._phases.get(name) is not child.phase:
                 self._phases[name] = child.phase
-                log.warning("child", name=name, phase=child.phase.name, pid=child.pid, trouble=child.trouble)
+                log_event("child", name=name, phase=child.phase.name, pid=child.pid, trouble=child.trouble)
         pids = {name: child.pid for name, child in self._fleet.children.items()}
         self._publish(pids, os.getpid())
 
@@ -213,18 +213,26 @@ class Supervisor:
             return
         self._certificates_due_s = time.monotonic() + _CERTIFICATES_EVERY_S
         try:
-            renewed = ensure_certificates(self._folder, self._settings)
+            renewed = _ensure_certificates(self._folder, self._settings)
         except (CloudVergeError, OSError) as error:
-            log.error("certificates cannot be renewed", why=str(error))
+            log_event("certificates cannot be renewed", why=str(error))
         else:
             if renewed:
-                log.warning("certificates renewed", servers=renewed)
+                log_event("certificates renewed", servers=renewed)
 
     def _stop(self) -> None:
-        log.warning("stopping")
+        log_event("stopping")
         self._fleet.stop(_STOP_GRACE_S)
         self._reserved.close()
         self._publish({}, None)
+
+
+def _ensure_certificates(folder: Folder, settings: Settings) -> list[str]:
+    from cloudverge_embedded.certificates import (
+        ensure_certificates,  # without TLS, its library only takes memory
+    )
+
+    return ensure_certificates(folder, settings)
 
 
 def load_plan(folder: Folder) -> tuple[Settings, list[ChildSpec]]:
@@ -235,7 +243,7 @@ def load_plan(folder: Folder) -> tuple[Settings, list[ChildSpec]]:
     if settings is None:
         raise Unavailable(Code.UNAVAILABLE, f"there is no cluster in {folder.root}: create one with cv up")
     if settings.tls:
-        ensure_certificates(folder, settings)
+        _ensure_certificates(folder, settings)
     write_server_tokens(folder, settings.host)
     specs = server_plan(folder, settings, sys.executable)
     if settings.external_database:
@@ -269,10 +277,6 @@ def stop_survivors(folder: Folder) -> None:
 
 def main(arguments: list[str]) -> None:
     """Entry point of the supervisor process."""
-    structlog.configure(
-        processors=[structlog.processors.TimeStamper(fmt="iso"), structlog.processors.JSONRenderer()],
-        logger_factory=structlog.WriteLoggerFactory(Forgiving()),  # type: ignore[arg-type]
-    )
     signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
     folder = Folder(Path(arguments[0]))
     with wait_for_lock(folder.supervisor_lock, _LOCK_LIMIT_S):

@@ -23,6 +23,13 @@ def test_a_server_loads_neither_rich_nor_trio_and_collects_garbage_afterwards(se
     )
 
 
+def test_the_supervisor_loads_no_large_library():
+    run(
+        "import cloudverge_embedded.supervisor",
+        "assert not {'asyncio', 'cryptography', 'httpx', 'pydantic'} & sys.modules.keys()",
+    )
+
+
 def test_all_verbs_load_without_rich_and_can_import_it_later():
     run(
         "from cloudverge_cli.catalog import installed_verbs",

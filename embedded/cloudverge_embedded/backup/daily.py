@@ -12,10 +12,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-import structlog
-
 from cloudverge_embedded.backup.folders import OffsiteFiles, backups_in, place_of
 from cloudverge_embedded.folder import Folder
+from cloudverge_embedded.logs import log_event
 from cloudverge_embedded.processes import leash
 from cloudverge_embedded.settings import Settings
 
@@ -24,8 +23,6 @@ EVERY_S: Final = 24 * 3600.0
 FIRST_AFTER_S: Final = 600.0
 AGAIN_AFTER_S: Final = 3600.0
 LOOK_EVERY_S: Final = 600.0
-
-_log = structlog.get_logger("supervisor")
 
 
 class DailyBackup:
@@ -51,7 +48,7 @@ class DailyBackup:
         """Check whether a backup is due."""
         if self._process is not None and (code := self._process.poll()) is not None:
             if code:
-                _log.error("the daily backup failed", log=str(self._folder.log_file(self._name)))
+                log_event("the daily backup failed", log=str(self._folder.log_file(self._name)))
             self._process = None
         if self._process is None and now_s >= self._look_at_s:
             self._look_at_s = now_s + LOOK_EVERY_S
@@ -72,7 +69,7 @@ class DailyBackup:
                     preexec_fn=leash(signal.SIGTERM),
                 )
         except (OSError, subprocess.SubprocessError) as error:
-            _log.error("the daily backup could not be started", why=str(error))
+            log_event("the daily backup could not be started", why=str(error))
 
 
 def daily_backups(folder: Folder) -> list[DailyBackup]:
