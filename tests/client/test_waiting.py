@@ -2,6 +2,7 @@
 
 import itertools
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -24,7 +25,7 @@ async def test_rounds_slow_down_without_work_and_speed_up_with_it(autojump_clock
 
 
 async def test_a_short_call_beside_a_long_poll_fails_at_its_deadline(autojump_clock, nursery):
-    silent = SimpleNamespace(send=lambda buffers: trio.lowlevel.checkpoint(), sent_at=0.0)
+    silent = SimpleNamespace(send=AsyncMock(), sent_at=0.0)
     connection = Connection(silent, "server", nursery)
     nursery.start_soon(connection.call, FrameType.EVENTS, Events(1, 1, 1, 1, 0, 0))
     await trio.sleep(6.25)
