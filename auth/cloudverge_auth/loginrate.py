@@ -113,9 +113,8 @@ async def charge(pool: asyncpg.Pool, charges: Sequence[Charge]) -> None:
     ``retry_after_s``.
     """
     async with database.connection(pool) as connection:
-        await ClockKeeper("auth").check(
-            connection
-        )  # unsaved time that a power failure loses would become debt
+        # Unsaved time that a power failure loses would become debt.
+        await ClockKeeper("auth").check(connection)
         async with connection.transaction():
             await _charge_all(connection, charges)
 

@@ -444,7 +444,8 @@ async def a_writer_gets_a_late_log_while_a_guest_reads(world):
         for number in range(PHOTOS - 32, PHOTOS):
             nursery.start_soon(_check_photo, guest, number)
         await trio.sleep(3)
-        assert (took_s := await _duration_s(tablet.write("documents/log", b"new"))) < 12, took_s
+        # The open takes four answers. If the laptop gets the log back before the write, that takes another one.
+        assert (took_s := await _duration_s(tablet.write("documents/log", b"new"))) < 16, took_s
         nursery.cancel_scope.cancel()
 
 
