@@ -90,7 +90,9 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
     admin_invite = _read_invite(settings.admin_invite_file)
     ca_pem, authority = _read_ca(settings)
     dsn, changes, clock, ended = read_dsn(settings.dsn_file), Changes(), ClockKeeper(SCHEMA), asyncio.Event()
-    pool = await open_pool(dsn, schema=SCHEMA, application="cloudverge-auth")
+    pool = await open_pool(
+        dsn, schema=SCHEMA, application="cloudverge-auth", on_connect=partial(_catch_up, clock)
+    )
     tasks: list[asyncio.Task[None]] = []
     try:
         ids = await _prepare(pool, settings.cluster_id, clock)
@@ -101,7 +103,7 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
         await passwords.prepare()
         tasks = [
             asyncio.ensure_future(keys.keep_fresh(settings.key_days, changes)),
-            asyncio.ensure_future(changes.run(dsn, partial(_probe, clock, ids.history, ended))),
+            asyncio.ensure_future(changes.run(dsn, partial(_probe, clock, keys, ids.history, ended))),
             asyncio.ensure_future(_sweep(pool)),
             asyncio.ensure_future(ssorefresh.keep_fresh(pool)),
         ]
@@ -125,12 +127,16 @@ async def open_services(settings: AuthSettings, passwords: Passwords) -> AsyncIt
             history_ended=ended,
         )
     finally:
-        for task in tasks:
-            task.cancel()
-            with suppress(asyncio.CancelledError):
-                await task
+        await _cancel(tasks)
         passwords.close()
         await close_pool(pool)
+
+
+async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
+    for task in tasks:
+        task.cancel()
+        with suppress(asyncio.CancelledError):
+            await task
 
 
 async def _prepare(pool: asyncpg.Pool, cluster_id: str, clock: ClockKeeper) -> ClusterIds:
@@ -143,12 +149,21 @@ async def _prepare(pool: asyncpg.Pool, cluster_id: str, clock: ClockKeeper) -> C
     return ids
 
 
+async def _catch_up(clock: ClockKeeper, connected: asyncpg.Connection) -> None:
+    """A new connection may lead to a database that has lost the unsaved time. No request may see that."""
+    if clock.history:  # before the first check, the schema may not exist
+        clock.doubt()
+        with suppress(asyncpg.PostgresError):  # a standby can still answer reads
+            await clock.check(connected, may_rest=True)
+
+
 async def _probe(
-    clock: ClockKeeper, history: str, ended: asyncio.Event, connected: asyncpg.Connection
+    clock: ClockKeeper, keys: SigningKeys, history: str, ended: asyncio.Event, connected: asyncpg.Connection
 ) -> None:
     """One query moves the clock on, and shows whether the history has ended."""
     try:
-        await clock.check(connected, may_rest=True)
+        # During a rotation, lost time would make a retired key valid again.
+        await clock.check(connected, may_rest=len(keys.ring.keys) == 1)
     except asyncpg.PostgresError as error:
         if not isinstance(error, AWAY):
             log.error("the cluster clock was not moved on", why=str(error))

@@ -21,6 +21,7 @@ from cloudverge_auth.changes import Changes
 from cloudverge_auth.keys import KeyRing, SigningKey
 from cloudverge_auth.tokens import ACCESS_LIFE_S
 from cloudverge_protocol.errors import Code, Refused, Unavailable
+from cloudverge_wire.clusterclock import ClockKeeper
 from cloudverge_wire.database import connection
 from cloudverge_wire.migrate import locked
 
@@ -95,6 +96,7 @@ class SigningKeys:
         Raises Refused(BUSY) if another new key is waiting, so that the number of published keys stays small.
         """
         fresh = SigningKey.generate()
+        await self._save_clock()
         async with locked(self._pool) as connected:
             await connected.execute(_BRING_FORWARD)
             if await connected.fetchval(
@@ -112,6 +114,7 @@ class SigningKeys:
     async def replace(self) -> str:
         """Sign with a new key, and drop all others; returns its kid when all auth servers have done so."""
         fresh, step = SigningKey.generate(), timedelta(seconds=HURRIED_STEP_S)
+        await self._save_clock()
         async with locked(self._pool) as connected:
             await connected.execute(_DROP_WAITING, step)
             await connected.execute(_RETIRE, step)
@@ -122,6 +125,11 @@ class SigningKeys:
         await self.load()
         await asyncio.sleep(HURRIED_STEP_S)
         return fresh.kid
+
+    async def _save_clock(self) -> None:
+        """Otherwise a power failure could leave the start of a new key hours ahead."""
+        async with connection(self._pool) as connected:
+            await ClockKeeper("auth").check(connected)
 
     async def ids(self) -> KeyIds:
         """From the database, so that all servers give the same answer."""

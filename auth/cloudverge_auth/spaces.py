@@ -256,7 +256,8 @@ _NAME_NEW_SHARES = """
 select name_shares($1, false) where exists (
     select s.id, 0 from members m join spaces s on s.id = m.space_id
     where m.user_id = $1 and s.deleted_at is null and not (s.owner_id = $1 and s.kind = 'personal')
-    union all select 0, id from grants where to_user = $1
+    union all select 0, id from working_grants where to_user = $1
+    union all (select 0, id from grants where to_user = $1 order by id limit 300)  -- later ended ones get no name
     except select space_id, grant_id from share_names where user_id = $1
 )
 """

@@ -124,6 +124,13 @@ class Databases:
 
         run_async(create)
 
+    async def clocks_of_standby(self):
+        connection = await asyncpg.connect(self.dsn.replace("read-write", "standby"))
+        try:
+            return await connection.fetchrow("select auth.cluster_time(), meta.now()")
+        finally:
+            await connection.close()
+
     def kill_primary(self) -> int:
         """Kill PostgreSQL and its Patroni with SIGKILL; returns which."""
         (n,) = [n for n in PORTS if self.role(n) in ("master", "primary")]
@@ -197,6 +204,7 @@ def test_mounts_go_on_after_the_death_of_the_primary_database(databases, make_cl
     writers = [Writer(mount) for mount in mounts]
     for number in range(rounds):
         time.sleep(5)
+        assert all(run_async(databases.clocks_of_standby))
         killed, killed_at_s = databases.kill_primary(), time.monotonic()
         for mount in mounts:
             wait_until(lambda of=mount: of.status()["is_away"], 30, "the mounts have noticed")

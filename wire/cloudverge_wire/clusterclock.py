@@ -8,7 +8,7 @@ PostgreSQL has no monotonic clock. So SQL computes the cluster time from the dat
 half a minute, which servers move on. A leap that no server has noticed yet can only reach an end of this window.
 
 While nothing else commits, the window moves only in PostgreSQL's memory (the sequence ``clock_unsaved``), so that the
-disk can sleep. A power failure loses that time, which only makes retention longer.
+disk can sleep. A power failure or a failover can lose that time. Retention is longer then, and schedules are late.
 """
 
 import asyncio
@@ -46,7 +46,7 @@ _READ: Final = """
     select extract(epoch from pg_catalog.clock_timestamp())::float8 as date_s, h.history, c.*,
         extract(epoch from c.valid_from)::float8 as from_s, extract(epoch from c.valid_until)::float8 as until_s,
         extract(epoch from c.shift)::float8 as shift_s,
-        (select last_value from {schema}.clock_unsaved) as unsaved_s, pg_current_snapshot()::text as commits
+        {schema}.unsaved_s() as unsaved_s, pg_current_snapshot()::text as commits
     from public.cluster h left join {schema}.clock c on true
 """
 _PERIODS: Final = """
@@ -56,6 +56,17 @@ _PERIODS: Final = """
 _SLIDE: Final = """
     select setval('{schema}.clock_unsaved', greatest(last_value, $2)) from {schema}.clock_unsaved, {schema}.clock
     where one and revision = $1
+"""
+# A standby that is promoted soon after an unlogged sequence was created can have it without its row. Then it can be
+# neither set nor dumped.
+_RECREATE: Final = """
+    do $$ begin
+        lock table {schema}.clock in share row exclusive mode;
+        if {schema}.unsaved_s() is null then
+            drop sequence {schema}.clock_unsaved;
+            create unlogged sequence {schema}.clock_unsaved;
+        end if;
+    end $$
 """
 # One statement, so that a server that freezes holds no lock. Of two servers that have read one row, the first wins.
 _WRITE: Final = """
@@ -95,8 +106,8 @@ class ClockKeeper:
 
     def __init__(self, schema: str) -> None:
         assert schema.isidentifier()
-        self._read, self._periods, self._slide, self._write = (
-            text.format(schema=schema) for text in (_READ, _PERIODS, _SLIDE, _WRITE)
+        self._read, self._periods, self._slide, self._recreate, self._write = (
+            text.format(schema=schema) for text in (_READ, _PERIODS, _SLIDE, _RECREATE, _WRITE)
         )
         self._checking = asyncio.Lock()
         self.history = ""  # of the database at the last check
@@ -132,6 +143,9 @@ class ClockKeeper:
                 asked_s = uptime_s()
                 booted_s = time.time() - asked_s
                 (row,) = await connection.fetch(self._read)
+                if row["unsaved_s"] is None:
+                    await connection.execute(self._recreate)
+                    continue
                 self.history = row["history"]
                 if uptime_s() <= asked_s + ANSWER_WITHIN_S or not tries_left:
                     is_unused = may_rest and row["commits"] == self._commits

@@ -12,7 +12,7 @@ The DSN is secret: it comes from a file and is never logged.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -122,6 +122,7 @@ async def open_pool(
     max_size: int = 10,
     wait_s: float = START_WITHIN_S,
     application: str = "cloudverge",
+    on_connect: Callable[[asyncpg.Connection], Awaitable[None]] | None = None,
 ) -> "asyncpg.Pool":
     """A pool whose connections have ``schema`` first in search_path. Waits until the database answers.
 
@@ -138,6 +139,7 @@ async def open_pool(
         command_timeout=COMMAND_WITHIN_S,
         server_settings=settings,
         connect=connect,
+        init=on_connect,
         reset=needs_no_reset,
     )
     await pool
