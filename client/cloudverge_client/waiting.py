@@ -68,7 +68,7 @@ def tick_within(pause_s: float) -> float:
     return end // step_s * step_s if 1 <= pause_s < math.inf else end
 
 
-class Pace:
+class IdlePace:
     """Slows a periodic task down to the idle ticks when it has had no work for a while.
 
     It never stops the task, so work that nobody has announced is only late.
@@ -88,7 +88,7 @@ class Pace:
 class Rounds:
     """``async for _ in Rounds(5):`` repeats its block for ever, with a pause of up to five seconds before each round.
 
-    With ``rest``, a pause is at least this many times as long as the last round. For ``has_work``, see ``Pace``.
+    With ``rest``, a pause is at least this many times as long as the last round. For ``has_work``, see ``IdlePace``.
     """
 
     def __init__(
@@ -99,7 +99,7 @@ class Rounds:
         at_once: bool = False,
         has_work: Callable[[], object] = lambda: True,
     ) -> None:
-        self._pace, self._has_work = Pace(), has_work
+        self._pace, self._has_work = IdlePace(), has_work
         self._pause_s, self._rest, self._at_once = pause_s, rest, at_once
         self._began_at = trio.current_time()
 

@@ -17,6 +17,7 @@ import structlog
 
 from cloudverge_client.journal.records import HEADER, HeaderRecord, encode, frame, unframe
 from cloudverge_client.localdisk import DiskTrouble, disk_fault, sync_path
+from cloudverge_client.waiting import Signal
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, ProtocolFault, Unavailable
 
@@ -59,6 +60,7 @@ class Journal:
         self._folder = folder
         self._header = header
         self.trouble = DiskTrouble(folder)
+        self.appended = Signal()
         self._fd, self._is_closed = -1, False
         self._bytes = {segment: self._path(segment).stat().st_size for segment in self._segments_on_disk()}
         self.segment = max(self._bytes, default=0)
@@ -119,6 +121,7 @@ class Journal:
             self.trouble.write_failed(error)
             raise
         self.trouble.write_succeeded()
+        self.appended.notify()
         return segment
 
     def sync(self) -> None:

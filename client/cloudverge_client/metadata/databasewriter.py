@@ -14,7 +14,7 @@ import structlog
 import trio
 
 from cloudverge_client.metadata.cache import Rows
-from cloudverge_client.waiting import Pace, RetryPolicy, tick_within
+from cloudverge_client.waiting import IdlePace, RetryPolicy, Signal, tick_within
 from cloudverge_protocol.errors import Code, Unavailable
 
 AGE_S: Final = 1.0
@@ -44,7 +44,9 @@ class ReplicaWriter:
         state: Callable[[], dict[str, Any]],
         trim: Callable[[int], None],
         sync_journal: Callable[[], Awaitable[None]] | None = None,
+        journaled: Signal | None = None,
     ) -> None:
+        self._journaled = journaled or Signal()
         self._rows = rows
         self._sync_journal = sync_journal
         self._synced_segment = -1  # of the position that the database has durably
@@ -58,12 +60,10 @@ class ReplicaWriter:
 
     async def run(self) -> None:
         """Write changes; runs until cancelled."""
-        due_at, pace, had_changes = 0.0, Pace(), False
+        due_at, pace, had_changes = 0.0, IdlePace(), False
         while True:
             count = self._rows.changes.count
-            await trio.sleep_until(
-                tick_within(pace.pause_s(CALM_S if count > FEW else AGE_S, count or had_changes))
-            )
+            await self._pause(pace.pause_s(CALM_S if count > FEW else AGE_S, count or had_changes))
             began_at, had_changes = trio.current_time(), self._rows.changes.count > 0
             if self._rows.changes.count >= MANY or began_at >= due_at:
                 try:
@@ -72,6 +72,12 @@ class ReplicaWriter:
                     await RETRY.pause()
                 now = trio.current_time()
                 due_at = max(tick_within(AGE_S), now + REST * (now - began_at))
+
+    async def _pause(self, pause_s: float) -> None:
+        """A power cut takes what the journal has got since the last write. So a record shortens an idle pause."""
+        with trio.move_on_at(tick_within(pause_s)):
+            await self._journaled.wait()
+            await trio.sleep_until(tick_within(AGE_S))
 
     async def relief(self) -> None:
         """Wait until there is room for more changes."""

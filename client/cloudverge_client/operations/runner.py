@@ -23,7 +23,7 @@ from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.context import NotFresh, NotHeld, NotStored, OutOfIds
 from cloudverge_client.servers.soleuse import SoleUse
-from cloudverge_client.waiting import RetryPolicy
+from cloudverge_client.waiting import IDLE_TICK_S, RetryPolicy
 from cloudverge_protocol.errors import Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import InodeId
 
@@ -35,7 +35,8 @@ RETRY: Final = RetryPolicy(0.2)
 ROOM_PATIENCE_S: Final = 25.0
 IDS_AT_ONCE: Final = 2  # the most that one operation needs
 PROMISE_RETRY: Final = RetryPolicy(0.25)
-PROMISE_WAIT_S: Final = 5.5  # until then, other mounts have renewed and returned unused parts of the quota
+# Until then, also idle mounts have renewed twice, and so returned unused parts of the quota.
+PROMISE_WAIT_S: Final = 2 * IDLE_TICK_S + 1.5
 STARVED_S: Final = 30.0  # after an unsuccessful wait, the next calls ask once and do not wait
 TRIES_MAX: Final = 1000  # each attempt has loaded something
 ROUNDS_MAX: Final = 20

@@ -34,7 +34,7 @@ from cloudverge_client.servers.lease import Lease, boottime, holder_lives
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.servers.promise import Promise
 from cloudverge_client.servers.tlserrors import Untrusted
-from cloudverge_client.waiting import Pace, RetryPolicy, is_unavailable, tick_within
+from cloudverge_client.waiting import IdlePace, RetryPolicy, is_unavailable, tick_within
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import ID_MAX, EntryNumber, Epoch, Incarnation, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages import Ids, SessionOpen, SessionRef, SessionRenewed, SessionReply
@@ -80,7 +80,7 @@ class Session:
         self._callbacks: list[Callable[[], None]] = []
         self._on_seq: list[Callable[[int], None]] = []
         self._seq_now = self._paced_seq = 0
-        self._pace = Pace()
+        self._pace = IdlePace()
         self._on_mark: Callable[[str], None] | None = None
         self._marked_seq = -1  # the seq that the last mark covers
         self._ids = IdSupply(self._ask_ids)

@@ -218,7 +218,7 @@ class _Start:
             (lambda: ledger.writes.content.spill_files(), journal.files), lambda: journal.sync_fault
         )
         sync = partial(self._sync_journal, ledger, disk) if self._setup.behaviour.is_resumable else None
-        writer = ReplicaWriter(ledger.rows, partial(self._state, ledger), ledger.trim, sync)
+        writer = ReplicaWriter(ledger.rows, partial(self._state, ledger), ledger.trim, sync, journal.appended)
         return Vfs(self._setup, ledger, writer, disk, catch_up)
 
     async def _sync_journal(self, ledger: Ledger, disk: LocalDisk) -> None:

@@ -100,14 +100,14 @@ async def test_a_cache_that_a_program_keeps_reading_is_not_idle(tmp_path, nurser
     cache, reads = DiskCache(tmp_path, 1024 * MIB), []
 
     async def read_meanwhile(_):
-        reads.append(await cache.range(1, 0, idlecache.BUSY_BYTES))
+        reads.append(await cache.range(1, 0, 2 * MIB))
         await trio.lowlevel.checkpoint()
 
     monkeypatch.setattr(idlecache, "KEPT_BYTES", MIB)
-    monkeypatch.setattr(idlecache, "LOOKS", SimpleNamespace(pause=read_meanwhile))
+    monkeypatch.setattr(idlecache, "LOOKS", SimpleNamespace(pause=read_meanwhile, pause_s=lambda _: 2))
     nursery.start_soon(cache.run)
     nursery.start_soon(idlecache.shrink_when_idle, cache, lambda: True, lambda: True)
-    cache.appended(1, 0, [bytes(idlecache.BUSY_BYTES)], depth=0)
+    cache.appended(1, 0, [bytes(2 * MIB)], depth=0)
     await until(lambda: len(reads) > 2)
     assert all(reads)
 

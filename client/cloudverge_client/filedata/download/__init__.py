@@ -3,5 +3,6 @@
 Reading order:
 
 - readahead, reader, access, rangetickets, replicas, linespeed, aheadgate;
-- the caches: memorycache, diskcache, writequeue, diskformat, segments, growingblocks, blockparts, evicting.
+- the caches: memorycache, diskcache, writequeue, diskformat, segments, growingblocks, blockparts, evicting;
+- what they leave out: longreads, idlecache.
 """

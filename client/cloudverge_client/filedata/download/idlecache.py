@@ -11,7 +11,7 @@ from cloudverge_client.waiting import RetryPolicy
 
 KEPT_BYTES: Final = 32 << 20
 LOOKS: Final = RetryPolicy(2.0, 60.0)
-BUSY_BYTES: Final = 4 << 20  # written or read between two looks
+BUSY_BYTES_PER_S: Final = 256 << 10  # written or read
 
 
 async def shrink_when_idle(
@@ -24,6 +24,6 @@ async def shrink_when_idle(
         while disk.held_bytes > KEPT_BYTES and is_wanted():
             used = disk.used_bytes
             await LOOKS.pause(failures + 1)
-            if disk.used_bytes < used + BUSY_BYTES:
+            if disk.used_bytes < used + BUSY_BYTES_PER_S * LOOKS.pause_s(failures + 1):
                 await disk.shrink(KEPT_BYTES, lambda: is_wanted() and is_redundant())
                 failures += 1

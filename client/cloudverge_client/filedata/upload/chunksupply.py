@@ -25,7 +25,7 @@ log = structlog.get_logger(__name__)
 AVOID_S = 30.0
 SEAL_RETRY = RetryPolicy(0.2, 5.0)
 SPARE_RETRY = RetryPolicy(1.0)
-RECHECK_EVERY_S = 5.0
+RECHECK_EVERY_S = 6.0
 GIVE_UP = {Code.FENCED, Code.NO_CHUNK, Code.NOT_YOURS, Code.SEALED}
 
 

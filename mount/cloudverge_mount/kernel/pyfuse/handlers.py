@@ -122,7 +122,7 @@ class PyfuseHandlers(pyfuse3.Operations):
 
         pyfuse3 reports no signals, so nobody could end an open that waits for the upload of another device.
         """
-        async for _ in Rounds(self._timeout_s / 10):
+        async for _ in Rounds(self._timeout_s / 10, has_work=lambda: self._running):
             for scope, (operation, limit_s, before) in self._running.items():
                 progress = self._progress(operation)
                 self._running[scope] = operation, limit_s, progress
