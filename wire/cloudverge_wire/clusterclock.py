@@ -57,8 +57,8 @@ _SLIDE: Final = """
     select setval('{schema}.clock_unsaved', greatest(last_value, $2)) from {schema}.clock_unsaved, {schema}.clock
     where one and revision = $1
 """
-# A standby that is promoted soon after an unlogged sequence was created can have it without its row. Then it can be
-# neither set nor dumped.
+# A promotion or a power failure soon after an unlogged sequence was created can leave it without its row.
+# Then it can be neither set nor dumped.
 _RECREATE: Final = """
     do $$ begin
         lock table {schema}.clock in share row exclusive mode;

@@ -7,8 +7,9 @@ from typing import Final
 from cloudverge_metaserver.access.admission import no_space
 from cloudverge_metaserver.database.past import enter
 from cloudverge_metaserver.database.rows import DENTRY, INODE, Connection, dentry_of, inode_of, unpack_extents
-from cloudverge_metaserver.namespace.listings import EXTENTS_AT_MOST, is_id
+from cloudverge_metaserver.namespace.listings import is_id
 from cloudverge_metaserver.namespace.past import load_then
+from cloudverge_metaserver.namespace.treewalk import EXTENTS_AT_MOST
 from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.ids import ID_MAX, InodeId, Seq
 from cloudverge_protocol.messages import Load, LoadReply

@@ -36,7 +36,7 @@ async def forgetful(world):
     ("query", "arguments", "index"),
     [
         (load._DENTRIES, ([7] * len(NAMES), NAMES), "dentries_pkey"),
-        (singlerows._DENTRIES, ([7] * len(NAMES), NAMES), "dentries_pkey"),
+        (singlerows._ROWS, ([7] * len(NAMES), NAMES, [], [], [], []), "dentries_pkey"),
         (listings._PAGE, (7, 0, 100), "dentries_by_age"),
         (listings._LEVEL, (NUMBERS,), "dentries_by_age"),
         (subtree._PARENTS, (NUMBERS,), "dentries_by_inode"),
