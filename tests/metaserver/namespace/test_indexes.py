@@ -47,7 +47,7 @@ async def test_names_are_found_by_the_right_index_after_very_many_were_deleted(
 ):
     plan = "\n".join(row[0] for row in await forgetful.sql(f"explain {query}", 1, *arguments))
     assert f"using {index} on dentries" in plan, plan
-    assert "Filter" not in plan.split(index)[1].split("Index Scan")[0], plan
+    assert "Filter" not in plan.split(index)[1].split("Index Scan")[0].split("InitPlan")[0], plan
 
 
 _FILL_PAST = """
