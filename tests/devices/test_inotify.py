@@ -218,7 +218,8 @@ def test_a_guest_hears_once_of_its_own_changes_while_files_are_moved_in(given, w
     def change():
         with ThreadPoolExecutor(1) as pool:
             moving = pool.submit(move_in)
-            while not moving.done():
+            # Each move makes a guest compare all names. Above 500, it may tell only that the folder has changed.
+            while not moving.done() and len(made) < 400:
                 own = guest / f"own{len(made)}"
                 made.append(own.name)
                 own.write_text("own")
