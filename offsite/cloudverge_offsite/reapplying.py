@@ -14,6 +14,7 @@ from cloudverge_cli.commands.terminal import clean
 from cloudverge_embedded.backup.make import connected
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import write_atomically
+from cloudverge_offsite.counters import note_counters
 from cloudverge_offsite.revocations import Revocations, Step
 from cloudverge_offsite.rights import Rights, rights_in
 from cloudverge_offsite.vault import Vault
@@ -89,6 +90,10 @@ class Reapplying:
             return  # no right had ever been given
         if self._is_wanted:
             search.run(restored, dsn)
+        else:
+            search.read_only_counters(restored, dsn)
+        if search.counters:
+            asyncio.run(_note(dsn, search.counters))
         steps = [*Revocations(restored, search.found), *steps_for(restored, search.found)]
         told = [*search.faults, *_in_words([step for step in steps if step.words], search)]
         if asyncio.run(_apply(dsn, steps)):
@@ -112,6 +117,11 @@ def _in_words(steps: list[Step], search: Search) -> list[str]:
 async def _restored(dsn: str) -> Rights:
     async with connected(dsn) as connection:
         return await rights_in(connection, "the backup")
+
+
+async def _note(dsn: str, counters: dict[str, int]) -> None:
+    async with connected(dsn) as connection:
+        await note_counters(connection, counters)
 
 
 async def _apply(dsn: str, steps: list[Step]) -> bool:

@@ -4,6 +4,7 @@ import asyncio
 import socket
 import tempfile
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -20,6 +21,7 @@ from cloudverge_embedded.postgresuser import postgres_account
 from cloudverge_embedded.secretfiles import DATABASE, ROLES, load_passwords, read_dsn
 from cloudverge_embedded.settings import LOOPBACK, Settings
 from cloudverge_host.clusterfolder import Folder
+from cloudverge_offsite.counters import counters_in
 from cloudverge_offsite.revocations import Witness
 from cloudverge_offsite.rights import Rights, rights_in, rights_of
 from cloudverge_offsite.tables import Dump
@@ -34,13 +36,23 @@ _FAULTS: Final = (
 
 
 class Search:
-    """``faults``: those that could not be read. ``is_complete``: the replaced database knows all that has happened."""
+    """``faults``: those that could not be read. ``is_complete``: the replaced database knows all that has happened.
+
+    ``counters``: the highest values in the databases that were read.
+    """
 
     def __init__(self, folder: Folder, backup: Path, vault: Vault | None) -> None:
         self._folder, self._backup, self._vault, self._info = folder, backup, vault, load_info(backup)
         self.found: list[Witness] = []
         self.faults: list[str] = []
         self.is_complete = False
+        self.counters: dict[str, int] = {}
+
+    def read_only_counters(self, restored: Rights, restored_dsn: str) -> None:
+        """Instead of ``run``, for a restore that keeps the rights of its backup."""
+        if settings := Settings.load(self._folder):
+            self._ask_databases(settings, restored, restored_dsn)
+        self.found, self.faults, self.is_complete = [], [], False
 
     def run(self, restored: Rights, restored_dsn: str) -> None:
         """The old database must still be in its place."""
@@ -62,7 +74,7 @@ class Search:
             self._ask(REPLACED, partial(self._stopped, settings, folder.data_name), restored)
         has_dsn = settings.external_database and folder.dsn_file("owner").exists()
         if has_dsn and (dsn := read_dsn(folder, "owner")) != restored_dsn:
-            self._ask(REPLACED, partial(_running, dsn), restored)
+            self._ask(REPLACED, partial(self._running, dsn), restored)
         self.is_complete = any(each.knows_all for each in self.found)
         if not self.is_complete and (data := max(folder.postgres.glob("before-*"), default=None)):
             # If it is older than the backup, an earlier restore has discarded its changes, perhaps on purpose.
@@ -92,9 +104,19 @@ class Search:
             reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             port, password = reserved.getsockname()[1], load_passwords(old)["owner"]
             with only_postgres(old, replace(settings, ports={POSTGRES: port}), binaries):
-                return _running(
+                return self._running(
                     f"postgresql://{ROLES['owner']}:{password}@{LOOPBACK}:{port}/{DATABASE}", source
                 )
+
+    def _running(self, dsn: str, source: str) -> Rights:
+        async def read() -> Rights:
+            async with asyncio.timeout(_READ_LIMIT_S), connected(dsn) as connection:
+                with suppress(asyncpg.PostgresError):  # damaged metadata must not hide a revocation
+                    for name, value in (await counters_in(connection)).items():
+                        self.counters[name] = max(value, self.counters.get(name, 0))
+                return await rights_in(connection, source)
+
+        return asyncio.run(read())
 
     def _newer_backups(self, settings: Settings | None) -> list[Path]:
         """The newest first: of the daily ones, and of those beside the restored one."""
@@ -133,11 +155,3 @@ class Search:
 
 def _saved(backup: Path, source: str) -> Rights:
     return rights_of(Dump(backup / DUMP), source)
-
-
-def _running(dsn: str, source: str) -> Rights:
-    async def read() -> Rights:
-        async with asyncio.timeout(_READ_LIMIT_S), connected(dsn) as connection:
-            return await rights_in(connection, source)
-
-    return asyncio.run(read())

@@ -201,3 +201,16 @@ def test_a_mount_shows_a_folder_that_one_restore_has_taken_and_the_next_has_brou
     restore(whole, {"x": b"saved", "y": b"saved"})
     wait_until(lambda: not (mount / "renamed").exists(), BACK_WITHIN_S, "the kernel has forgotten the name")
     assert (mount / "a").read_bytes() == b"first"
+
+    # Each of these restores puts the counters further ahead of the clock, and of those in the oldest backup.
+    restore(back_up("restored"), {"x": b"saved", "y": b"saved"})
+    save(mount / "with a new id", b"")
+    mount.sync()
+    counters = "select max(next_id), max(seq), max(lease_epoch), max(home_epoch) from meta.spaces"
+    [before] = cluster.sql(counters)
+    program("cv", "down", "--force", "--dir", cluster.home, within_s=120)
+    wait_until(lambda: mount.status()["is_away"], BACK_WITHIN_S, "the mount knows that it is offline")
+    save(mount / "b" / "new", b"unsent")
+    restore(whole, {"x": b"saved", "y": b"saved", "new": b"unsent"})
+    assert all(now > then for now, then in zip(cluster.sql(counters)[0], before, strict=True))
+    assert (cluster.mount(user=mount.user) / "b" / "new").read_bytes() == b"unsent"

@@ -29,7 +29,10 @@ _log = structlog.get_logger("cloudverge.wire")
 IDS_PER_S: Final = 1 << 24
 _JUMP: Final = 1 << 32
 _BEGAN_S: Final = 1_796_083_200  # 2026-12-01
-_AGE: Final = "cloudverge.history_age_s"  # a setting of the transaction that raises the counters
+# Settings of the transaction that raises the counters.
+_AGE: Final = "cloudverge.history_age_s"
+_REPLACED: Final = "cloudverge.replaced_counters"
+HAS_REPLACED_COUNTERS: Final = "select to_regclass('public.replaced_counters') is not null"
 TIMELINE: Final = "left(pg_walfile_name(pg_current_wal_lsn()), 8)"
 # Returns a row if the timeline has changed.
 ACCEPT_TIMELINE: Final = f"""
@@ -46,21 +49,33 @@ class ClusterIds:
     history: str
 
 
-def raised(counter: str, per_s: int = IDS_PER_S, limit: int = 1 << 62, jump: int = _JUMP) -> str:
+def raised(
+    counter: str, per_s: int = IDS_PER_S, limit: int = 1 << 62, jump: int = _JUMP, name: str = ""
+) -> str:
     """SQL: a value that a counter has never had. It follows the clock, since one backup can be restored twice.
 
     ``per_s``: the counter never grows faster than this for long. A date that is far ahead must not use it up for good.
     So near its ``limit``, the clock only varies the size of the ``jump``. An earlier restore can have put a counter
     ahead of the clock, so it also rises with the age of the restored history. It does so slowly and only for a while,
-    so that the clock overtakes it again: only the clock orders the restores of different backups.
+    so that the clock overtakes it again: on a new machine, only the clock orders the restores of different backups.
+
+    The value is also above that of the replaced database, if the restore could read it. ``name``: SQL for the counter's
+    name in ``public.replaced_counters``, unless ``counter`` is the name.
     """
     by_clock = f"((extract(epoch from pg_catalog.now())::numeric - {_BEGAN_S}) * {per_s})"
-    age_s = f"coalesce(nullif(current_setting('{_AGE}', true), ''), '0')::numeric"
-    value = f"greatest({counter} + {jump} + least({age_s} * {per_s} / 2, {4 * jump}), {by_clock})"
+    by_age = f"coalesce({_setting(_AGE)}::numeric * {per_s} / 2, mod(abs({by_clock}), {4 * jump}))"
+    name = name or "'" + counter.replace("'", "''") + "'"
+    replaced = f"({_setting(_REPLACED)}::jsonb ->> ({name}))::numeric"
+    margin = per_s * _JUMP // IDS_PER_S  # mounts recognize a restore by a jump of the seq
+    value = f"greatest({counter} + {jump} + least({by_age}, {4 * jump}), {by_clock}, {replaced} + {margin})"
     return (
         f"(case when {value} < {limit // 4 * 3} then {value} "
         f"else {counter} + {jump} + mod(abs({by_clock}), {8 * jump}) end)::bigint"
     )
+
+
+def _setting(name: str) -> str:
+    return f"nullif(current_setting('{name}', true), '')"
 
 
 async def ensure_cluster(database: Database, wanted: str = "") -> ClusterIds:
@@ -107,6 +122,8 @@ async def enter_history(database: Database, schema: str, ids: ClusterIds, raise_
                 history = secrets.token_hex(16)
                 await connection.execute("update public.cluster set history = $1", history)
             await connection.execute(_SET_AGE)
+            if await connection.fetchval(HAS_REPLACED_COUNTERS):
+                await connection.execute(_SET_REPLACED)
             await connection.execute(raise_counters)
             await connection.execute(_RAISE_SEQUENCES, schema)
             _log.warning("this database was restored: a new history begins", schema=schema, history=history)
@@ -167,7 +184,11 @@ select set_config('{_AGE}', extract(epoch from pg_catalog.now() - began_at)::tex
 from (select began_at from histories order by number desc limit 1) h
 where began_at between to_timestamp({_BEGAN_S}) and pg_catalog.now()  -- or one of the dates is wrong
 """  # noqa: S608  # our own numbers
+_SET_REPLACED = f"""
+select set_config('{_REPLACED}', jsonb_object_agg(name, value)::text, true) from public.replaced_counters
+"""  # noqa: S608  # our own text
+_NEXT_VALUE = raised("coalesce(last_value, 0)", name="schemaname || '.' || sequencename")
 _RAISE_SEQUENCES = f"""
-select setval(format('%I.%I', schemaname, sequencename)::regclass, {raised("coalesce(last_value, 0)")})
+select setval(format('%I.%I', schemaname, sequencename)::regclass, {_NEXT_VALUE})
 from pg_sequences where schemaname = $1 and sequencename <> 'clock_unsaved'  -- a time, not a counter
 """  # noqa: S608  # our own numbers
