@@ -206,6 +206,7 @@ def test_a_mount_shows_a_folder_that_one_restore_has_taken_and_the_next_has_brou
     restore(back_up("restored"), {"x": b"saved", "y": b"saved"})
     save(mount / "with a new id", b"")
     mount.sync()
+    assert sorted(os.listdir(mount / "b")) == ["x", "y"]  # offline, only a listed folder takes files
     counters = "select max(next_id), max(seq), max(lease_epoch), max(home_epoch) from meta.spaces"
     [before] = cluster.sql(counters)
     program("cv", "down", "--force", "--dir", cluster.home, within_s=120)
