@@ -45,7 +45,7 @@ FEEDS = {
     "cluster.disk.refusal('files or accounts').message": "protocol/fulldisk:FULL",
     "NO_TARGET": "metaserver/api/peopleroutes:NO_TARGET",
     **dict.fromkeys(
-        ["*_servers_down(folder, report)", "*_health(folder, endpoints)", "*_daily_backup(folder)"], ""
+        ["*_servers_down(folder, report)", "*_health(folder, endpoints, told)", "*_daily_backup(folder)"], ""
     ),
     **dict.fromkeys(["*found", "stalled", "*texts", "waiting", "*damage"], ""),
 }

@@ -66,6 +66,8 @@ def _size(size_bytes: int) -> str:
 def _progress(check: Check) -> str:
     if (reading := check.reading) and reading.wanted_bytes:
         return f"{_size(reading.read_bytes)} of {_size(reading.wanted_bytes)} read"
+    if not (check.checked_files or check.spaces):
+        return "the check begins"
     return (
         f"{count_in_words(check.checked_files, 'file')} checked, {count_in_words(check.spaces, 'space')} left"
     )

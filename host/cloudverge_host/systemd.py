@@ -150,6 +150,13 @@ def service_of(kind: str, path: Path) -> Service | None:
     return None
 
 
+def lacks_its_data(folder: Path) -> bool:
+    """Whether an enabled unit should start a cluster in this folder, which has none."""
+    if os.access(folder / "settings.json", os.F_OK):
+        return False
+    return bool((service := service_of("cluster", folder)) and systemctl("is-enabled", service.name))
+
+
 def retrying_mounts(cluster: Service) -> Iterator[Service]:
     """The units of mounts that systemd is trying to start. Each attempt would start this cluster."""
     for file in own_folder().glob("cloudverge-mount-*.service"):

@@ -102,7 +102,11 @@ class Reapplying:
             told.append(f"no administrator is left: become one with {claim}")
         access, report = asyncio.run(_access(dsn)), self._folder.root / REPORT
         write_atomically(report, "".join(f"{clean(line)}\n" for line in (*told, *access)).encode())
-        doubt = "later revocations may be missing" if search.found else "no later revocation was applied"
+        doubt = (
+            "later revocations may be missing"
+            if search.found
+            else "all rights are as they were at the backup"
+        )
         listed = [] if search.is_complete else [f"{doubt}, so check who has access now:", *access]
         self.lines = list(map(clean, [*told, *listed, f"who has access is listed in {report}"]))
 

@@ -5,6 +5,7 @@ import os
 import shutil
 import threading
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -167,34 +168,42 @@ def test_new_files_never_show_old_bytes(story):
     cold.umount(within_s=30)
 
 
+def back_up_as(cluster, mount, name):
+    mount.sync()
+    return program("cv", "backup", "--dir", cluster.home, "--to", cluster.folder / name).split()[-1]
+
+
+def restore_and_see(cluster, mount, backup, wanted):
+    def is_shown():
+        with contextlib.suppress(OSError):
+            return {path.name: path.read_bytes() for path in (mount / "b").iterdir()} == wanted
+
+    program("cv", "restore-backup", backup, "--dir", cluster.home, "--yes", within_s=180)
+    cluster.up()
+    wait_until(is_shown, BACK_WITHIN_S, f"the mount shows {wanted}")
+    mount.sync()
+
+
 def test_a_mount_shows_a_folder_that_one_restore_has_taken_and_the_next_has_brought_back(make_cluster):
     cluster = make_cluster()
     cluster.up()
     mount = cluster.mount()
 
-    def back_up(name):
-        mount.sync()
-        return program("cv", "backup", "--dir", cluster.home, "--to", cluster.folder / name).split()[-1]
-
-    def restore(backup, wanted):
-        def is_shown():
-            with contextlib.suppress(OSError):
-                return {path.name: path.read_bytes() for path in (mount / "b").iterdir()} == wanted
-
-        program("cv", "restore-backup", backup, "--dir", cluster.home, "--yes", within_s=180)
-        cluster.up()
-        wait_until(is_shown, BACK_WITHIN_S, f"the mount shows {wanted}")
-        mount.sync()
-
+    back_up, restore = partial(back_up_as, cluster, mount), partial(restore_and_see, cluster, mount)
     save(mount / "a", b"first")
     without = back_up("without")
     (mount / "b").mkdir()
     for name in "xy":
         save(mount / "b" / name, b"saved")
     whole = back_up("whole")
+    absent = cluster.mount(user=mount.user)
+    assert len(list(absent.path.iterdir())) == 2
     program("cv", "down", "--force", "--dir", cluster.home, within_s=120)
     wait_until(lambda: mount.status()["is_away"], BACK_WITHIN_S, "the mount knows that it is offline")
     save(mount / "b" / "x", b"offline")
+    wait_until(lambda: absent.status()["is_away"], BACK_WITHIN_S, "the other mount knows it, too")
+    save(absent / "late", b"missed all restores")
+    program("cvumount", "--force", absent.path)
     restore(without, {"x": b"offline"})
     (mount / "a").rename(mount / "renamed")
     mount.sync()
@@ -204,6 +213,10 @@ def test_a_mount_shows_a_folder_that_one_restore_has_taken_and_the_next_has_brou
 
     # Each of these restores puts the counters further ahead of the clock, and of those in the oldest backup.
     restore(back_up("restored"), {"x": b"saved", "y": b"saved"})
+    absent = cluster.mount_again(absent)
+    absent.sync()
+    assert (mount / "late").read_bytes() == b"missed all restores"
+    program("cvumount", absent.path)
     save(mount / "with a new id", b"")
     mount.sync()
     assert sorted(os.listdir(mount / "b")) == ["x", "y"]  # offline, only a listed folder takes files

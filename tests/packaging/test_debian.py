@@ -197,7 +197,8 @@ def a_failed_start_is_tried_again_but_not_for_a_cluster_of_another_installation(
     assert laptop.attempt("cv up").returncode == 7
     laptop.wait_for(f"{state} | grep activating")
     laptop.run("cv down; mv /var/lib/cloudverge /srv/away")
-    assert "its data is missing" in laptop.attempt("cv status --check").stdout
+    assert "its data is missing" in laptop.attempt("cv status").stdout
+    assert laptop.attempt("cvmount --cluster /var/lib/cloudverge /mnt").returncode == 7
     laptop.run("mv /srv/away /var/lib/cloudverge")
 
 

@@ -31,7 +31,7 @@ from cloudverge_client.space.openspace import sole_error
 from cloudverge_client.words.limits import parse_limits
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.protection import disk_warning
-from cloudverge_host.systemd import is_packaged, own_programs
+from cloudverge_host.systemd import is_packaged, lacks_its_data, own_programs
 from cloudverge_mount.kernel.mountoptions import MountOptions, parse_options
 from cloudverge_mount.kernel.mounttable import prepare, resolve
 from cloudverge_mount.process import logs
@@ -97,6 +97,12 @@ def start_cluster(folder: Path) -> None:
     """Start the cluster in ``folder`` with ``cv up``, unless it runs. ``cv up`` returns when the cluster is ready."""
     if supervisor_runs(folder):
         return
+    if lacks_its_data(folder):
+        raise Unavailable(
+            Code.UNAVAILABLE,
+            f"the cluster in {folder} should start with this machine, but its data is missing: mount its disk, or "
+            "restore a backup. To create an empty cluster instead, run cv up",
+        )
     if is_packaged() and not (own_programs() / "cloudverge-auth").exists():
         raise Unavailable(
             Code.UNAVAILABLE,

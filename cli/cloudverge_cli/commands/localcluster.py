@@ -24,9 +24,9 @@ from cloudverge_client.account.clusteraddress import (
 )
 from cloudverge_client.status import MountStatus
 from cloudverge_client.words.pendingwork import count_in_words
-from cloudverge_client.words.protection import DAY_S, TOO_OLD_S
+from cloudverge_client.words.protection import DAY_S, TOO_OLD_S, backup_state
 from cloudverge_host.clusterfolder import DATA_DIR_VARIABLE, REPORT, SUPERVISOR_LOCK
-from cloudverge_host.systemd import service_of, systemctl
+from cloudverge_host.systemd import lacks_its_data
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 
 TIMEOUT_S: Final = 4.0
@@ -37,11 +37,12 @@ T = TypeVar("T")
 
 
 class LocalCluster(NamedTuple):
-    """``state``: "running" or "stopped". ``problems``: the most important first."""
+    """``state``: "running" or "stopped". ``problems``: the most important first. ``backup``: in words."""
 
     folder: str
     state: str
     problems: list[str]
+    backup: str = ""
 
 
 def look_at(folder: Path) -> LocalCluster | None:
@@ -60,21 +61,23 @@ def look_at(folder: Path) -> LocalCluster | None:
         endpoints = load_cluster(folder)
     except CloudVergeError as error:
         return LocalCluster(str(folder), "running", [error.message])
-    problems = [*_servers_down(folder, report), *_health(folder, endpoints), *_daily_backup(folder)]
-    return LocalCluster(str(folder), "running", problems)
+    told: dict[str, Any] = {}
+    problems = [*_servers_down(folder, report), *_health(folder, endpoints, told), *_daily_backup(folder)]
+    backup = backup_state(told)
+    return LocalCluster(str(folder), "running", problems, "" if backup.is_problem else backup.text)
 
 
-def named_but_missing() -> Iterator[LocalCluster]:
+def named_but_missing(*, by_environment: bool) -> Iterator[LocalCluster]:
     """The cluster that the environment or a unit names, if its folder has none. Monitoring must notice that."""
     folder = default_cluster_folder()
     if os.access(folder / SUPERVISOR_LOCK, os.R_OK):
         return
-    if os.environ.get(DATA_DIR_VARIABLE):
+    if by_environment and os.environ.get(DATA_DIR_VARIABLE):
         problem = (
             f"it is not there, or belongs to another user: mount its disk, or correct {DATA_DIR_VARIABLE}"
         )
         yield LocalCluster(str(folder), "stopped", [problem])
-    elif (service := service_of("cluster", folder)) and systemctl("is-enabled", service.name):
+    elif lacks_its_data(folder):
         problem = (
             "it should start with this machine, but its data is missing: mount its disk, or restore a backup"
         )
@@ -89,17 +92,19 @@ def _servers_down(folder: Path, report: dict[str, Any]) -> Iterator[str]:
         yield f"{name} is not running: {advice}; {folder / 'logs' / name}.log has the cause"
 
 
-def _health(folder: Path, endpoints: Endpoints) -> Iterator[str]:
+def _health(folder: Path, endpoints: Endpoints, told: dict[str, Any]) -> Iterator[str]:
+    """Also fills ``told`` with the answer of a metaserver."""
     try:
         _get(endpoints, endpoints.auth_url, "/healthz", dict)
     except CloudVergeError as error:
         yield f"auth does not answer ({error.message}): see its log in {folder / 'logs'}"
     try:
         token = (folder / JOIN_TOKEN).read_text().strip()
-        told = _get(endpoints, endpoints.metaserver_url, "/v1/servers", dict, token)
+        told |= _get(endpoints, endpoints.metaserver_url, "/v1/servers", dict, token)
     except (CloudVergeError, OSError) as error:
         yield f"the metaserver cannot tell its state ({error}): see its log in {folder / 'logs'}"
-        if not (told := _told_by_another(folder, endpoints)):
+        told |= _told_by_another(folder, endpoints)
+        if not told:
             return
     unknown = "" if told.get("is_known", True) else "not all storage servers have reported yet"
     yield from problems_of(cast("MountStatus", told) | {"degraded": [], "unknown": unknown})

@@ -56,8 +56,8 @@ def status(
         lines = [each.in_words() for each in left]
         folders = _cluster_folders(records, has_default=not path)
         clusters = [cluster._asdict() for folder in folders if (cluster := look_at(folder))]
-        if check and not (mounts or clusters):
-            clusters = [each._asdict() for each in named_but_missing()]
+        if not (path or clusters):
+            clusters = [each._asdict() for each in named_but_missing(by_environment=check and not mounts)]
         found = verdict(mounts, lines, clusters)
         as_root = _reasons_for_root(folders)
         if watch and not as_json:
@@ -69,7 +69,7 @@ def status(
         else:
             rest = [clean(line) for line in lines if line != found.text]
             shown = [_in_words(mount, verbose) for mount in mounts if verbose or _is_worth_showing(mount)]
-            shown += map(_cluster_in_words, clusters)
+            shown += (_cluster_in_words(each, with_backup=not mounts) for each in clusters)
             typer.echo("\n\n".join([clean(found.text), *shown, *rest, *map(clean, as_root)]))
         if check and not found.well:
             raise typer.Exit(PROBLEM_FOUND)
@@ -85,8 +85,10 @@ def _cluster_folders(records: list[MountRecord], *, has_default: bool) -> list[P
     return list({os.path.realpath(folder): folder for folder in folders}.values())
 
 
-def _cluster_in_words(cluster: dict[str, Any]) -> str:
+def _cluster_in_words(cluster: dict[str, Any], *, with_backup: bool) -> str:
     lines = [f"the cluster in {cluster['folder']}", f"state      {cluster['state']}"]
+    if with_backup and cluster["backup"]:
+        lines.append(f"backup     {cluster['backup']}")
     return "\n  ".join(map(clean, [*lines, *(f"problem    {each}" for each in cluster["problems"])]))
 
 
@@ -168,7 +170,7 @@ def _in_words(mount: MountStatus, verbose: bool) -> str:
         *([f"pinned     {pinned}"] if (pinned := pinned_in_words(mount)) else ()),
         *([f"backup     {backup.text}"] if backup.text and not backup.is_problem else ()),
         *_shares(mount, verbose),
-        *(f"shared     with {device}" for device in mount.get("shared_with", [])),
+        *(f"in use     also on the device {device}" for device in mount.get("shared_with", [])),
         *(f"waits      for {device}" for device in mount.get("waits_for", [])),
         *(f"conflict   {conflict}" for conflict in mount.get("conflicts", [])[-CONFLICTS_MAX:]),
         *(

@@ -22,6 +22,8 @@ _TERM: Final = raised("home_epoch", 1, 1 << 31, 1 << 16)
 # Ids of names must stay below 2^44, because mounts pack them into cookies of listings.
 _NEXT_ID: Final = raised("next_id", 1 << 15, 1 << 44)
 RAISE_COUNTERS: Final = f"""
+    insert into meta.earlier_lost_ids select space, lost_ids, lost_ids_count from meta.spaces where lost_ids is not null
+        on conflict do nothing;
     update meta.spaces set lost_ids = next_id, lost_ids_count = {_NEXT_ID} - next_id,
         next_id = {_NEXT_ID}, seq = {raised("seq")}, feed_from = {raised("seq")} + 1,
         revision = {raised("revision")}, lease_epoch = {raised("lease_epoch")}, home_epoch = {_TERM},
@@ -45,6 +47,7 @@ RAISE_COUNTERS: Final = f"""
 ID_RANGES: Final = """
     select first, count from meta.id_ranges where session = $1
     union all select lost_ids, lost_ids_count from meta.spaces where space = $2 and lost_ids is not null
+    union all select first, count from meta.earlier_lost_ids where space = $2
 """
 
 # An incarnation that was not given to any session began after the backup, unless its number was not given out yet.
