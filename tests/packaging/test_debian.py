@@ -198,7 +198,7 @@ def a_failed_start_is_tried_again_but_not_for_a_cluster_of_another_installation(
     laptop.wait_for(f"{state} | grep activating")
     laptop.run("cv down; mv /var/lib/cloudverge /srv/away")
     assert "its data is missing" in laptop.attempt("cv status").stdout
-    assert laptop.attempt("cvmount --cluster /var/lib/cloudverge /mnt").returncode == 7
+    assert laptop.attempt("mkdir /srv/m; cvmount --cluster /var/lib/cloudverge /srv/m").returncode == 7
     laptop.run("mv /srv/away /var/lib/cloudverge")
 
 
