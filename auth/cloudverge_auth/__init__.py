@@ -11,8 +11,8 @@ Reading order:
    ``invites`` (who may sign up); ``admin``; ``deletion`` and ``namereuse`` (the end of a user)
 4. Other ways in: ``factors``, ``steps``, ``passkeys``, ``browserlogin``; single sign-on: ``ssosettings``, ``oidc``,
    ``sso``, ``ssorefresh``
-5. Rights: ``spaces``, ``members``, ``groups``, ``userlookup``, ``grants``, ``links``, ``tickets``; their end:
-   ``expiry``, ``epochs``, ``changes``; the log: ``audit``; a stolen device: ``additions``;
+5. Rights: ``spaces``, ``members``, ``groups``, ``userlookup``, ``directory``, ``grants``, ``links``, ``tickets``;
+   their end: ``expiry``, ``epochs``, ``changes``; the log: ``audit``; a stolen device: ``additions``;
    other servers: ``enrolment``, ``metaservers``
 6. ``routes/`` and ``bodies/`` (one module per subject), ``app`` (token checks), ``services`` (start and stop),
    ``growth`` (a full disk), ``settings``, ``__main__``

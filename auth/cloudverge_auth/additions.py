@@ -137,6 +137,7 @@ _LOCK_SPACES = """
 select 1 from spaces where id in (
     select space_id from members where user_id = $1
     union select space_id from grants where ended_at is null and $1 in (given_by, to_user)
+    union select space_id from received_grants where user_id = $1
 ) order by id for no key update
 """
 _DEVICES = """
@@ -144,14 +145,20 @@ select 'device' as kind, created_at as at, id, name from devices
 where id = any($1) and added_by = any($1) and revoked_at is null order by id desc
 """
 # A change counts, too: it may have removed a link's password. Those of a deleted space would come back with it.
+# What another user has given counts only while the device's user owns that space, and so may end it.
 _IS_SHARED = """
 (g.ended_at is null or g.end_reason = 'space') and (g.until is null or g.until > clock_timestamp()) and g.id in (
     select substring(detail from '^([0-9]{1,18}):')::bigint from audit where device_id = any($1)
         and action in ('grant.give', 'token.make', 'link.make', 'grant.change', 'token.change', 'link.change')
+) and exists (
+    select from devices d where d.id = any($1) and (d.user_id = g.given_by or exists (
+        select from members m where m.space_id = g.space_id and m.user_id = d.user_id and m.role = 'owner'
+    ))
 )
 """
 _GRANTS = f"""
-select replace(g.kind, 'user', 'grant') as kind, g.created_at as at, g.id, coalesce(u.name, g.label) as name,
+select case when g.secret_hash is null then 'grant' else g.kind end as kind, g.created_at as at, g.id,
+    coalesce(u.name, (select 'the team ' || name from spaces where id = g.to_team), g.label) as name,
     s.id as space, s.name as space_name, g.path, case when g.rw then 'editor' else 'reader' end as role
 from grants g join spaces s on s.id = g.space_id and s.purged_at is null left join users u on u.id = g.to_user
 where {_IS_SHARED} order by g.id desc
@@ -220,6 +227,7 @@ from audit join (values
     ('password.reset', 'set the password of'), ('factor.reset', 'removed the second factors of'),
     ('factor.add', 'added'), ('factor.codes', 'made'), ('sso.set', 'set the sign-in provider'),
     ('policy.sign_up', 'set sign-up to'), ('policy.factor', 'made second factors'),
+    ('policy.directory', 'set the list of users to'),
     ('space.delete', 'deleted the space'), ('member.remove', 'removed the member'),
     ('group.remove', 'removed the group'), ('member.role', 'demoted')
 ) words(action, said) using (action)

@@ -38,6 +38,16 @@ async def raise_space(connected: "PoolConnectionProxy", space: SpaceId) -> None:
     await connected.execute(_RAISE + "where id = $1", space)
 
 
+async def lock_with_shared(connected: "PoolConnectionProxy", team: SpaceId) -> None:
+    """Lock a team that may lose members, and the spaces that share folders with it, in the order of their ids."""
+    await connected.execute(_WITH_SHARED, team)
+
+
+async def raise_with_shared(connected: "PoolConnectionProxy", team: SpaceId) -> None:
+    """Make all tickets for these spaces invalid."""
+    await connected.execute(f"{_RAISE} where id in ({_WITH_SHARED})", team)
+
+
 async def raise_spaces_of(connected: "PoolConnectionProxy", user: UserId) -> None:
     """Make all tickets invalid for the spaces of this user: as a member, with a grant, or where the user has given
     grants.
@@ -74,15 +84,27 @@ async def purged(pool: asyncpg.Pool, space: SpaceId) -> None:
         if await connected.fetchval(_PURGED, space) is None:
             raise Refused(Code.NOT_FOUND, "there is no such deleted space")
         await connected.execute("delete from members where space_id = $1", space)
+        await connected.execute(_END_RECEIVED, space)
 
 
 _RAISE = "update spaces set membership_epoch = membership_epoch + 1, epoch_raised_at = clock_timestamp() "
+_WITH_SHARED = """
+select id from spaces
+where id in (select $1::bigint union select space_id from grants where to_team = $1 and ended_at is null)
+order by id for no key update
+"""
+_END_RECEIVED = """
+update grants set ended_at = coalesce(ended_at, clock_timestamp()), end_reason = 'team'
+where to_team = $1 and (ended_at is null or end_reason = 'space')
+"""
 _OF_USER = """
 where id in (
     select s.id from spaces s
     where exists (select from members m where m.space_id = s.id and m.user_id = $1)
        or exists (select from grants g where g.space_id = s.id and g.ended_at is null
                   and $1 in (g.to_user, g.given_by))
+       or s.id in (select g.space_id from members m join grants g on g.to_team = m.space_id and g.ended_at is null
+                   where m.user_id = $1)
     order by s.id for update of s
 )
 """
@@ -93,13 +115,13 @@ where epoch_raised_at > clock_timestamp() - make_interval(secs => $1)
 # Revoked, expired, or given by a user who was disabled.
 _LINKS = """
 with since as (select clock_timestamp() - make_interval(secs => $1) as since)
-select g.id from grants g, since where g.kind = 'link' and g.ended_at > since
+select g.id from grants g, since where g.kind in ('link', 'file') and g.ended_at > since
 union
 select g.id from grants g, since
-where g.kind = 'link' and g.ended_at is null and g.until > since and g.until <= clock_timestamp()
+where g.kind in ('link', 'file') and g.ended_at is null and g.until > since and g.until <= clock_timestamp()
 union
 select g.id from grants g join users u on u.id = g.given_by, since
-where g.kind = 'link' and g.ended_at is null and u.disabled_at > since
+where g.kind in ('link', 'file') and g.ended_at is null and u.disabled_at > since
 order by id
 """
 _DELETED = """

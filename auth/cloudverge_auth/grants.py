@@ -1,5 +1,5 @@
-"""Grants for users and tokens for machines: access to one folder of a space, read-only or not, possibly until a given
-time.
+"""Grants for users and teams, and tokens for machines: access to one folder of a space, read-only or not, possibly
+until a given time. A user can also get a single file, to read.
 
 Only owners and editors can give them, so nobody can give more than their own rights. Users with a grant are not
 members and cannot pass it on. The secret of a token is shown once and stored as a hash. Links are in the same table,
@@ -22,15 +22,17 @@ from cloudverge_auth.tickets import MACHINE_PREFIX
 from cloudverge_auth.tokens import Role
 from cloudverge_protocol.errors import Code, NoRoom, Refused
 from cloudverge_protocol.ids import GrantId, InodeId, SpaceId, UserId
+from cloudverge_protocol.typed import user_of
 from cloudverge_wire.database import connection, transaction
 
 if TYPE_CHECKING:
     from asyncpg.pool import PoolConnectionProxy
 
 MAX_IN_SPACE: Final = 10_000
-MAX_FROM_ONE: Final = 200  # to one user
+MAX_FROM_ONE: Final = 200  # to one user or team
 MAX_LISTED: Final = 5000  # of each direction
-Kind = Literal["user", "token", "link"]
+Kind = Literal["user", "team", "file", "token", "link"]
+ONLY_READ: Final = "a single file can only be shared for reading: to allow changes, share a folder"
 _GIVERS: Final[tuple[Role, ...]] = ("owner", "editor")
 
 
@@ -64,6 +66,9 @@ class Grant(msgspec.Struct, frozen=True):
     max_downloads: int | None
     is_folder: bool = False
     has_password: bool = False
+    team: int = 0
+    to_name: str = ""
+    by_name: str = ""
 
 
 async def look_to_give(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId) -> Entered:
@@ -82,7 +87,9 @@ async def enter_to_give(connected: "PoolConnectionProxy", caller: Caller, space:
     return seen
 
 
-async def give(pool: asyncpg.Pool, caller: Caller, wanted: Wanted, name: str) -> GrantId:
+async def give(
+    pool: asyncpg.Pool, caller: Caller, wanted: Wanted, name: str, *, is_file: bool = False
+) -> GrantId:
     """Create a grant for a user; raises Refused(NOT_FOUND, INVALID, BUSY), Denied(FORBIDDEN)."""
     async with connection(pool) as connected:
         await look_to_give(connected, caller, wanted.space)  # before the answer tells whether a name exists
@@ -91,14 +98,53 @@ async def give(pool: asyncpg.Pool, caller: Caller, wanted: Wanted, name: str) ->
     async with userlookup.looking_up(pool, caller), transaction(pool) as connected:
         user = await userlookup.find(connected, name)
         await enter_to_give(connected, caller, wanted.space)
-        if await connected.fetchval(_FROM_ONE, caller.user, user) >= MAX_FROM_ONE:
-            raise NoRoom(
-                Code.QUOTA,
-                f"{name} already has {MAX_FROM_ONE} grants from you, the maximum: revoke one first",
+        return await _give(connected, caller, wanted, "file" if is_file else "user", name, user=user)
+
+
+async def give_to_team(
+    pool: asyncpg.Pool, caller: Caller, wanted: Wanted, team: SpaceId, *, may_mean_user: bool = False
+) -> GrantId:
+    """Create a grant for the present and future members of one of the caller's teams.
+
+    ``may_mean_user``: the caller has typed only a name. Anybody can name a team after a user, and add the caller to it.
+    """
+    async with transaction(pool) as connected:
+        await connected.execute(
+            _LOCK_BOTH, wanted.space, team
+        )  # so that whoever leaves the team sees this grant
+        await enter_to_give(connected, caller, wanted.space)
+        seen = await spaces.look(connected, caller, team)
+        if seen.kind != "team":
+            raise Refused(Code.INVALID, f"{seen.name} is a personal space: name a team or a user")
+        if team == wanted.space:
+            raise Refused(
+                Code.INVALID, f"this folder belongs to {seen.name}: its members have access already"
             )
-        grant = await _insert(connected, caller, wanted, "user", user, "", None)
-        detail = f"{grant}: {wanted.path} to {name}, {described(wanted)}"
-        await audit.record(connected, caller, wanted.space, "grant.give", detail)
+        if may_mean_user and await connected.fetchval(_IS_USER, name := user_of(seen.name)):
+            raise Refused(
+                Code.INVALID,
+                f"a user and a team are called {seen.name}: write user:{name} or team:{seen.name}",
+            )
+        return await _give(connected, caller, wanted, "team", f"the team {seen.name}", team=team)
+
+
+async def _give(
+    connected: "PoolConnectionProxy",
+    caller: Caller,
+    wanted: Wanted,
+    kind: Kind,
+    name: str,
+    *,
+    user: UserId | None = None,
+    team: SpaceId | None = None,
+) -> GrantId:
+    if await connected.fetchval(_FROM_ONE, caller.user, user, team) >= MAX_FROM_ONE:
+        raise NoRoom(
+            Code.QUOTA, f"{name} already has {MAX_FROM_ONE} grants from you, the maximum: revoke one first"
+        )
+    grant = await _insert(connected, caller, wanted, kind, user, "", None, team)
+    detail = f"{grant}: {wanted.path} to {name}, {described(wanted)}"
+    await audit.record(connected, caller, wanted.space, "grant.give", detail)
     return grant
 
 
@@ -121,8 +167,9 @@ async def _insert(
     to: UserId | None,
     label: str,
     hashed: bytes | None,
+    team: SpaceId | None = None,
 ) -> GrantId:
-    what = (wanted.root, wanted.path, wanted.rw, wanted.until)
+    what = (wanted.root, wanted.path, wanted.rw, wanted.until, team)
     return GrantId(
         await connected.fetchval(_INSERT, kind, wanted.space, caller.user, to, label, hashed, *what)
     )
@@ -134,10 +181,13 @@ def described(wanted: Wanted) -> str:
     return ("read and write" if wanted.rw else "read only") + until
 
 
-async def list_grants(pool: asyncpg.Pool, caller: Caller) -> list[Grant]:
-    """The caller's grants: given, received, and given by others in the caller's own spaces; newest first."""
+async def list_grants(pool: asyncpg.Pool, caller: Caller, *, with_files: bool = False) -> list[Grant]:
+    """The caller's grants: given, received, and given by others in the caller's own spaces; newest first.
+
+    Received files are left out unless asked for, because mounts and apps take each received grant for a folder.
+    """
     async with connection(pool) as connected:
-        rows = await connected.fetch(_LIST, caller.user)
+        rows = await connected.fetch(_LIST, caller.user, with_files)
     return [msgspec.convert(dict(row), Grant) for row in rows]
 
 
@@ -156,16 +206,21 @@ class Change(msgspec.Struct, frozen=True):
 async def change(
     pool: asyncpg.Pool, passwords: Passwords, caller: Caller, grant: GrantId, wanted: Change
 ) -> None:
-    """Change a grant or a link that the caller has given; raises Refused(NOT_FOUND, INVALID)."""
+    """Change a grant or a link that the caller has given; raises Refused(NOT_FOUND, INVALID).
+
+    The owners of a space may also change the right and the end of what others have given to users and teams.
+    """
     until = moment_of(wanted.until_s)
     async with connection(pool) as connected:
         row = await connected.fetchrow(_OWN, grant, caller.user)  # before the expensive hash
-    if row is None:
+    if row is None or (wanted.ino and not row["is_own"]):
         raise Refused(Code.NOT_FOUND, "you have given no grant or link with this number")
     is_link, space = row["kind"] == "link", SpaceId(row["space_id"])
     if wanted.rw if is_link else wanted.password:
         raise Refused(Code.INVALID, "a link allows only reading" if is_link else "only links have a password")
-    if wanted.ino and not is_link:
+    if wanted.rw and row["kind"] == "file":
+        raise Refused(Code.INVALID, ONLY_READ)
+    if wanted.ino and row["kind"] not in ("link", "file"):
         raise Refused(Code.INVALID, "a grant cannot change its folder: give a new one")
     hashed = await passwords.hash(wanted.password) if wanted.password else None
     told = [] if wanted.rw is None else ["read and write" if wanted.rw else "read only"]
@@ -173,7 +228,8 @@ async def change(
     told += [] if wanted.password is None else ["a new password" if hashed else "no password"]
     told += ["another file or folder"] if wanted.ino else []
     async with transaction(pool) as connected:
-        await spaces.enter(connected, caller, space, *_GIVERS)
+        roles: tuple[Role, ...] = _GIVERS if row["is_own"] else ("owner",)
+        await spaces.enter(connected, caller, space, *roles)
         changes = wanted.rw, wanted.until_s is not None, until, wanted.password is not None, hashed
         await connected.execute(_CHANGE, grant, *changes, wanted.ino)
         if not is_link and (wanted.rw is False or until):  # tickets say more than is true now
@@ -199,8 +255,15 @@ async def end(pool: asyncpg.Pool, caller: Caller, grant: GrantId) -> None:
         )
 
 
-_NOUN: Final = {"user": "grant", "token": "token", "link": "link"}
-_OWN = "select kind, space_id from working_grants where id = $1 and given_by = $2"
+_NOUN: Final = {"user": "grant", "team": "grant", "file": "grant", "token": "token", "link": "link"}
+_LOCK_BOTH = "select 1 from spaces where id in ($1, $2) order by id for no key update"
+_IS_USER = "select true from users where name = $1 and deleted_at is null"
+_OWN = """
+select kind, space_id, given_by = $2 as is_own from working_grants g
+where id = $1 and (given_by = $2 or secret_hash is null and exists (
+    select from members m where m.space_id = g.space_id and m.user_id = $2 and m.role = 'owner'
+))
+"""
 _CHANGE = """
 update grants set rw = coalesce($2, rw), until = case when $3 then $4 else until end,
     password_hash = case when $5 then $6 else password_hash end, root = coalesce($7, root)
@@ -208,35 +271,38 @@ where id = $1
 """
 _FROM_ONE = """
 select count(*) from grants
-where given_by = $1 and to_user = $2 and ended_at is null and (until is null or until > clock_timestamp())
+where given_by = $1 and (to_user = $2 or to_team = $3)
+    and ended_at is null and (until is null or until > clock_timestamp())
 """
 _COUNT = """
 select count(*) from grants where space_id = $1 and ended_at is null and (until is null or until > clock_timestamp())
 """
 _INSERT = """
-insert into grants (kind, space_id, given_by, to_user, label, secret_hash, root, path, rw, until)
-values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10) returning id
+insert into grants (kind, space_id, given_by, to_user, label, secret_hash, root, path, rw, until, to_team)
+values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) returning id
 """
 _SHOWN = """
-select g.id, g.kind, s.id as space, s.name as space_name, g.root, g.path, g.rw, coalesce(t.name, '') as to,
+select g.id, g.kind, s.id as space, s.name as space_name, g.root, g.path, g.rw,
+    coalesce(t.name, 'team:' || team.name, '') as to, coalesce(g.to_team, 0) as team,
+    coalesce(t.display_name, '') as to_name, b.display_name as by_name,
     b.name as by, g.label, g.until, g.created_at, g.downloads, g.max_downloads, g.is_folder,
     g.password_hash is not null as has_password
 """
 _LIST = f"""
 (
     {_SHOWN}, 'received' as direction
-    from working_grants g join spaces s on s.id = g.space_id join users b on b.id = g.given_by
-    join users t on t.id = g.to_user
-    where g.to_user = $1 order by g.id desc limit {MAX_LISTED}
+    from received_grants g join spaces s on s.id = g.space_id join users b on b.id = g.given_by
+    left join users t on t.id = g.to_user left join spaces team on team.id = g.to_team
+    where g.user_id = $1 and ($2 or g.kind <> 'file') order by g.id desc limit {MAX_LISTED}
 ) union all (
     {_SHOWN}, 'given' as direction
     from grants g join spaces s on s.id = g.space_id and s.deleted_at is null join users b on b.id = g.given_by
-    left join users t on t.id = g.to_user
+    left join users t on t.id = g.to_user left join spaces team on team.id = g.to_team
     where g.ended_at is null and (g.until is null or g.until > clock_timestamp()) and g.to_user is distinct from $1
       and (g.given_by = $1
            or exists (select from members m where m.space_id = g.space_id and m.user_id = $1 and m.role = 'owner'))
     order by g.id desc limit {MAX_LISTED}
-) order by id desc
+) order by id desc, direction
 """
 _END = """
 update grants g set ended_at = clock_timestamp(), end_reason = 'revoked'

@@ -6,7 +6,7 @@ from typing import Final, Literal
 import asyncpg
 import msgspec
 
-from cloudverge_auth import audit, members, spaces
+from cloudverge_auth import audit, epochs, members, spaces
 from cloudverge_auth.signins import Caller
 from cloudverge_protocol.errors import Code, NoRoom, Refused
 from cloudverge_protocol.ids import SpaceId
@@ -50,6 +50,7 @@ async def put(pool: asyncpg.Pool, caller: Caller, space: SpaceId, group: str, ro
 async def remove(pool: asyncpg.Pool, caller: Caller, space: SpaceId, group: str) -> None:
     """Remove a group, for an owner; raises Refused(NOT_FOUND)."""
     async with transaction(pool) as connected:
+        await epochs.lock_with_shared(connected, space)
         seen = await spaces.enter(connected, caller, space, "owner")
         if not await connected.fetchval(_REMOVE, space, group):
             raise Refused(Code.NOT_FOUND, f"{seen.name} has no group {group!r}")

@@ -4,6 +4,8 @@ The metaserver serves files, and the web server folders. Both ask auth for every
  Attempts at a password are limited
 per link and address. A correct password is remembered for some minutes, as a keyed hash, because a video player sends
 many requests. One statement counts each download, so there are never more than permitted.
+
+A file that is shared with a user is opened like a link, but only for that user.
 """
 
 import asyncio
@@ -52,6 +54,8 @@ class Opened(msgspec.Struct, frozen=True):
     until: datetime | None
     is_folder: bool = False
     is_limited: bool = False
+    by: str = ""
+    by_name: str = ""
 
 
 class Links:
@@ -106,10 +110,15 @@ class Links:
             async with connection(self._pool) as connected:
                 if await connected.fetchval(_COUNT, row["id"]) is None:
                     raise _absent()
-        name = row["path"].rpartition("/")[2]
-        return Opened(
-            row["id"], row["space_id"], row["root"], name, row["until"], row["is_folder"], row["is_limited"]
-        )
+        return _opened(row)
+
+    async def open_shared(self, caller: Caller | None, grant: int) -> Opened:
+        """The file of a grant that the caller has received; raises Refused(NOT_FOUND)."""
+        async with connection(self._pool) as connected:
+            row = await connected.fetchrow(_FIND_SHARED, grant, caller.user) if caller else None
+        if row is None:
+            raise _absent()
+        return _opened(row)
 
     async def _check(self, link: int, known: str, asked: Asked) -> None:
         if not asked.password:
@@ -135,6 +144,10 @@ class Links:
         return True
 
 
+def _opened(row: asyncpg.Record) -> Opened:
+    return msgspec.convert({**row, "name": row["path"].rpartition("/")[2]}, Opened)
+
+
 def _absent() -> Refused:
     return Refused(Code.NOT_FOUND, "this link does not exist or has ended")
 
@@ -149,15 +162,19 @@ _INSERT: Final = """
 insert into grants (kind, space_id, given_by, root, path, until, secret_hash, password_hash, max_downloads, is_folder)
 values ('link', $1, $2, $3, $4, $5, $6, $7, $8, $9) returning id
 """
-_FIND: Final = """
-select id, space_id, root, path, until, password_hash, is_folder, max_downloads is not null as is_limited
-from working_grants
+_OPENED: Final = """
+select g.id, space_id as space, root as ino, path, until, g.password_hash, is_folder,
+    max_downloads is not null as is_limited, u.name as by, u.display_name as by_name
+from working_grants g join users u on u.id = g.given_by
+"""
+_FIND_SHARED: Final = f"{_OPENED} where kind = 'file' and g.id = $1 and to_user = $2"
+_FIND: Final = f"""{_OPENED}
 where kind = 'link' and secret_hash = $1 and ($2 or max_downloads is null or downloads < max_downloads)
 """
 # A folder that takes the place of an empty one was never shared.
 _FOLLOW: Final = """
 update grants g set root = k.new from unnest($2::bigint[], $3::bigint[]) k(old, new)
-where g.space_id = $1 and g.kind = 'link' and not g.is_folder and g.ended_at is null and g.root = k.old
+where g.space_id = $1 and g.kind in ('link', 'file') and not g.is_folder and g.ended_at is null and g.root = k.old
 """
 _COUNT: Final = """
 update grants set downloads = downloads + 1

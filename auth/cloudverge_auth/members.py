@@ -2,7 +2,7 @@
 
 Every space always has an owner. A member who is no longer owner or editor loses all grants, tokens and links that
 they have given there. If a role is reduced or removed, all tickets of the space become invalid in the same
-transaction.
+transaction. If a member leaves, so do those of the spaces that share folders with this team.
 
 The space counts for the quota of one of its owners. If this owner leaves or gets a lower role, it counts for the
 owner with the longest membership. A new owner must first accept the role (``accept``). So no user can fill the quota
@@ -115,6 +115,7 @@ async def remove(pool: asyncpg.Pool, caller: Caller, space: SpaceId, name: str) 
     """Remove a member, for an owner or the member."""
     roles: tuple[Role, ...] = () if name == caller.user_name else ("owner",)
     async with transaction(pool) as connected:
+        await epochs.lock_with_shared(connected, space)
         seen = await spaces.enter(connected, caller, space, *roles)
         found = await _find(connected, seen, name)
         if found.group:
@@ -164,7 +165,7 @@ async def _set_role(
 async def _drop(connected: "PoolConnectionProxy", space: SpaceId, user: UserId) -> None:
     await connected.execute("delete from members where space_id = $1 and user_id = $2", space, user)
     await connected.execute(_END_GIVEN, space, user)
-    await epochs.raise_space(connected, space)
+    await epochs.raise_with_shared(connected, space)
 
 
 async def heir_of(connected: "PoolConnectionProxy", space: SpaceId, user: UserId) -> asyncpg.Record | None:
@@ -239,9 +240,12 @@ from wanted w full join present p using (user_id) join users u on u.id = user_id
 where p.by_group is distinct from '' and (p.role, p.by_group) is distinct from (w.role, w.by_group) order by u.id
 """
 _LOCK_SPACES_OF = """
-select id from spaces where purged_at is null and id in (
+with teams as (
     select space_id from members where user_id = $1 and by_group <> ''
     union select g.space_id from member_groups g join sso_accounts a on g.name = any(a.groups) where a.user_id = $1
+)
+select id from spaces where purged_at is null and id in (
+    table teams union select space_id from grants where to_team in (table teams) and ended_at is null
 ) order by id for no key update
 """
 _FACTS = "select since, accepted from members where space_id = $1 and user_id = $2"

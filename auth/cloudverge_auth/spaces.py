@@ -163,6 +163,7 @@ async def delete_team(pool: asyncpg.Pool, caller: Caller, space: SpaceId, *, now
     kept = timedelta(days=0 if now else KEPT_DAYS)
     await update_clock(pool)
     async with transaction(pool) as connected:
+        await epochs.lock_with_shared(connected, space)
         if now and await _lock_deleted(connected, caller, space):
             await connected.execute("update spaces set purge_from = cluster_time() where id = $1", space)
             await audit.record(connected, caller, space, "space.purge", "")
@@ -170,7 +171,7 @@ async def delete_team(pool: asyncpg.Pool, caller: Caller, space: SpaceId, *, now
         seen = await enter(connected, caller, space, "owner")
         if seen.kind == "personal":
             raise Refused(Code.NOT_PERMITTED, "a personal space cannot be deleted while its user exists")
-        await epochs.raise_space(connected, space)
+        await epochs.raise_with_shared(connected, space)
         until = await connected.fetchval("select cluster_time() + $1::interval", kept)
         await mark_deleted(connected, caller, space, seen.name, until)
 
@@ -256,14 +257,18 @@ _NAME_NEW_SHARES = """
 select name_shares($1, false) where exists (
     select s.id, 0 from members m join spaces s on s.id = m.space_id
     where m.user_id = $1 and s.deleted_at is null and not (s.owner_id = $1 and s.kind = 'personal')
-    union all select 0, id from working_grants where to_user = $1
-    union all (select 0, id from grants where to_user = $1 order by id limit 300)  -- later ended ones get no name
+    union all select 0, id from received_grants where user_id = $1 and kind <> 'file'
+    union all (  -- later ended ones get no name
+        select 0, id from grants where to_user = $1 and kind = 'user'
+        union all select 0, id from received_grants where user_id = $1 and kind = 'team' order by 2 limit 300
+    )
     except select space_id, grant_id from share_names where user_id = $1
 )
 """
 _SHARE_NAMES = """
 select space_id as space, grant_id as grant, name, extract(epoch from since)::float8 as since from share_names n
-where user_id = $1 and (grant_id = 0 or exists (select from working_grants where id = n.grant_id))
+where user_id = $1
+    and (grant_id = 0 or exists (select from received_grants g where g.id = n.grant_id and g.user_id = $1))
 order by since, grant_id, space_id
 """
 _SEEN = """

@@ -23,10 +23,12 @@ MACHINE_PREFIX = "cvt_"
 
 
 class Right(msgspec.Struct, frozen=True):
-    """The claims of a ticket, and a label for users."""
+    """The claims of a ticket, and a label for users. ``by``, ``by_name``: who has given a machine its token."""
 
     identity: Identity
     label: str
+    by: str = ""
+    by_name: str = ""
 
 
 class _Row(msgspec.Struct, frozen=True):
@@ -52,6 +54,8 @@ class _Row(msgspec.Struct, frozen=True):
     label: str = ""
     until: datetime | None = None
     since: datetime | None = None
+    by: str = ""
+    by_name: str = ""
 
 
 async def for_member(pool: asyncpg.Pool, caller: Caller, wanted: int | str) -> Right:
@@ -121,7 +125,7 @@ def right_of(row: _Row) -> Right:
         since=row.since.timestamp() if row.since else 0.0,
     )
     label = f"{row.path} of {row.owner}'s {row.space_name}" if row.grant else row.space_name
-    return Right(identity, label)
+    return Right(identity, label, row.by, row.by_name)
 
 
 _SPACE = """
@@ -139,11 +143,12 @@ from alive a join members m on m.user_id = a.user_id and m.space_id = $2 {_OF_SP
 """  # noqa: S608 (all parts are of this package)
 _GRANTEE = f"""
 with alive as ({ALIVE})
-select a.user_id, a.account, a.device, a.device_name, g.created_at as since, {_GRANT}, {_SPACE}
-from alive a join working_grants g on g.kind = 'user' and g.to_user = a.user_id and g.id = $2 {_OF_SPACE}
+select a.user_id, a.account, a.device, a.device_name, g.since, {_GRANT}, {_SPACE}
+from alive a join received_grants g on g.kind <> 'file' and g.user_id = a.user_id and g.id = $2 {_OF_SPACE}
 """  # noqa: S608
 _MACHINE = f"""
-select u.id as user_id, u.name || u.suffix as account, 0 as device, g.label as device_name, {_GRANT}, {_SPACE}
+select u.id as user_id, u.name || u.suffix as account, 0 as device, g.label as device_name,
+    u.name as by, u.display_name as by_name, {_GRANT}, {_SPACE}
 from working_grants g join users u on u.id = g.given_by {_OF_SPACE}
 where g.kind = 'token' and g.secret_hash = $1
 """  # noqa: S608

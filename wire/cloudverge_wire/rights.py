@@ -85,7 +85,7 @@ AUTH: Final = _routes(
         GET /v1/factors  POST /v1/prolong
         GET /v1/devices  DELETE /v1/devices/{device}  GET,DELETE /v1/devices/{device}/additions
         GET,POST /v1/spaces  GET /v1/spaces/deleted  POST /v1/tickets
-        GET /v1/grants  PATCH,DELETE /v1/grants/{grant}
+        GET /v1/grants  PATCH,DELETE /v1/grants/{grant}  GET /v1/people
     """),
     (Rule(Role.USER, recent=True), "POST /v1/sso/link"),
     (Rule(Role.USER, recent_if="the account has a password; others have no second factors here"), """
@@ -108,7 +108,7 @@ AUTH: Final = _routes(
         GET,POST /v1/admin/users  GET /v1/admin/users/{user}/deletion  DELETE /v1/admin/users/{user}
         GET /v1/admin/spaces  PATCH /v1/admin/spaces/{space}  GET /v1/admin/log  POST /v1/admin/keys
         GET /v1/admin/invites  DELETE /v1/admin/invites/{invite}  GET,PUT /v1/admin/policy
-        GET /v1/admin/factors  GET /v1/admin/sso  POST /v1/admin/sso/refresh
+        GET /v1/admin/factors  GET /v1/admin/sso  POST /v1/admin/sso/refresh  GET,PUT /v1/admin/directory
     """),
     (Rule(Role.ADMIN, recent_if="it lets somebody sign in as an administrator"), """
         PATCH /v1/admin/users/{user}  PUT /v1/admin/users/{user}/password  POST /v1/admin/users/{user}/restore

@@ -35,6 +35,7 @@ class Ticket(BaseModel):
 
     ``label`` describes for users what it gives access to. ``metaserver`` is the address for frames, "" if unknown.
     ``history``: as in the reply of ``/v1/keys``. ``further``: other metaservers that take the same requests.
+    ``by``, ``by_name``: the name and the display name of the user who has given a machine its token.
     """
 
     ticket: str
@@ -49,10 +50,15 @@ class Ticket(BaseModel):
     one_address: str = ""
     history: str = ""
     further: list[Metaserver] = []
+    by: str = ""
+    by_name: str = ""
 
 
 class NewGrant(Body):
-    """Access to a folder, for a user (``to``) or for a machine (``label``)."""
+    """Access to a folder, for a user (``to``), for one of your teams (``team``) or for a machine (``label``).
+
+    ``is_file``: ``root`` is a file, for a user to read. ``may_mean_user``: refuse a team that has the name of a user.
+    """
 
     space: Id
     root: Id
@@ -61,11 +67,16 @@ class NewGrant(Body):
     until: Until | None = None
     to: UserName | None = None
     label: SomeLabel | None = None
+    team: Id | None = None
+    is_file: bool = False
+    may_mean_user: bool = False
 
     @model_validator(mode="after")
     def _is_for_one(self) -> "NewGrant":
-        if (self.to is None) == (self.label is None):
-            raise ValueError("give either 'to' (a user) or 'label' (a machine)")
+        if sum(each is not None for each in (self.to, self.team, self.label)) != 1:
+            raise ValueError("give either 'to' (a user), 'team' or 'label' (a machine)")
+        if self.is_file and (self.rw or self.to is None):
+            raise ValueError("a single file can only be shared with a user, for reading")
         return self
 
 
@@ -108,10 +119,13 @@ class LinkMade(BaseModel):
 
 
 class GrantOut(BaseModel):
-    """A grant, token or link. ``until`` in Unix seconds, 0: no end. ``max_downloads`` 0: no limit."""
+    """A grant, token or link. ``until`` in Unix seconds, 0: no end. ``max_downloads`` 0: no limit.
+
+    For a team, ``to`` is team:NAME. ``to_name`` and ``by_name`` are display names.
+    """
 
     id: int
-    kind: Literal["user", "token", "link"]
+    kind: Literal["user", "team", "file", "token", "link"]
     direction: Literal["given", "received"]
     space: int
     space_name: str
@@ -127,19 +141,43 @@ class GrantOut(BaseModel):
     max_downloads: int
     is_folder: bool = False
     has_password: bool = False
+    team: int = 0
+    to_name: str = ""
+    by_name: str = ""
+
+
+class Person(BaseModel):
+    """A user with whom you might share."""
+
+    user: str
+    display_name: str
+
+
+class Directory(Body):
+    """``is_open``: all users are suggested for sharing, to all users."""
+
+    is_open: bool
 
 
 class OpenLink(Body):
-    """The data of a visitor, sent by the metaserver. ``count``: a download begins."""
+    """The data of a visitor, sent by the metaserver. ``count``: a download begins.
+
+    ``resume``: a counted download goes on, which may have been the last. For a file that is shared with a user,
+    ``password`` is the access token of that user.
+    """
 
     secret: Secret
     password: Secret = SecretStr("")
     address: Annotated[str, Field(max_length=256)]
     count: bool
+    resume: bool = False
 
 
 class LinkOpened(BaseModel):
-    """The file or folder behind a link; ``until`` in Unix seconds, 0: no end. ``is_limited``: in its downloads."""
+    """The file or folder behind a link; ``until`` in Unix seconds, 0: no end. ``is_limited``: in its downloads.
+
+    ``by``, ``by_name``: the name and the display name of the sender.
+    """
 
     id: int
     space: int
@@ -148,3 +186,5 @@ class LinkOpened(BaseModel):
     until: int
     is_folder: bool = False
     is_limited: bool = False
+    by: str = ""
+    by_name: str = ""

@@ -2,9 +2,9 @@
 
 from fastapi import APIRouter, Request
 
-from cloudverge_auth import grants, tickets
+from cloudverge_auth import directory, grants, tickets
 from cloudverge_auth.bodies import rights as bodies
-from cloudverge_auth.bodies.fields import Fine, PathId
+from cloudverge_auth.bodies.fields import Fine, Label, PathId
 from cloudverge_auth.expiry import moment_of, seconds_of
 from cloudverge_auth.grants import Grant, Wanted
 from cloudverge_auth.metaservers import IN_TICKET_MAX
@@ -31,6 +31,8 @@ def signed_ticket(services: Services, right: Right) -> bodies.Ticket:
         one_address=services.one_address,
         history=services.ids.history,
         further=services.further.listed()[:IN_TICKET_MAX],
+        by=right.by,
+        by_name=right.by_name,
     )
 
 
@@ -53,6 +55,9 @@ def _shown(grant: Grant) -> bodies.GrantOut:
         max_downloads=grant.max_downloads or 0,
         is_folder=grant.is_folder,
         has_password=grant.has_password,
+        team=grant.team,
+        to_name=grant.to_name,
+        by_name=grant.by_name,
     )
 
 
@@ -60,6 +65,7 @@ def make_right_routes(services: Services) -> APIRouter:
     """The routes for signed-in users."""
     router = APIRouter(responses=refusals(401))
     _add_links(router, services)
+    _add_directory(router, services)
 
     @router.post("/v1/tickets", responses=refusals(404))
     async def ticket(request: Request, body: bodies.TicketFor) -> bodies.Ticket:
@@ -73,20 +79,26 @@ def make_right_routes(services: Services) -> APIRouter:
 
     @router.post("/v1/grants", status_code=201, responses=refusals(403, 404, 429, 507))
     async def give(request: Request, body: bodies.NewGrant) -> bodies.GrantMade:
-        """Share a folder of a space with a user, or create a token for a machine."""
+        """Share a folder with a user or a team, or a file with a user; or create a token for a machine."""
         caller, until = caller_of_request(request), moment_of(body.until)
         wanted = Wanted(SpaceId(body.space), InodeId(body.root), body.path, body.rw, until)
         if body.to is not None:
-            return bodies.GrantMade(id=await grants.give(services.pool, caller, wanted, body.to))
+            return bodies.GrantMade(
+                id=await grants.give(services.pool, caller, wanted, body.to, is_file=body.is_file)
+            )
+        if body.team is not None:
+            number = await grants.give_to_team(
+                services.pool, caller, wanted, SpaceId(body.team), may_mean_user=body.may_mean_user
+            )
+            return bodies.GrantMade(id=number)
         number, token = await grants.make_token(services.pool, caller, wanted, body.label or "")
         return bodies.GrantMade(id=number, token=token)
 
     @router.get("/v1/grants")
-    async def list_grants(request: Request) -> list[bodies.GrantOut]:
-        """Grants, tokens and links: given, received, and those in your own spaces."""
-        return [
-            _shown(grant) for grant in await grants.list_grants(services.pool, caller_of_request(request))
-        ]
+    async def list_grants(request: Request, files: bool = False) -> list[bodies.GrantOut]:
+        """Grants, tokens and links: given, received, and those in your own spaces. ``files``: also received files."""
+        found = await grants.list_grants(services.pool, caller_of_request(request), with_files=files)
+        return [_shown(grant) for grant in found]
 
     @router.delete("/v1/grants/{grant}", responses=refusals(404))
     async def end(request: Request, grant: PathId) -> Fine:
@@ -95,6 +107,25 @@ def make_right_routes(services: Services) -> APIRouter:
         return Fine()
 
     return router
+
+
+def _add_directory(router: APIRouter, services: Services) -> None:
+    @router.get("/v1/people")
+    async def people(request: Request, search: Label = "") -> list[bodies.Person]:
+        """The users with whom you share a space, a folder or a file; all users if the list is open."""
+        found = await directory.suggest(services.pool, caller_of_request(request), search)
+        return [bodies.Person(**row) for row in found]
+
+    @router.get("/v1/admin/directory", responses=refusals(403))
+    async def show_directory() -> bodies.Directory:
+        """Whether the list of users is open."""
+        return bodies.Directory(is_open=await directory.is_open(services.pool))
+
+    @router.put("/v1/admin/directory", responses=refusals(403))
+    async def set_directory(request: Request, body: bodies.Directory) -> Fine:
+        """Open or close the list of users."""
+        await directory.decide(services.pool, caller_of_request(request), is_open=body.is_open)
+        return Fine()
 
 
 def _add_links(router: APIRouter, services: Services) -> None:

@@ -18,9 +18,13 @@ from cloudverge_auth.links import Asked
 from cloudverge_auth.routes.requests import refusals
 from cloudverge_auth.routes.rights import signed_ticket
 from cloudverge_auth.services import Services
+from cloudverge_auth.signins import Caller, caller_of
+from cloudverge_auth.tokens import AccessTokens
+from cloudverge_protocol.errors import Denied
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_wire.jointoken import new_node_token
 from cloudverge_wire.openapi import text
+from cloudverge_wire.sharedfiles import grant_in
 
 WAIT_MAX_S: Final = 20.0
 
@@ -100,6 +104,13 @@ def _add_metaservers(router: APIRouter, services: Services) -> None:
 
 
 def _add_links(router: APIRouter, services: Services) -> None:
+    async def signed_in(token: str) -> Caller | None:
+        try:
+            access = AccessTokens(services.ids.cluster).verify(services.keys.ring, token, services.now_s())
+            return await caller_of(services.pool, access)
+        except Denied:  # the asking server would take this for a refusal of its own token
+            return None
+
     def asked(body: OpenLink) -> Asked:
         return Asked(
             body.secret.get_secret_value(), body.password.get_secret_value(), body.address, body.count
@@ -108,7 +119,12 @@ def _add_links(router: APIRouter, services: Services) -> None:
     @router.post("/v1/links/open", responses=refusals(403, 404, 429))
     async def open_link(body: OpenLink) -> LinkOpened:
         """The file or folder behind a link, for a visitor."""
-        opened = await services.links.open(asked(body))
+        if grant := grant_in(body.secret.get_secret_value()):
+            opened = await services.links.open_shared(
+                await signed_in(body.password.get_secret_value()), grant
+            )
+        else:
+            opened = await services.links.open(asked(body), may_be_used_up=body.resume)
         return LinkOpened(
             id=opened.id,
             space=opened.space,
@@ -117,6 +133,8 @@ def _add_links(router: APIRouter, services: Services) -> None:
             until=seconds_of(opened.until),
             is_folder=opened.is_folder,
             is_limited=opened.is_limited,
+            by=opened.by,
+            by_name=opened.by_name,
         )
 
     @router.post("/v1/links/ticket", responses=refusals(403, 404, 429))

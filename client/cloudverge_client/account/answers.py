@@ -121,7 +121,7 @@ class Group(msgspec.Struct, frozen=True):
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """A right to a part of a space, for a user, a machine (token), or all who have a link."""
+    """A right to a part of a space, for a user, a team, a machine (token), or all who have a link."""
 
     id: int
     kind: str
@@ -141,6 +141,22 @@ class Grant(msgspec.Struct, frozen=True):
     deleted: bool = False  # the shared file or folder does not exist any more
     is_folder: bool = False  # of a link
     has_password: bool = False
+    team: int = 0  # then ``to`` is team:NAME
+    to_name: str = ""  # display names
+    by_name: str = ""
+
+
+class Person(msgspec.Struct, frozen=True):
+    """A user who is suggested for sharing."""
+
+    user: str
+    display_name: str = ""
+
+
+class Directory(msgspec.Struct, frozen=True):
+    """Whether all users are suggested."""
+
+    is_open: bool
 
 
 class ShareName(msgspec.Struct, frozen=True):

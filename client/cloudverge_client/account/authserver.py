@@ -67,6 +67,8 @@ class Ticket(msgspec.Struct, frozen=True):
     one_address: str = ""  # empty: the cluster has none
     history: str = ""  # see ``Keys``
     further: tuple[Metaserver, ...] = ()  # they take the same requests as the first one
+    by: str = ""  # who has given a machine its token
+    by_name: str = ""  # the display name of that user
 
     @property
     def device_name(self) -> str:

@@ -220,8 +220,18 @@ class People(MetaRoutes):
 
     # --- grants and links --------------------------------------------------------------------------------
 
-    async def grants(self) -> list[a.Grant]:
-        return await self._ask("GET", "/v1/grants", list[a.Grant])
+    async def grants(self, *, files: bool = False) -> list[a.Grant]:
+        """``files``: also the single files that the user has received."""
+        return await self._ask("GET", "/v1/grants", list[a.Grant], files=files or None)
+
+    async def suggested(self, search: str = "") -> list[a.Person]:
+        return await self._ask("GET", "/v1/people", list[a.Person], search=search or None)
+
+    async def is_directory_open(self) -> bool:
+        return (await self._ask("GET", "/v1/admin/directory", a.Directory)).is_open
+
+    async def open_directory(self, is_open: bool) -> None:
+        await self._ask("PUT", "/v1/admin/directory", a.Fine, {"is_open": is_open})
 
     async def grant(self, body: Body) -> a.NewGrant:
         to = {"to": user_of(str(body["to"]))} if body.get("to") else {}

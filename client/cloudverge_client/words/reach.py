@@ -5,11 +5,12 @@ contains the granted folder. A link to a file reaches only that. This module exp
 servers decide.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from cloudverge_client.account.answers import Grant, Member
+from cloudverge_client.account.receivers import TEAM
 from cloudverge_client.words.units import seconds_of, show_when
 from cloudverge_protocol.plurals import count_in_words
 
@@ -54,21 +55,34 @@ def who_reaches(
 
 
 def why(
-    user: str, members: Sequence[Member], grants: Sequence[Grant], chain: Sequence[int], now_s: float
+    user: str,
+    members: Sequence[Member],
+    grants: Sequence[Grant],
+    chain: Sequence[int],
+    now_s: float,
+    teams: Mapping[int, bool] | None = None,
 ) -> Verdict:
-    """The rules that let ``user`` reach the end of ``chain``, or the reasons of those that do not."""
+    """The rules that let ``user`` reach the end of ``chain``, or the reasons of those that do not.
+
+    ``teams``: whether the user is a member, for the teams whose members the caller may see.
+    """
+    teams = teams or {}
+    own = {grant.id for grant in grants if grant.to == user or teams.get(grant.team)}
     allowed = [_by_membership(member) for member in members if member.user == user]
     looked_at = [] if allowed else [f"{user} is not a member of this space"]
     for grant in grants:
         reason = why_not(grant, members, chain, now_s)
-        if grant.kind == "user" and grant.to == user:
+        if grant.id in own:
             if reason:
                 looked_at.append(f"{_name_of(grant)}: {reason}")
             else:
                 allowed.append(_by_grant(grant))
-        elif grant.kind != "user" and not reason:
+        elif grant.team and not reason:
+            but = f"which {user} is not in" if grant.team in teams else "whose members you cannot see"
+            looked_at.append(f"{_name_of(grant)}: it is for {holder_of(grant)}, {but}")
+        elif not grant.to and not reason:
             looked_at.append(f"{_name_of(grant)}: gives access to everybody who has its secret")
-    if not any(grant.kind == "user" and grant.to == user for grant in grants):
+    if not own:
         looked_at.append(f"there is no grant for {user}")
     return Verdict(user, tuple(allowed), tuple(looked_at))
 
@@ -83,7 +97,7 @@ def why_not(grant: Grant, members: Sequence[Member], chain: Sequence[int], now_s
     giver = next((member for member in members if member.user == grant.by), None)
     if members and (giver is None or giver.role not in WRITERS):
         return f"{grant.by}, who made it, is no longer an owner or editor"
-    if grant.kind == "link" and not grant.is_folder:
+    if grant.kind in ("link", "file") and not grant.is_folder:
         return "" if chain and chain[-1] == grant.root else f"it is for another file, {grant.path}"
     return "" if grant.root in chain else f"it is for {grant.path or '/'}, which does not contain this path"
 
@@ -93,19 +107,23 @@ def _by_membership(member: Member) -> Reach:
     return Reach(member.user, member.role, f"member of the space since {show_when(member.since)}{through}")
 
 
-def _by_grant(grant: Grant) -> Reach:
-    who = {
-        "user": grant.to or "",
+def holder_of(grant: Grant) -> str:
+    """Who has a grant, a token or a link."""
+    return {
+        "team": f"the team {(grant.to or '').removeprefix(TEAM)}",
         "token": f"everybody with the {UPLOADS}"
         if grant.label == UPLOADS
         else f"machine {grant.label or grant.id}",
         "link": "everybody with the link",
-    }.get(grant.kind, grant.kind)
+    }.get(grant.kind, grant.to or grant.kind)
+
+
+def _by_grant(grant: Grant) -> Reach:
     end = f" until {show_when(grant.until)}" if grant.until else ""
     role = "editor" if grant.rw else "reader"
-    return Reach(who, role, f"{_name_of(grant)} of {grant.path or '/'} by {grant.by}{end}")
+    return Reach(holder_of(grant), role, f"{_name_of(grant)} of {grant.path or '/'} by {grant.by}{end}")
 
 
 def _name_of(grant: Grant) -> str:
-    kind = {"user": "grant", "token": "machine token", "link": "link"}.get(grant.kind, grant.kind)
+    kind = {"token": "machine token", "link": "link"}.get(grant.kind, "grant")
     return f"{kind} {grant.id}"

@@ -12,7 +12,7 @@ from cloudverge_web.thumbnails import has_thumbnail
 from cloudverge_web.visits import Visit
 
 SIZES_MAX: Final = 50_000
-SHARE_TYPES: Final = {"user": 0, "link": 3}
+SHARE_TYPES: Final = {"user": 0, "file": 0, "team": 1, "link": 3}
 
 Sizes = LRUCache[tuple[int, int, str], int]  # of folders, by space, number for apps, and ETag
 

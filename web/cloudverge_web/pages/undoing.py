@@ -113,11 +113,11 @@ async def _resume(visit: Visit, upload_links: UploadLinks, files: Files, path: P
             return True
         body |= {"rw": now.rw} | ({"until": int(seconds_of(now.until) or 0)} if now.until else {})
         url = (await visit.remembered.of(visit.who.key)).links.get(grant.id, "")
-        if grant.kind == "link":
+        if grant.kind in ("link", "file"):
             await people.change_grant(grant.id, {"ino": inode.ino})
             return True
-        if grant.kind == "user":
-            await people.grant(body | {"to": grant.to})
+        if grant.to:
+            await people.grant(body | ({"team": grant.team} if grant.team else {"to": grant.to}))
         elif grant.label == UPLOADS and url:
             code = url.rpartition("/")[2]
             old, made = await upload_links.find(code), await people.grant(body | {"label": UPLOADS})

@@ -1,0 +1,53 @@
+"""The users whom the page and apps suggest for sharing.
+
+These are the ones with whom the caller shares a space, a folder or a file right now, and so knows already. An
+administrator can open the list of all users.
+"""
+
+from typing import Final
+
+import asyncpg
+
+from cloudverge_auth import audit
+from cloudverge_auth.signins import Caller
+from cloudverge_wire.database import connection, transaction
+
+MAX_SUGGESTED: Final = 1000
+
+
+async def suggest(pool: asyncpg.Pool, caller: Caller, search: str) -> list[asyncpg.Record]:
+    """Those whose name or display name contains ``search``; the ones whom the caller knows come first."""
+    async with connection(pool) as connected:
+        return await connected.fetch(_SUGGESTED, caller.user, search, MAX_SUGGESTED)
+
+
+async def is_open(pool: asyncpg.Pool) -> bool:
+    """Whether all users are suggested."""
+    async with connection(pool) as connected:
+        return bool(await connected.fetchval("select one from open_directory"))
+
+
+async def decide(pool: asyncpg.Pool, caller: Caller, *, is_open: bool) -> None:
+    """An administrator opens or closes the list."""
+    async with transaction(pool) as connected:
+        await connected.execute(_OPEN if is_open else "delete from open_directory")
+        await audit.record(
+            connected, caller, audit.ACCOUNTS, "policy.directory", "open" if is_open else "closed"
+        )
+
+
+_OPEN = "insert into open_directory default values on conflict do nothing"
+# A grant to a team does not tell its members to a giver who has left it.
+_SUGGESTED = """
+with known as (
+    select other.user_id as id from members own
+    join spaces s on s.id = own.space_id and s.deleted_at is null join members other on other.space_id = s.id
+    where own.user_id = $1
+    union select given_by from received_grants where user_id = $1
+    union select to_user from working_grants where given_by = $1 and to_user is not null
+)
+select u.name as user, u.display_name from users u left join known k on k.id = u.id
+where u.id <> $1 and u.disabled_at is null and (k.id is not null or exists (select from open_directory))
+    and strpos(lower(u.name || ' ' || u.display_name), lower($2)) > 0
+order by k.id is null, u.name limit $3
+"""

@@ -1,0 +1,81 @@
+"""Whom the text in a share dialog, or after ``--to``, means: a user, or one of the caller's teams. Pure."""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from cloudverge_client.account.answers import Grant, Space
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.typed import folded, is_user, one_user_of
+
+USER: Final = "user:"
+TEAM: Final = "team:"
+
+
+class Receiver(NamedTuple):
+    """``team`` is 0 for a user. ``may_mean_user``: the text has not said that it means a team."""
+
+    name: str
+    team: int = 0
+    may_mean_user: bool = False
+
+    def __str__(self) -> str:
+        return f"the team {self.name}" if self.team else self.name
+
+    def has(self, grant: Grant) -> bool:
+        """Whether the grant is for this receiver."""
+        return grant.team == self.team if self.team else grant.to == self.name
+
+    def fields(self, *, is_file: bool, rw: bool) -> dict[str, object]:
+        """For the body of a new grant; raises Refused."""
+        if is_file and self.team:
+            raise Refused(
+                Code.NOT_DIR, f"a single file cannot be shared with {self}: name each user, or share a folder"
+            )
+        if is_file and rw:
+            raise Refused(
+                Code.NOT_DIR, "a single file can only be shared for reading: to allow changes, share a folder"
+            )
+        if self.team:
+            return {"rw": rw, "team": self.team, "may_mean_user": self.may_mean_user}
+        return {"rw": rw, "to": self.name, "is_file": True} if is_file else {"rw": rw, "to": self.name}
+
+
+def receiver_of(text: str, spaces: Sequence[Space]) -> Receiver:
+    """From NAME, user:NAME, team:NAME or team:NUMBER; raises Refused."""
+    text = text.strip()
+    if text.lower().startswith(USER):
+        return Receiver(one_user_of(text[len(USER) :]))
+    is_team = text.lower().startswith(TEAM)
+    name = text[len(TEAM) :].strip() if is_team else text
+    teams = [each for each in spaces if each.kind == "team"]
+    # The number comes first, because anybody can give a team the number of another one as its name.
+    found = [each for each in teams if is_team and name == str(each.id)]
+    found = found or [each for each in teams if _key(each.name) == _key(name)]
+    if len(found) > 1:
+        choices = " or ".join(f"{TEAM}{each.id} (of {each.owner})" for each in found)
+        raise Refused(Code.INVALID, f"several teams are called {name}: write {choices}")
+    if found:
+        return Receiver(found[0].name, found[0].id, not is_team)
+    if is_team:
+        raise Refused(Code.NOT_FOUND, f"you are in no team called {name!r}: check the spelling")
+    if not is_user(user := one_user_of(name)):
+        raise Refused(
+            Code.INVALID, f"{name!r} is neither a user name nor one of your teams: check the spelling"
+        )
+    return Receiver(user)
+
+
+def text_for_team(team: Space, spaces: Sequence[Space]) -> str:
+    """A text that ``receiver_of`` takes for this team and no other."""
+    namesakes = sum(each.kind == "team" and _key(each.name) == _key(team.name) for each in spaces)
+    return f"{TEAM}{team.id if namesakes > 1 or team.name.strip().isdigit() else team.name}"
+
+
+def texts_for_users(users: Sequence[str], spaces: Sequence[Space]) -> list[str]:
+    """The same for users."""
+    taken = {_key(each.name) for each in spaces if each.kind == "team"}
+    return [USER + each if each in taken else each for each in users]
+
+
+def _key(name: str) -> str:
+    return folded(name.strip())

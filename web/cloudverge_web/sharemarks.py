@@ -1,0 +1,39 @@
+"""The marks on shared files and folders in a list."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from cloudverge_client.account.answers import Grant
+from cloudverge_client.words.reach import UPLOADS, holder_of
+from cloudverge_web.devices import Place
+from cloudverge_web.visits import Visit
+
+NAMED_MAX: Final = 3
+
+
+class Mark(NamedTuple):
+    """An icon, and the text for its title."""
+
+    icon: str
+    words: str
+
+
+async def marks_in(visit: Visit, place: Place) -> dict[int, Mark]:
+    """By inode number. A guest sees none, and an editor only those of his or her own shares."""
+    await visit.places()
+    found = defaultdict[int, list[Grant]](list)
+    for each in visit.device.given:
+        if each.space == place.space:
+            found[each.root].append(each)
+    return {ino: mark_of(grants) for ino, grants in found.items()}
+
+
+def mark_of(grants: Sequence[Grant]) -> Mark:
+    """For the shares and links of one item. Pure."""
+    named = [each for each in grants if each.kind != "link" and each.label != UPLOADS]
+    names = sorted({holder_of(each) for each in named})
+    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+    ways = [f"with {', '.join(names[:NAMED_MAX])}{more}"] if names else []
+    ways += ["by a link"] if len(named) < len(grants) else []
+    return Mark("users" if names else "link", f"Shared {' and '.join(ways)}")
