@@ -61,6 +61,13 @@ class Tour:
         self.settle()
 
     def follow(self, name, within=None):
+        """Click a link. On a phone, those of the sidebar are in the drawer."""
+        page = self.page
+        is_shown = within or page.get_by_role("link", name=name, exact=True).count()
+        if not is_shown and page.locator(".bar .drawer").is_visible():
+            links = page.locator("#places").get_by_role("link", name=name, exact=True, include_hidden=True)
+            if links.count():
+                page.locator(".bar .drawer").click()
         self.press(name, "link", within)
 
     def open(self, text, within=None):
@@ -81,6 +88,17 @@ class Tour:
         with self.page.expect_download() as begun:
             self.page.get_by_role(role, name=name, exact=True).first.click()
         return Path(begun.value.path()).read_bytes()
+
+    def check_everywhere(self, name):
+        """Check the page in both sizes, light and dark."""
+        own = self._name
+        for each in (*(f"{size}-{scheme}" for size in SIZES for scheme in ("light", "dark")), None):
+            self._name = each or own
+            size, scheme = self._name.split("-")
+            self.page.set_viewport_size(SIZES[size])
+            self.page.emulate_media(color_scheme=scheme)
+            if each:
+                self.check(name)
 
     def check(self, name):
         page = self.page

@@ -25,7 +25,15 @@ PAGE_ROWS: Final = 200
 DEPTH_MAX: Final = 256
 SORTS: Final = ("name", "size", "time")
 _KINDS: Final = {"image": "image", "video": "video", "audio": "audio", "text": "text"}
-_ARCHIVES: Final = re.compile(rb"\.(zip|tar|t?gz|bz2|xz|zst|7z|rar)$", re.IGNORECASE)
+_EXTENSIONS: Final = {
+    "archive": b"zip tar gz tgz bz2 xz zst 7z rar",
+    "document": b"doc docx docm dotx odt ott rtf pages",
+    "sheet": b"xls xlsx xlsm ods ots csv tsv numbers",
+    "slides": b"ppt pptx pps ppsx odp otp",
+    "source": b"c cpp css go h html java js json php py rb rs sh sql toml xml yaml yml",
+    "text": b"md markdown log",
+}
+_BY_EXTENSION: Final = {each: kind for kind, some in _EXTENSIONS.items() for each in some.split()}
 _DIGITS: Final = re.compile(r"(\d+)")
 _NOT_IN_XML: Final = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
@@ -108,8 +116,8 @@ def kind_of(name: bytes, inode: Inode) -> str:
         return "folder"
     if stat.S_ISLNK(inode.mode):
         return "link"
-    if _ARCHIVES.search(name):
-        return "archive"
+    if b"." in name and (known := _BY_EXTENSION.get(name.rpartition(b".")[2].lower())):
+        return known
     kind = type_of(name)
     return "pdf" if kind == "application/pdf" else _KINDS.get(kind.partition("/")[0], "file")
 

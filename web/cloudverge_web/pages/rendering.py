@@ -22,6 +22,7 @@ from cloudverge_web.views import may_write
 from cloudverge_web.visits import Visit
 
 PACKAGE: Final = "cloudverge_web"
+LOADED_FIRST: Final = ("photoswipe.css", "page.css", "htmx.min.js", "page.js", "controls.js")
 NOTES: Final = {
     "saved": "Saved.",
     "team-create": "The team is created. Add its members here.",
@@ -105,6 +106,14 @@ def _version() -> str:
     return found.hexdigest()[:10]
 
 
+def _linked(suffix: str) -> list[str]:
+    """All styles or scripts, the general ones first. Each page has them all, because htmx keeps the first head."""
+    names = (each.name for each in resources.files(PACKAGE).joinpath("static").iterdir())
+    return [
+        name for name in (*LOADED_FIRST, *sorted(set(names) - set(LOADED_FIRST))) if name.endswith(suffix)
+    ]
+
+
 class Pages:
     """Renders pages."""
 
@@ -115,7 +124,11 @@ class Pages:
         )  # fmt: skip
         self._templates.globals.update(
             static=f"/static/{_version()}",
+            styles=_linked(".css"),
+            scripts=_linked(".js"),
             user="",
+            own_name="",
+            unread=0,
             spaces=(),
             message="",
             heading="",

@@ -19,8 +19,6 @@
       scrollTo(0, 0);
     }
     shown = location.pathname;
-    const places = find(".places"), current = find(".places [aria-current]");
-    if (current) places.scrollLeft = current.offsetLeft - places.clientWidth / 4;
     for (const each of all("img[data-icon], img.preview")) if (each.complete && !each.naturalWidth && each.currentSrc) failed(each);
     for (const each of all("video.preview, audio.preview")) if (each.error) failed(each);
   }
@@ -28,7 +26,11 @@
   document.addEventListener("DOMContentLoaded", prepare);
   document.addEventListener("htmx:after:swap", prepare);
   // The browser would keep the rest of the page inert if htmx only removed the attribute "open".
-  document.addEventListener("htmx:before:swap", () => find("dialog[open]")?.close());
+  document.addEventListener("htmx:before:swap", () => {
+    find("dialog[open]")?.close();
+    for (const each of all(":popover-open")) each.hidePopover();
+  });
+  matchMedia("(max-width: 56rem)").addEventListener("change", () => find(".places:popover-open")?.hidePopover());
   document.addEventListener("cancel", (event) => event.target.querySelector?.("[data-close]")?.click(), true);
 
   // The browser cannot show this file, or the server has no thumbnail of it.

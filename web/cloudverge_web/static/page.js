@@ -87,7 +87,7 @@
 
   // --- changes of other devices ------------------------------------------------------------------------
 
-  const isBusy = () => find("#list :checked, details[open], #page input:focus:not(#all, [name=item]), #main :is(video, audio, iframe), .pswp");
+  const isBusy = () => find("#list :checked, details[open], :popover-open, #page input:focus:not(#all, [name=item]), #main :is(video, audio, iframe), .pswp");
 
   // The answer to a refresh may arrive after the user has opened another page or a menu. It must not undo that.
   let swaps = 0;
