@@ -10,8 +10,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from cloudverge_auth.app import make_app
+from cloudverge_auth.mail.health import Probe
+from cloudverge_auth.mail.rounds import Rounds
 from cloudverge_auth.passwords import Passwords
-from cloudverge_auth.services import open_services
+from cloudverge_auth.services import Services, open_services
 from cloudverge_auth.settings import AuthSettings
 from cloudverge_wire.arguments import parse
 from cloudverge_wire.clusterid import end_with_history
@@ -35,12 +37,22 @@ async def serve(settings: AuthSettings) -> AsyncIterator[Endpoints]:
             join_token=services.join_token,
         )
         watching = asyncio.create_task(end_with_history(services.history_ended))
+        mailing = asyncio.create_task(_mail_rounds(services).run())
         try:
             yield Endpoints(http=server.url)
         finally:
             watching.cancel()
+            mailing.cancel()
             services.changes.close()
             await server.close()
+
+
+def _mail_rounds(services: Services) -> Rounds:
+    def metaservers() -> list[str]:
+        return [services.metaserver_url, *(each.url for each in services.further.listed())]
+
+    probe = Probe(metaservers, services.join_token, services.ca_pem)
+    return Rounds(services.mailer, services.reset_requests, probe, services.changes)
 
 
 def main() -> None:

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
 
 _CREATING: Final = re.compile(
-    r"/v1/(signup|admin/users|admin/invites|spaces|spaces/[^/]+/members|grants|links)"
+    r"/v1/(signup|admin/users|admin/(mail/)?invites|spaces|spaces/[^/]+/members|grants|links)"
 )
 
 

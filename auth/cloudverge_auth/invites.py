@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Literal
 import asyncpg
 import msgspec
 
-from cloudverge_auth import audit
+from cloudverge_auth import audit, notices
 from cloudverge_auth.audit import ACCOUNTS, OPERATOR, Actor
 from cloudverge_auth.passwords import hash_of
 from cloudverge_auth.signins import Caller, need_proof
@@ -37,19 +37,32 @@ class Invite(msgspec.Struct, frozen=True):
     until: datetime | None
     state: State
     used_by: str
+    to: str = ""  # the address, if it was mailed
+
+
+class Invitation(msgspec.Struct, frozen=True):
+    """The same for its recipient. ``by``: in words; "": the operator."""
+
+    by: str = ""
+    team: str = ""
+    admin: bool = False
+    to: str = ""
 
 
 async def make(
-    pool: asyncpg.Pool, caller: Caller, admin: bool, until: datetime | None, space: int | None = None
+    pool: asyncpg.Pool, caller: Caller, admin: bool, until: datetime | None, space: int | None = None, to: str = ""
 ) -> tuple[int, str]:
-    """Create an invitation: its id and its secret, which is not shown again. Raises Refused(NOT_FOUND)."""
+    """Create an invitation: its id and its secret, which is not shown again. Raises Refused(NOT_FOUND).
+
+    ``to``: the secret goes only to this address, which then counts as confirmed for the new user.
+    """
     if admin:
         need_proof(caller)
     secret = secrets.token_urlsafe(32)
     async with transaction(pool) as connected:
         if space is not None and not await connected.fetchval(_OWNS, space, caller.user):
             raise Refused(Code.NOT_FOUND, "you own no space with this number")
-        number = await connected.fetchval(_INSERT, hash_of(secret), admin, caller.user, until, space)
+        number = await connected.fetchval(_INSERT, hash_of(secret), admin, caller.user, until, space, to)
         kind = "an administrator" if admin else "a user"
         await audit.record(connected, caller, ACCOUNTS, "invite.make", f"{number}: for {kind}")
     return number, secret
@@ -58,7 +71,7 @@ async def make(
 async def take_in(pool: asyncpg.Pool, secret: str) -> bool:
     """Add the operator's invitation for an administrator; returns False if it was known already."""
     async with transaction(pool) as connected:
-        number = await connected.fetchval(_INSERT, hash_of(secret), True, None, None, None)
+        number = await connected.fetchval(_INSERT, hash_of(secret), True, None, None, None, "")
         if number is not None:
             await audit.record(
                 connected, OPERATOR, ACCOUNTS, "invite.make", f"{number}: for an administrator"
@@ -88,6 +101,21 @@ async def kind_of(pool: asyncpg.Pool, secret: str) -> Literal["user", "admin"] |
     return None if admin is None else "admin" if admin else "user"
 
 
+async def describe(pool: asyncpg.Pool, secret: str) -> Invitation:
+    """Nothing, unless it is open. It names a team only while it leads into that."""
+    async with connection(pool) as connected:
+        row = await connected.fetchrow(_DESCRIBE, hash_of(secret))
+        if row is None:
+            return Invitation()
+        team = row["team"] if await connected.fetchval(_OWNS, row["space_id"], row["made_by"]) else ""
+    return Invitation(notices.person(row["name"] or "", row["display_name"]), team, row["admin"], row["mailed_to"])
+
+
+async def take_address(connected: "PoolConnectionProxy", secret: str, user: UserId) -> None:
+    """Give a new user the address to which the invitation was mailed, if any."""
+    await connected.execute(_TAKE_ADDRESS, hash_of(secret), user)
+
+
 async def use(connected: "PoolConnectionProxy", secret: str, user: UserId) -> bool:
     """Use an invitation for ``user``; returns whether it makes an administrator. Raises Denied(FORBIDDEN)."""
     admin = await connected.fetchval(_USE, hash_of(secret), user)
@@ -101,6 +129,7 @@ async def join_team(connected: "PoolConnectionProxy", secret: str, actor: Actor)
     row = await connected.fetchrow(_TEAM, hash_of(secret))
     if row is not None and await connected.fetchval(_OWNS, row["space_id"], row["made_by"]):
         await connected.execute(_JOIN, row["space_id"], actor.user)
+        await notices.of_member(connected, row["space_id"], actor.user, row["made_by"])
         detail = f"{actor.user_name} as editor, by invitation {row['id']}"
         await audit.record(connected, actor, row["space_id"], "member.add", detail)
 
@@ -116,7 +145,7 @@ async def claim(pool: asyncpg.Pool, caller: Caller, secret: str) -> None:
 
 
 _INSERT = """
-insert into invites (hash, admin, made_by, until, space_id) values ($1, $2, $3, $4, $5)
+insert into invites (hash, admin, made_by, until, space_id, mailed_to) values ($1, $2, $3, $4, $5, $6)
 on conflict (hash) do nothing returning id
 """
 _TEAM = """
@@ -131,10 +160,19 @@ where m.space_id = $1 and m.user_id = $2 and m.role = 'owner'
 _JOIN = "insert into members (space_id, user_id, role) values ($1, $2, 'editor')"
 _LIST = """
 select i.id, i.admin, coalesce(m.name, '') as by, i.created_at, i.until, coalesce(u.name, '') as used_by,
+    i.mailed_to as to,
     case when i.used_at is not null then 'used' when i.revoked_at is not null then 'revoked'
          when i.until <= now() then 'expired' when m.deleted_at is not null then 'revoked' else 'open' end as state
 from invites i left join users m on m.id = i.made_by left join users u on u.id = i.used_by
 order by i.id desc limit $1
+"""
+_DESCRIBE = """
+select i.admin, i.mailed_to, i.space_id, i.made_by, m.name, m.display_name, s.name as team
+from open_invites o join invites i using (id) left join users m on m.id = i.made_by
+left join spaces s on s.id = i.space_id where o.hash = $1
+"""
+_TAKE_ADDRESS = """
+insert into emails (user_id, address) select $2, mailed_to from invites where hash = $1 and mailed_to <> ''
 """
 _KIND = "select admin from open_invites where hash = $1"
 _REVOKE = "update open_invites set revoked_at = now() where id = $1 returning id"

@@ -7,7 +7,7 @@ ones late, and few requests from another address cannot lock out a user. An IPv6
 address, because an ordinary connection has all addresses of one.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from hashlib import sha256
 from typing import TYPE_CHECKING
@@ -48,6 +48,7 @@ REVOCATIONS_PER_USER = Rate(burst=50, interval_s=30.0)  # each ends the tickets 
 PER_LINK = Rate(burst=200, interval_s=3.0)
 CODES_PER_USER = Rate(burst=10, interval_s=300.0)  # three of a million are right
 STEPS_PER_ADDRESS = Rate(burst=200, interval_s=1.0)
+RESETS_PER_ADDRESS = Rate(burst=20, interval_s=60.0)
 LINES_PER_USER = Rate(burst=20_000, interval_s=10.0)
 
 
@@ -101,6 +102,16 @@ def link_charges(link: int, address: str) -> list[Charge]:
         Charge(_subject("link pair", str(link), network_of(address)), PER_PAIR),
         Charge(_subject("link", str(link)), PER_LINK),
     ]
+
+
+def reset_charges(address: str) -> list[Charge]:
+    """The charges of asking for a link that resets a password."""
+    return [Charge(_subject("reset", network_of(address)), RESETS_PER_ADDRESS)]
+
+
+def mail_charges(kind: str, rates: Mapping[str, Rate]) -> list[Charge]:
+    """The charges of one message, for subjects such as its recipient."""
+    return [Charge(_subject("mail", kind, each), rate) for each, rate in rates.items()]
 
 
 def wait_of(rate: Rate, debt_s: float) -> float:

@@ -1,4 +1,4 @@
-"""The steps after a restore for second factors, single sign-on and groups. Pure; see ``revocations``.
+"""The steps after a restore for second factors, single sign-on, mail and groups. Pure; see ``revocations``.
 
 A stolen passkey must not return, and a new factor must not vanish. So users get the factors and the link to the
 provider that they have in the newest witness which continues the backup's log.
@@ -25,6 +25,10 @@ _LINK: Final = """
 """
 _FOLLOW: Final = "update sso_accounts set groups = $2::text::text[], refresh_token = $3 where user_id = $1"
 _SET_PROVIDER: Final = "insert into sso_provider (settings) values ($1)"
+_SET_MAIL_SERVER: Final = "insert into mail_server (settings) values ($1)"
+_SET_EMAIL: Final = """
+    insert into emails (user_id, address, wants_notices, device_id) values ($1, $2, $3::text::boolean, $4::text::bigint)
+"""
 _SET_HASH: Final = "update users set password_hash = $2, suspended_at = null where id = $1"
 
 Values = list[tuple[str, ...]]
@@ -40,6 +44,8 @@ def steps_for(restored: Rights, witnesses: Sequence[Witness]) -> Iterator[Step]:
             yield Step("NOT restored: second factors and single sign-on, which this backup's version lacks")
         else:
             yield from steps
+        if "auth.emails" not in restored.missing:
+            yield from _of_mail(restored, later)
     spaces = restored.by_id("spaces")
     for group in restored.tables["auth.member_groups"]:
         witness = next((each for each in newest if each.continues(group["space_id"])), None)
@@ -56,6 +62,21 @@ def _of_rules(restored: Rights, later: Rights) -> Iterator[Step]:
         yield Step(
             "single sign-on has its later settings", statements, (ACCOUNTS, "sso.set", "as it was last")
         )
+
+
+def _of_mail(restored: Rights, later: Rights) -> Iterator[Step]:
+    """A former address or mail server could reset passwords. auth itself deletes the links that were mailed."""
+    if (servers := later.tables["auth.mail_server"]) != restored.tables["auth.mail_server"]:
+        statements: list[Statement] = [("delete from mail_server",)]
+        statements += [(_SET_MAIL_SERVER, row["settings"]) for row in servers]
+        yield Step("mail has its later settings", statements, (ACCOUNTS, "mail.set", "as it was last"))
+    then, now = _by_user(restored, "emails"), _by_user(later, "emails")
+    for key, user in restored.by_id("users").items():
+        if then.get(key) != now.get(key):
+            statements = [("delete from emails where user_id = $1", int(key))]
+            statements += [(_SET_EMAIL, int(key), *values) for values in now.get(key, [])]
+            line = (ACCOUNTS, "email.confirm" if key in now else "email.remove", user["name"])
+            yield Step(f"{user['name']} has the later e-mail settings", statements, line)
 
 
 def _by_user(rights: Rights, table: str) -> dict[str, Values]:

@@ -53,7 +53,7 @@ class Target:
     """Where an upload goes. ``owner``: who may continue it; ``base``: the beginning of its address.
 
     ``address``: of the request that names this target, and ``at``: the owner's target at such an address.
-    ``check`` raises if a file must not be replaced.
+    ``check`` raises if a file must not be replaced. ``done`` is called for each stored file, and must not raise.
     """
 
     owner: str
@@ -64,6 +64,7 @@ class Target:
     address: bytes = b""
     at: "Callable[[bytes], Target] | None" = None
     check: Callable[[Files, Path], Awaitable[None]] = _allow
+    done: Callable[[], Awaitable[None]] | None = None
 
 
 @dataclass
@@ -254,6 +255,8 @@ class Uploads:
                     raise
                 upload.is_done = True
                 await upload.stack.aclose()
+                if upload.target.done:
+                    await upload.target.done()
 
     async def receive_first(self, request: Request, key: str, upload: Upload) -> None:
         """The same for the request that begins an upload."""

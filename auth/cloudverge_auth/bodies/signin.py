@@ -21,6 +21,7 @@ class Methods(BaseModel):
 
     sso: str
     passkeys: str
+    can_reset: bool = False  # a forgotten password, by mail
 
 
 class PasskeyOut(BaseModel):

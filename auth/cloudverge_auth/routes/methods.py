@@ -24,7 +24,8 @@ def make_method_routes(services: Services) -> APIRouter:
         """The ways to sign in beside a password."""
         settings = await ssosettings.load(services.pool)
         sso = urlsplit(settings.issuer).netloc if settings else ""
-        return bodies.Methods(sso=sso, passkeys=services.passkeys.origin)
+        has_mail = await services.mailer.settings() is not None
+        return bodies.Methods(sso=sso, passkeys=services.passkeys.origin, can_reset=has_mail)
 
     @router.post("/totp")
     async def offer_totp(request: Request, body: LogIn) -> bodies.OfferOut:

@@ -16,6 +16,23 @@ class _Polled(msgspec.Struct, frozen=True):
     signed_in: Tokens | None
 
 
+class Invitation(msgspec.Struct, frozen=True):
+    """Who invites, to which team, and at which address; each may be empty."""
+
+    by: str
+    team: str
+    admin: bool
+    to: str
+
+
+class Reset(msgspec.Struct, frozen=True):
+    """The account of a link for a new password. ``needs_code``: of a second factor."""
+
+    user: str
+    needs_code: bool
+    has_totp: bool
+
+
 class Entrance:
     """``headers``: with which the web server tells auth the address of the browser."""
 
@@ -41,10 +58,27 @@ class Entrance:
         more = {"code": code} if code else {}
         return await self._post("login", Tokens, user=user, password=password, device=device, **more)
 
-    async def sign_up(self, user: str, password: str, device: str, invite: str) -> Tokens:
+    async def sign_up(self, user: str, password: str, device: str, invite: str, display_name: str = "") -> Tokens:
         """Create an account first."""
         more = {"invite": invite} if invite else {}
+        more |= {"display_name": display_name} if display_name else {}
         return await self._post("signup", Tokens, user=user, password=password, device=device, **more)
+
+    async def invitation(self, secret: str) -> Invitation:
+        """Raises Denied if nobody can sign up with it."""
+        return await self._post("signup/invitation", Invitation, secret=secret)
+
+    async def begin_reset(self, account: str) -> None:
+        """Ask for a link by mail. ``account``: a user name or an address."""
+        await self._post("reset/begin", a.Fine, account=account)
+
+    async def look_at_reset(self, secret: str) -> Reset:
+        """The link stays unused."""
+        return await self._post("reset/look", Reset, secret=secret)
+
+    async def finish_reset(self, secret: str, password: str, code: str) -> None:
+        """Set a new password. It signs nobody in."""
+        await self._post("reset", a.Fine, secret=secret, password=password, code=code)
 
     async def offer(self, user: str, password: str) -> a.Offer:
         """The secret for a user who must set up a second factor. ``with_password`` confirms it."""

@@ -17,8 +17,9 @@ from starlette.responses import RedirectResponse, Response
 from cloudverge_client.account.answers import Methods, Who
 from cloudverge_client.account.authserver import Tokens
 from cloudverge_client.account.entrance import Entrance
-from cloudverge_protocol.errors import CloudVergeError, Denied
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
 from cloudverge_web.devices import BROWSER, Device, Devices
+from cloudverge_web.pages.forms import Form
 from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.visits import COOKIE, COOKIE_S, own_address
 
@@ -42,6 +43,12 @@ def next_page(text: str) -> str:
 def proof_url(back: str) -> str:
     """The page on which a user signs in again, and then returns."""
     return f"/sign-in?{urlencode({'again': 1, 'next': back})}"
+
+
+def check_repeated(form: Form) -> None:
+    """Raise Refused if the two new passwords differ. Released forms have only one."""
+    if form.has("repeated") and form.text("repeated") != form.text("password"):
+        raise Refused(Code.INVALID, "the two passwords differ: type them again")
 
 
 class Entering:
@@ -83,8 +90,22 @@ class Entering:
             "offers_separate": False,
             "methods": await self.methods(request),
             "address": own_address(request),
+            "display_name": "",
+            "invitation": None,
         }
+        if known["is_new"] and (invite := values.get("invite", known["invite"])):
+            known |= await self._about(request, str(invite))
         return self.pages.public("entry.html", status, **(known | values))
+
+    async def _about(self, request: Request, invite: str) -> dict[str, object]:
+        """What the form says about an invitation, before its user has typed anything."""
+        with trio.move_on_after(METHODS_WITHIN_S), suppress(CloudVergeError):
+            try:
+                return {"invitation": await self.entrance(request).invitation(invite)}
+            except Denied as error:
+                if error.code == Code.FORBIDDEN:  # a released auth answers UNAUTHORIZED for unknown routes
+                    return {"message": error.message}
+        return {}
 
     async def sign_in(
         self, request: Request, how: Callable[[str], Awaitable[Tokens]], target: str

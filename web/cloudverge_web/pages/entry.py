@@ -16,7 +16,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
 from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_protocol.typed import user_of
 from cloudverge_web.devices import BROWSER, Devices
-from cloudverge_web.pages.entering import Entering
+from cloudverge_web.pages.entering import Entering, check_repeated
 from cloudverge_web.pages.entering import browser_name as browser_name  # released here
 from cloudverge_web.pages.entering import next_page as next_page
 from cloudverge_web.pages.forms import form_of
@@ -113,14 +113,17 @@ def _add_forms(router: APIRouter, entering: Entering) -> None:
             next_page(form.text("next")),
         )
         invite = form.text("invite").strip().rpartition("invite=")[2]
+        display_name = form.text("display_name").strip()
         how = partial(entrance.with_password, user, password)
         if request.url.path == "/sign-up":
-            how = partial(entrance.sign_up, user, password, invite=invite)
+            how = partial(entrance.sign_up, user, password, invite=invite, display_name=display_name)
         try:
+            check_repeated(form)
             return await entering.sign_in(request, how, target)
         except CloudVergeError as error:
             if step_after(error) not in (SignInStep.CODE, SignInStep.ENROLMENT):
                 known = {"next": target, "name": form.text("user").strip(), "invite": invite}
+                known["display_name"] = display_name
                 return await entering.form(request, status_of(error.code), message=error.message, **known)
             offer = (
                 await entrance.offer(user, password) if step_after(error) is SignInStep.ENROLMENT else None

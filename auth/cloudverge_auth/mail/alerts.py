@@ -1,0 +1,54 @@
+"""Tells each administrator of each problem once.
+
+A problem counts when two looks in a row have found it, so a restart alarms nobody. It is over when it has been gone for
+an hour, so one that comes and goes is told once, too. The database knows who was told, across restarts and servers.
+"""
+
+from collections import deque
+from typing import Final
+
+from cloudverge_auth.mail import texts
+from cloudverge_auth.mail.health import Health
+from cloudverge_auth.mail.mailer import Mailer
+from cloudverge_wire.database import connection
+
+LOOK_EVERY_S: Final = 300.0
+LOOKS_UNTIL_OVER: Final = 12
+
+
+class Alerts:
+    """Call ``take`` every LOOK_EVERY_S. It writes nothing while nothing changes."""
+
+    def __init__(self, mailer: Mailer) -> None:
+        self._mailer = mailer
+        self._looks = deque[Health](maxlen=LOOKS_UNTIL_OVER)
+
+    async def take(self, health: Health) -> None:
+        """Act on one more look at the cluster."""
+        before = self._looks[-1].problems if self._looks else {}
+        lasting = {key: text for key, text in health.problems.items() if key in before}
+        self._looks.append(health)
+        async with connection(self._mailer.pool) as connected:
+            if sum(each.is_known for each in self._looks) == LOOKS_UNTIL_OVER:
+                await connected.execute(_FORGET, [key for each in self._looks for key in each.problems])
+            due = await connected.fetch(_CLAIM, list(lasting)) if lasting else []
+        for user, address, keys in due:
+            if await self._mailer.tell(address, texts.alert(self._mailer.url, [lasting[key] for key in keys])):
+                async with connection(self._mailer.pool) as connected:
+                    await connected.execute(_SENT, user, keys)
+
+
+_FORGET = "delete from alerts where problem <> all($1)"
+# Without "not exists", each look would lock the rows, which is a write.
+_CLAIM = """
+with claimed as (
+    insert into alerts as a (user_id, problem, retry_at)
+    select r.user_id, p, cluster_time() + interval '15 min' from recipients r, unnest($1::text[]) p
+    where r.admin and not exists (select from alerts where user_id = r.user_id and problem = p and retry_at is null)
+    order by 1, 2
+    on conflict (user_id, problem) do update set retry_at = excluded.retry_at where a.retry_at <= cluster_time()
+    returning user_id, problem
+)
+select user_id, address, array_agg(problem order by problem) from claimed join recipients using (user_id) group by 1, 2
+"""
+_SENT = "update alerts set retry_at = null where user_id = $1 and problem = any($2)"

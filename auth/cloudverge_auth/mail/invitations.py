@@ -1,0 +1,26 @@
+"""Invitations by mail. Only the recipient sees the secret, so signing up with it confirms the address."""
+
+from datetime import datetime
+
+from cloudverge_auth import invites
+from cloudverge_auth.mail import texts
+from cloudverge_auth.mail.mailer import Mailer
+from cloudverge_auth.signins import Caller, need_proof
+from cloudverge_protocol.errors import Refused
+
+
+async def send(
+    mailer: Mailer, caller: Caller, to: str, admin: bool, until: datetime | None, space: int | None
+) -> None:
+    """Make an invitation and mail it. Raises Refused, and then leaves none open."""
+    if admin:
+        need_proof(caller)
+    await mailer.needed()
+    await mailer.charge("invitation", to)
+    number, secret = await invites.make(mailer.pool, caller, admin, until, space, to)
+    told = await invites.describe(mailer.pool, secret)
+    try:
+        await mailer.deliver(to, texts.invitation(mailer.url, told.by, told.team, secret, until))
+    except Refused:
+        await invites.revoke(mailer.pool, caller, number)
+        raise

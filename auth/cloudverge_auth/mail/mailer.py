@@ -1,0 +1,84 @@
+"""Sends messages with the stored settings, within rate limits that hold across all auth servers.
+
+Each kind of message has its own limits. So a flood of notices delays no reset link and no alert.
+"""
+
+from contextlib import suppress
+from typing import Final
+
+import asyncpg
+import msgspec
+import structlog
+
+from cloudverge_auth import loginrate
+from cloudverge_auth.loginrate import Rate
+from cloudverge_auth.mail import smtp
+from cloudverge_auth.mail.smtp import Settings
+from cloudverge_auth.mail.texts import Kind, Message
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_wire.database import connection
+
+PER_RECIPIENT: Final = Rate(burst=5, interval_s=900.0)
+TESTS_PER_RECIPIENT: Final = Rate(burst=30, interval_s=60.0)  # finding the right settings takes attempts
+IN_ALL: Final = Rate(burst=500, interval_s=5.0)
+
+log = structlog.get_logger("cloudverge.auth")
+
+
+class Mailer:
+    """``url``: the configured address of the page."""
+
+    def __init__(self, pool: asyncpg.Pool, url: str) -> None:
+        self.pool, self.url = pool, url
+
+    async def settings(self) -> Settings | None:
+        """None: mail is off. That is also so without a page, to which all messages link."""
+        async with connection(self.pool) as connected:
+            found = await connected.fetchval("select settings from mail_server")
+        return msgspec.json.decode(found, type=Settings) if found and self.url else None
+
+    async def needed(self) -> Settings:
+        """The same, or raises Refused(NOT_SUPPORTED)."""
+        if (settings := await self.settings()) is None:
+            raise Refused(
+                Code.NOT_SUPPORTED, "this service sends no mail: an administrator can set it up with cv admin mail set"
+            )
+        return settings
+
+    async def trouble(self) -> str:
+        """Why the last message was not sent; "" if it was."""
+        async with connection(self.pool) as connected:
+            return await connected.fetchval("select trouble from mail_server") or ""
+
+    async def charge(self, kind: Kind, *subjects: str) -> None:
+        """Count one message for its address, and for whatever else is limited like one. Raises Refused(BUSY)."""
+        rate = TESTS_PER_RECIPIENT if kind == "test" else PER_RECIPIENT
+        rates = {each.lower(): rate for each in subjects} | {"": IN_ALL}
+        await loginrate.charge(self.pool, loginrate.mail_charges(kind, rates))
+
+    async def deliver(self, to: str, message: Message) -> None:
+        """Send a message that has been charged. Raises Refused(NOT_SUPPORTED, INVALID)."""
+        settings = await self.needed()
+        try:
+            await smtp.deliver(settings, to, message)
+        except Refused as error:
+            log.warning("a message was not sent", kind=message.kind, why=error.message)
+            await self._note(error.message)
+            raise
+        await self._note("")
+
+    async def send(self, to: str, message: Message) -> None:
+        """Charge and deliver."""
+        await self.charge(message.kind, to)
+        await self.deliver(to, message)
+
+    async def tell(self, to: str, message: Message) -> bool:
+        """The same, where a failure must stop nothing; returns whether the server has taken it."""
+        with suppress(CloudVergeError):
+            await self.send(to, message)
+            return True
+        return False
+
+    async def _note(self, trouble: str) -> None:
+        async with connection(self.pool) as connected:
+            await connected.execute("update mail_server set trouble = $1 where trouble <> $1", trouble)

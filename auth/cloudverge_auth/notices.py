@@ -1,0 +1,142 @@
+"""Notices of new shares, memberships and uploads.
+
+A notice only refers to a right. Its names are read from that right whenever it is shown, counted or mailed. So it
+disappears with the right, however that ends.
+"""
+
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Final, Literal
+
+import asyncpg
+import msgspec
+
+from cloudverge_auth.passwords import hash_of
+from cloudverge_auth.tokens import INVALID_MESSAGE
+from cloudverge_protocol.errors import Code, Denied
+from cloudverge_protocol.ids import GrantId, SpaceId, UserId
+from cloudverge_protocol.plurals import count_in_words
+from cloudverge_wire.database import connection
+
+if TYPE_CHECKING:
+    from asyncpg.pool import PoolConnectionProxy
+
+MAX_LISTED: Final = 100
+MAX_KEPT: Final = 500  # for each user
+LIFE: Final = timedelta(days=90)
+UPLOADS_GATHER: Final = timedelta(minutes=5)  # so that a folder of photos makes one message
+
+
+class Notice(msgspec.Struct, frozen=True):
+    """``name``: of the file, folder or space. ``root``: the folder of the uploads. ``by``: "" if no user did it."""
+
+    id: int
+    kind: Literal["folder", "file", "team", "space", "upload"]
+    at: datetime
+    is_read: bool
+    by: str
+    by_display_name: str
+    name: str
+    files: int
+    space: int
+    grant: int
+    root: int
+
+    @property
+    def text(self) -> str:
+        """One sentence, for the page and for mail."""
+        who, what = person(self.by, self.by_display_name), f"the {self.kind} “{self.name}”"
+        if self.kind == "upload":
+            return f"{count_in_words(self.files, 'file')} arrived in “{self.name}” through your link for uploads."
+        if self.kind in ("folder", "file"):
+            return f"{who} shared {what} with you."
+        return f"{who} added you to {what}." if who else f"You are now a member of {what}."
+
+
+def person(name: str, display_name: str) -> str:
+    """With the user name, because anybody can choose any display name."""
+    return f"{display_name} ({name})" if display_name else name
+
+
+async def of_share(connected: "PoolConnectionProxy", grant: GrantId) -> None:
+    """Tell all who have got this grant."""
+    await connected.execute(_OF_SHARE, timedelta(), grant)
+
+
+async def of_member(connected: "PoolConnectionProxy", space: SpaceId, user: UserId, by: UserId | None) -> None:
+    """Tell a new member."""
+    await connected.execute(_OF_MEMBER, timedelta(), space, user, by)
+
+
+async def of_upload(pool: asyncpg.Pool, token: str) -> None:
+    """Tell the maker of this machine token of one more file. Raises Denied(UNAUTHORIZED)."""
+    async with connection(pool) as connected:
+        if not await connected.fetchval(_OF_UPLOAD, UPLOADS_GATHER, hash_of(token)):
+            raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
+
+
+async def visible(pool: asyncpg.Pool, user: UserId, only: list[int] | None = None) -> list[Notice]:
+    """The newest notices whose rights the user has now. ``only``: among those with these ids."""
+    async with connection(pool) as connected:
+        return [Notice(**dict(row)) for row in await connected.fetch(_LIST, user, only)]
+
+
+async def count_unread(pool: asyncpg.Pool, user: UserId) -> int:
+    """At most MAX_LISTED."""
+    async with connection(pool) as connected:
+        return min(MAX_LISTED, int(await connected.fetchval(_COUNT, user)))
+
+
+async def mark_read(pool: asyncpg.Pool, user: UserId, newest: int) -> None:
+    """The user has seen the notices up to this id, and needs no mail about them."""
+    async with connection(pool) as connected:
+        await connected.execute(_READ, user, newest)
+
+
+async def sweep(connected: "PoolConnectionProxy") -> None:
+    """Delete old notices."""
+    await connected.execute(_SWEEP, LIFE, MAX_KEPT)
+
+
+# For the user ``u``, after the delay $1.
+_MAIL_AT = "(select cluster_time() + $1::interval from emails e, mail_server where e.user_id = u.id and wants_notices)"
+_OF_SHARE = f"""
+insert into notices (user_id, kind, by_user, grant_id, mail_at)
+select u.id, 'share', g.given_by, g.id, {_MAIL_AT}
+from received_grants g join users u on u.id = g.user_id and u.disabled_at is null
+where g.id = $2 
+"""  # noqa: S608  # our own text
+_OF_MEMBER = f"""
+insert into notices (user_id, kind, by_user, space_id, mail_at)
+select u.id, 'member', $4, $2, {_MAIL_AT} from users u where u.id = $3
+"""  # noqa: S608  # our own text
+_OF_UPLOAD = f"""
+insert into notices as n (user_id, kind, grant_id, mail_at)
+select u.id, 'upload', g.id, {_MAIL_AT}
+from working_grants g join users u on u.id = g.given_by where g.secret_hash = $2 and g.kind = 'token' and g.rw
+on conflict (user_id, grant_id) where kind = 'upload' and not is_read and attempts = 0
+do update set files = n.files + 1, at = now(), mail_at = coalesce(n.mail_at, excluded.mail_at) returning true
+"""  # noqa: S608  # our own text
+# Uploads outlast their link, so the membership decides about them.
+_VISIBLE = """
+from notices n left join grants g on g.id = n.grant_id left join users b on b.id = n.by_user
+join spaces s on s.id = coalesce(n.space_id, g.space_id) and s.deleted_at is null
+where n.user_id = $1 and case n.kind
+    when 'share' then exists (select from received_grants r where r.id = n.grant_id and r.user_id = $1)
+    else exists (select from members m where m.space_id = s.id and m.user_id = $1) end
+"""
+_LIST = f"""
+select n.id, n.at, n.is_read, n.files, coalesce(b.name, '') as by, coalesce(b.display_name, '') as by_display_name,
+    case when n.kind = 'upload' then 'upload' when n.kind = 'member' then replace(s.kind, 'personal', 'space')
+        when g.kind = 'file' then 'file' else 'folder' end as kind,
+    coalesce(substring(g.path from '([^/]+)/*$'), s.name) as name,
+    s.id as space, coalesce(g.id, 0) as grant, coalesce(g.root, 0) as root
+{_VISIBLE} and ($2::bigint[] is null or n.id = any($2)) order by n.at desc, n.id desc limit {MAX_LISTED}
+"""
+_COUNT = f"select count(*) {_VISIBLE} and not n.is_read"
+_READ = "update notices set is_read = true, mail_at = null where user_id = $1 and id <= $2 and not is_read"
+_SWEEP = """
+delete from notices where at < (select date_of(cluster_time() - $1::interval)) or id in (
+    select id from (select id, row_number() over (partition by user_id order by at desc) as place from notices) n
+    where place > $2
+)
+"""

@@ -1,0 +1,101 @@
+"""The routes of auth for mail and notices, with their answers. ``entrance`` has those that need no sign-in."""
+
+from typing import Final, TypeVar
+
+import msgspec
+
+from cloudverge_client.account.answers import Fine
+from cloudverge_client.account.authserver import AuthClient
+from cloudverge_client.account.tokens import SignIn
+
+WITHIN_S: Final = 30.0  # auth may wait for the mail server
+
+T = TypeVar("T")
+
+
+class MailServer(msgspec.Struct, frozen=True):
+    """``host``: "" if mail is off. ``url``: the beginning of links. ``trouble``: why the last message failed."""
+
+    host: str
+    port: int
+    sender: str
+    security: str
+    login: str
+    url: str
+    trouble: str
+
+
+class Email(msgspec.Struct, frozen=True):
+    """``address`` is confirmed, ``pending`` not yet. ``is_proved``: the sign-in is recent enough for a change."""
+
+    address: str
+    pending: str
+    wants_notices: bool
+    has_mail: bool
+    is_proved: bool
+
+
+class Notice(msgspec.Struct, frozen=True):
+    """``kind``: folder, file, team, space or upload. ``root``: the inode of the grant."""
+
+    id: int
+    kind: str
+    at: str
+    is_read: bool
+    text: str
+    space: int
+    grant: int
+    root: int
+
+
+class MailRoutes:
+    """One method for each route."""
+
+    def __init__(self, auth: AuthClient, sign_in: SignIn) -> None:
+        self._auth, self._sign_in = auth, sign_in
+
+    async def _ask(self, method: str, path: str, reply: type[T], /, **body: object) -> T:
+        return await self._sign_in.asked(
+            lambda access: self._auth.ask(method, path, reply, body=body or None, token=access, timeout_s=WITHIN_S)
+        )
+
+    async def settings(self) -> MailServer:
+        return await self._ask("GET", "/v1/admin/mail", MailServer)
+
+    async def set_server(self, settings: dict[str, object]) -> None:
+        await self._ask("PUT", "/v1/admin/mail", Fine, **settings)
+
+    async def switch_off(self) -> None:
+        await self._ask("DELETE", "/v1/admin/mail", Fine)
+
+    async def send_test(self) -> None:
+        await self._ask("POST", "/v1/admin/mail/test", Fine)
+
+    async def invite(
+        self, address: str, *, admin: bool = False, until: int | None = 0, space: int | None = None
+    ) -> None:
+        await self._ask("POST", "/v1/admin/mail/invites", Fine, address=address, admin=admin, until=until, space=space)
+
+    async def email(self) -> Email:
+        return await self._ask("GET", "/v1/email", Email)
+
+    async def propose(self, address: str) -> None:
+        await self._ask("PUT", "/v1/email", Fine, address=address)
+
+    async def confirm(self, secret: str) -> None:
+        await self._ask("POST", "/v1/email/confirm", Fine, secret=secret)
+
+    async def want_notices(self, is_wanted: bool) -> None:
+        await self._ask("PATCH", "/v1/email", Fine, wants_notices=is_wanted)
+
+    async def remove_email(self) -> None:
+        await self._ask("DELETE", "/v1/email", Fine)
+
+    async def notices(self) -> list[Notice]:
+        return await self._ask("GET", "/v1/notices", list[Notice])
+
+    async def count_unread(self) -> int:
+        return await self._ask("GET", "/v1/notices/unread", int)
+
+    async def mark_read(self, newest: int) -> None:
+        await self._ask("POST", "/v1/notices/read", Fine, newest=newest)
