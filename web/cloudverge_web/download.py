@@ -4,8 +4,6 @@ Files of users come from the same origin as the page. So no browser may run scri
 as downloads, and every answer forbids scripts by its content security policy.
 """
 
-import mimetypes
-import os
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from email.utils import formatdate
@@ -27,29 +25,15 @@ from cloudverge_protocol.jsontext import readable
 from cloudverge_web.locks import Locked
 from cloudverge_wire import httpranges
 from cloudverge_wire.httperrors import status_of
+from cloudverge_wire.mediatypes import headers_for
+from cloudverge_wire.mediatypes import is_shown as is_shown
+from cloudverge_wire.mediatypes import type_of as type_of
 
 READ_BYTES: Final = 1024 * 1024
 TRIES: Final = 10
 APP_TIME_MAX_S: Final = 2**32 - 2
-SHOWN_BY_BROWSERS: Final = frozenset(
-    ("image/png", "image/jpeg", "image/gif", "image/webp", "image/avif", "image/bmp", "image/svg+xml",
-     "image/x-icon", "image/vnd.microsoft.icon", "application/pdf", "text/plain")
-)  # fmt: skip
-FOR_MEDIA: Final = ("video/", "audio/")
-# PDF viewers of browsers do not work in a sandbox. All others need no right at all.
-_POLICY: Final = "default-src 'none'; style-src 'unsafe-inline'; img-src 'self'; media-src 'self'"
 
 _log = structlog.get_logger()
-
-
-def type_of(name: bytes) -> str:
-    """The media type of a file, by its name."""
-    return mimetypes.guess_type(os.fsdecode(name).lower(), strict=False)[0] or "application/octet-stream"
-
-
-def is_shown(kind: str) -> bool:
-    """Whether browsers show this type without running scripts."""
-    return kind in SHOWN_BY_BROWSERS or kind.startswith(FOR_MEDIA)
 
 
 def is_listed(tag: str, header: str) -> bool:
@@ -89,15 +73,11 @@ class Download(Response):
         is_for_apps: bool = False,
     ) -> None:
         kind = type_of(name)
-        if not is_shown(kind):  # a page could use it as a script or a style
-            kind = "application/octet-stream"
         self._files, self._inode, self._start, self._end = files, inode, 0, inode.size
         shown = "inline" if is_shown(kind) and not is_attachment else "attachment"
-        policy = _POLICY if kind == "application/pdf" else f"{_POLICY}; sandbox"
         answer = {
-            "content-type": f"{kind}; charset=utf-8" if kind == "text/plain" else kind,
+            **headers_for(kind),
             "content-disposition": f"{shown}; filename*=UTF-8''{quote(for_apps(name))}",
-            "content-security-policy": policy,
             "accept-ranges": "bytes",
             "cache-control": "private, no-cache",
         }

@@ -4,9 +4,6 @@ auth checks the secret and the password for each request. The folder is then rea
 folder, so the metaserver, and not this server's handling of paths, keeps visitors inside.
 """
 
-import re
-from typing import Final, NamedTuple
-
 import msgspec
 
 from cloudverge_client.account.authserver import AuthClient, Ticket
@@ -14,27 +11,7 @@ from cloudverge_client.account.identity import TicketKeeper
 from cloudverge_client.account.metaroutes import MetaRoutes
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.devices import Place
-
-_SECRET: Final = re.compile(r"[A-Za-z0-9_-]{16,128}")
-
-
-def absent() -> Refused:
-    """The one answer for links that do not exist or have ended."""
-    return Refused(
-        Code.NOT_FOUND,
-        "this link does not exist or has ended. Ask the person who gave it to you for a new one",
-    )
-
-
-class Shown(NamedTuple):
-    """What a visitor shows, and from which address."""
-
-    secret: str
-    password: str
-    address: str
-
-    def __repr__(self) -> str:
-        return f"<a visitor from {self.address}>"
+from cloudverge_wire.linkrules import Visitor, absent
 
 
 class FolderLink(msgspec.Struct, frozen=True):
@@ -46,6 +23,8 @@ class FolderLink(msgspec.Struct, frozen=True):
     is_folder: bool = False
     is_limited: bool = True
     ino: int = 0  # changes when the deletion of the folder is undone
+    by: str = ""
+    by_name: str = ""
 
     @property
     def owner(self) -> str:
@@ -69,11 +48,14 @@ class FolderLinks:
     def __init__(self, auth: AuthClient, meta: MetaRoutes, cluster: str, proof: str) -> None:
         self._auth, self.meta, self.cluster, self._proof = auth, meta, cluster, proof
 
-    async def open(self, shown: Shown, *, is_download: bool = False) -> FolderLink:
-        """The link; raises Refused(NOT_FOUND, BUSY), or Denied(FORBIDDEN) for the password."""
-        if not self._proof or not _SECRET.fullmatch(shown.secret):
+    async def open(self, visitor: Visitor, *, count: bool = False, resume: bool = False) -> FolderLink:
+        """The link; raises Refused(NOT_FOUND, BUSY), or Denied(FORBIDDEN) for the password.
+
+        ``count``: a download begins. ``resume``: also if the downloads are used up.
+        """
+        if not self._proof:
             raise absent()
-        body: dict[str, object] = shown._asdict() | {"count": is_download}
+        body = _body(visitor) | {"count": count} | ({"resume": True} if resume else {})
         try:
             link = await self._auth.ask("POST", "/v1/links/open", FolderLink, body=body, token=self._proof)
         except Refused as error:
@@ -82,18 +64,22 @@ class FolderLinks:
             raise absent()
         return link
 
-    async def ticket(self, shown: Shown) -> Ticket:
+    async def ticket(self, visitor: Visitor) -> Ticket:
         """A ticket for the folder. All visitors share it, so it does not depend on the attempts of one address."""
-        body: dict[str, object] = shown._asdict() | {"count": False, "address": "the web server"}
+        body = _body(visitor) | {"count": False, "address": "the web server"}
         return await self._auth.ask("POST", "/v1/links/ticket", Ticket, body=body, token=self._proof)
+
+
+def _body(visitor: Visitor) -> dict[str, object]:
+    return {"secret": visitor.secret, "password": visitor.password, "address": visitor.address}
 
 
 class LinkIdentity(TicketKeeper):
     """The tickets of one link."""
 
-    def __init__(self, links: FolderLinks, shown: Shown) -> None:
+    def __init__(self, links: FolderLinks, visitor: Visitor) -> None:
         super().__init__(links.cluster)
-        self._links, self._shown = links, shown
+        self._links, self._visitor = links, visitor
 
     @property
     def user(self) -> str:
@@ -101,4 +87,4 @@ class LinkIdentity(TicketKeeper):
         return "visitor"
 
     async def _fetch(self) -> Ticket:
-        return await self._links.ticket(self._shown)
+        return await self._links.ticket(self._visitor)

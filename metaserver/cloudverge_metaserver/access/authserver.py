@@ -59,6 +59,8 @@ class OpenedLink(msgspec.Struct, frozen=True):
     name: str = ""
     until: float | None = None
     is_limited: bool = True  # in its downloads
+    by: str = ""
+    by_name: str = ""
 
 
 class _History(msgspec.Struct):
@@ -127,9 +129,11 @@ class Authority:
         )
         return answer["certificate"]
 
-    async def open_link(self, secret: str, password: str, address: str, *, count: bool) -> OpenedLink:
+    async def open_link(
+        self, secret: str, password: str, address: str, *, count: bool, resume: bool = False
+    ) -> OpenedLink:
         """Return the file behind a link. ``count``: this is a new download. ``address``: used to limit attempts at
-        passwords.
+        passwords. ``resume``: also if its downloads are used up.
 
         Raises Refused(NOT_FOUND) if the link does not exist or has ended, Denied(FORBIDDEN) if the password is wrong
         or missing, Refused(BUSY) after too many attempts.
@@ -137,6 +141,8 @@ class Authority:
         body: dict[str, object] = {"secret": secret, "address": address, "count": count}
         if password:
             body["password"] = password
+        if resume:
+            body["resume"] = True
         return await self._ask(self._for_visitors, "POST", "/v1/links/open", body, OpenedLink)
 
     async def _ask(

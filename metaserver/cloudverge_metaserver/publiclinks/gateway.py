@@ -1,35 +1,27 @@
 """The handlers of public links: a page about a file, its password form, and the download.
 
 The secret in the path is the only right that the visitor shows. So it is written to no log, auth checks it for every
-request, and every link that does not open a file gets the same page. A download counts when it starts at the file's
-first byte. A request for a later range resumes a download if this address has started one here recently. Otherwise it
-counts, too, so that a client cannot avoid the limit by leaving out the first byte.
+request, and every link that does not open a file gets the same page. ``linkrules`` decides about passwords and counts.
 
-The password comes from the form (then it is kept in an encrypted cookie), or from HTTP Basic with any user name.
+The web server has a richer page for the same links. It gets ``/l/SECRET?facts`` and the bytes from here.
 """
 
-import base64
-import binascii
-import re
 import time
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import Final
-from urllib.parse import parse_qs
 
+import msgspec
 import structlog
 from starlette.requests import Request
 from starlette.responses import Response
 
 from cloudverge_metaserver.access.authserver import Authority, OpenedLink
-from cloudverge_metaserver.access.ownkeys import OwnKeys
 from cloudverge_metaserver.publiclinks.filereader import Contents
 from cloudverge_metaserver.publiclinks.pages import (
     ABSENT,
     HEADERS,
     disposition,
     file_page,
-    is_picture,
     password_page,
     shown_name,
     trouble_page,
@@ -41,16 +33,23 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.plurals import count_in_words
 from cloudverge_wire.httperrors import status_of
 from cloudverge_wire.httpranges import Part, etag_of, part_of
-from cloudverge_wire.linkcookie import LIFE_S, LinkCookies
+from cloudverge_wire.linkrules import (
+    COOKIE,
+    Downloads,
+    FileFacts,
+    Passwords,
+    Sealer,
+    Visitor,
+    absent,
+    is_download,
+    password_form,
+    sender_of,
+)
+from cloudverge_wire.mediatypes import headers_for, is_shown, type_of
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-COOKIE: Final = "cv-link"
-PASSWORD_MAX: Final = 1024
 BUSY_AFTER_S: Final = 5
-RESUMED_WITHIN_S: Final = 12 * 3600.0
-BEGUN_MAX: Final = 10_000
-_SECRET: Final = re.compile(r"[A-Za-z0-9_-]{16,128}")
 _ABSENT: Final = frozenset({Code.NOT_FOUND, Code.STALE, Code.IS_DIR, Code.UNAUTHORIZED})
 
 Ended = Callable[[int, SpaceId], bool]
@@ -66,142 +65,126 @@ class LinkGateway:
         self,
         authority: Authority,
         contents: Contents,
-        cookies: LinkCookies | OwnKeys,
+        cookies: Sealer,
         ended: Ended,
         catch_up: Callable[[SpaceId], Awaitable[None]],
         *,
         secure: bool,
     ) -> None:
-        self._authority, self._contents, self._cookies = authority, contents, cookies
-        self._ended, self._catch_up, self._secure = ended, catch_up, secure
+        self._authority, self._contents, self._ended, self._catch_up = authority, contents, ended, catch_up
+        self._passwords, self._downloads = Passwords(cookies, is_secure=secure), Downloads()
         self._slots = Slots()
-        # when each address started a counted download of each link
-        self._begun: OrderedDict[tuple[int, str], float] = OrderedDict()
 
     async def page(self, request: Request, secret: str) -> Response:
         """The page of the link, or the form for its password."""
+        is_page = "facts" not in request.query_params
         try:
-            link, inode = await self._look(request, secret)
+            visitor = self._visitor(request, secret)
+            facts = _facts(*await self._look(visitor))
         except CloudVergeError as error:
-            if error.code == Code.FORBIDDEN:
-                return _html(200, password_page(secret))
-            return _trouble(error)
-        return _html(200, file_page(secret, shown_name(link.name), inode.size, is_shown=_is_shown(link)))
+            return _refusal(request, secret, error, is_page=is_page)
+        if not is_page:
+            return Response(msgspec.json.encode(facts), headers=HEADERS, media_type="application/json")
+        return _html(
+            200, file_page(secret, facts), self._passwords.cookie(visitor, f"/l/{secret}", time.time())
+        )
 
     async def unlock(self, request: Request, secret: str) -> Response:
         """Check the password from the form. If it is correct, return to the page."""
-        password = _password_of_form(await request.body())
+        form = await request.body()
         try:
-            await self._open(request, secret, password, count=False)
+            visitor = self._visitor(request, secret, form)
+            await self._open(visitor)
         except CloudVergeError as error:
-            if error.code == Code.FORBIDDEN:
-                return _html(403, password_page(secret, "This password is wrong. Try again."))
-            return _trouble(error)
-        response = Response(status_code=303, headers={**HEADERS, "Location": f"/l/{secret}"})
-        response.set_cookie(
-            COOKIE,
-            self._cookies.seal(secret, password, time.time()),
-            max_age=LIFE_S,
-            path=f"/l/{secret}",
-            secure=self._secure,
-            httponly=True,
-            samesite="strict",
-        )
-        return response
+            return _refusal(request, secret, error, is_page=True)
+        cookie = self._passwords.cookie(visitor, f"/l/{secret}", time.time())
+        return Response(status_code=303, headers={**HEADERS, **cookie, "location": f"/l/{secret}"})
 
     async def file(self, request: Request, secret: str) -> Response:
-        """The file, or the requested part of it."""
+        """The file, or the requested part of it. With ``?shown``, it is for a preview."""
         if not self._slots.take(secret, _address_of(request)):
             return _busy()
         download: Download | None = None
         try:
-            response = await self._file(request, secret)
+            response = await self._file(request, self._visitor(request, secret))
             download = response if isinstance(response, Download) else None
             return response
         except CloudVergeError as error:
-            if error.code == Code.FORBIDDEN:
-                return _html(401, password_page(secret), {"WWW-Authenticate": 'Basic realm="this link"'})
-            return _trouble(error)
+            return _refusal(request, secret, error, is_page=False)
         finally:
             if download is None:
                 self._slots.give_back(secret, _address_of(request))
 
-    async def _file(self, request: Request, secret: str) -> Response:
-        headers = request.headers
-        link, inode = await self._look(request, secret)
-        etag = etag_of(inode.version)
-        part = part_of(headers if request.method == "GET" else {}, inode.size, etag)
-        told = _about(link, inode, etag, part)
+    async def _file(self, request: Request, visitor: Visitor) -> Response:
+        asked, now_s = dict(request.headers) if request.method == "GET" else {}, time.monotonic()
+        link, inode = await self._look(visitor, resume=self._downloads.may_resume(visitor, b"", asked, now_s))
+        etag, version = etag_of(inode.version), f"{inode.ino}-{inode.version}"
+        part = part_of(asked, inode.size, etag)
+        is_preview = "shown" in request.query_params
+        counts = is_download(request.method, part, is_preview=is_preview, is_limited=link.is_limited)
+        if counts and not self._downloads.resumes(visitor, b"", version, part, now_s):
+            await self._open(visitor, count=True)
+            self._downloads.counted(visitor, b"", version, now_s)
+        told = _about(shown_name(link.name), inode, etag, part, is_inline=is_preview and not link.is_limited)
+        told |= self._passwords.cookie(
+            visitor, f"/l/{visitor.secret}/file", time.time(), is_for_contents=True
+        )
         if request.method == "HEAD" or part.status not in (200, 206):
             return Response(status_code=part.status, headers=told)
-        is_look = "shown" in request.query_params and _is_shown(link)
-        if not is_look and (part.start == 0 or not self._has_begun(link, request)):
-            await self._open(request, secret, self._password(request, secret), count=True)
-        self._note_begun(link, request)
-        pieces = self._contents.read(link.space, inode, part.start, part.end)
-        address = _address_of(request)
         return Download(
             part.status,
             told,
-            pieces,
+            self._contents.read(link.space, inode, part.start, part.end),
             lambda: self._over(link),
-            lambda: self._slots.give_back(secret, address),
+            lambda: self._slots.give_back(visitor.secret, visitor.address),
         )
-
-    def _has_begun(self, link: OpenedLink, request: Request) -> bool:
-        begun_s = self._begun.get((link.id, _address_of(request)))
-        return begun_s is not None and time.monotonic() < begun_s + RESUMED_WITHIN_S
-
-    def _note_begun(self, link: OpenedLink, request: Request) -> None:
-        key = (link.id, _address_of(request))
-        self._begun.setdefault(key, time.monotonic())
-        if not self._has_begun(link, request):
-            self._begun[key] = time.monotonic()
-        while len(self._begun) > BEGUN_MAX:
-            self._begun.popitem(last=False)
 
     def _over(self, link: OpenedLink) -> bool:
         return self._ended(link.id, link.space) or bool(link.until and link.until <= time.time())
 
-    async def _look(self, request: Request, secret: str) -> tuple[OpenedLink, Inode]:
+    async def _look(self, visitor: Visitor, *, resume: bool = False) -> tuple[OpenedLink, Inode]:
         """The link and the current state of its file."""
-        password = self._password(request, secret)
-        link = await self._open(request, secret, password, count=False)
+        link = await self._open(visitor, resume=resume)
         try:
             return link, await self._contents.find(link.space, link.ino)
         except Refused:  # another file may have taken its place just now
             await self._catch_up(link.space)
-        link = await self._open(request, secret, password, count=False)
+        link = await self._open(visitor, resume=resume)
         return link, await self._contents.find(link.space, link.ino)
 
-    async def _open(self, request: Request, secret: str, password: str, *, count: bool) -> OpenedLink:
-        if not _SECRET.fullmatch(secret):
-            raise Refused(Code.NOT_FOUND)
-        link = await self._authority.open_link(secret, password, _address_of(request), count=count)
+    async def _open(self, visitor: Visitor, *, count: bool = False, resume: bool = False) -> OpenedLink:
+        link = await self._authority.open_link(
+            visitor.secret, visitor.password, visitor.address, count=count, resume=resume
+        )
         if self._over(link):
-            raise Refused(Code.NOT_FOUND)
+            raise absent()
         return link
 
-    def _password(self, request: Request, secret: str) -> str:
-        by_header = _password_of_header(request.headers.get("authorization", ""))
-        return by_header or self._cookies.password_in(request.cookies.get(COOKIE, ""), secret, time.time())
+    def _visitor(self, request: Request, secret: str, form: bytes = b"") -> Visitor:
+        cookie = request.cookies.get(COOKIE, "")
+        return self._passwords.visitor(
+            secret, _address_of(request), request.headers, cookie, form, time.time()
+        )
 
 
-def _is_shown(link: OpenedLink) -> bool:
-    """Whether the page has the picture itself. That counts as no download, so it would defeat a limit."""
-    return is_picture(link.name) and not link.is_limited
+def _facts(link: OpenedLink, inode: Inode) -> FileFacts:
+    return FileFacts(
+        shown_name(link.name), sender_of(link.by, link.by_name), link.is_limited, link.space,
+        inode.ino, inode.size, inode.mtime_ns, inode.ctime_ns, etag_of(inode.version),
+    )  # fmt: skip
 
 
 def _address_of(request: Request) -> str:
     return request.client.host if request.client else ""
 
 
-def _about(link: OpenedLink, inode: Inode, etag: str, part: Part) -> dict[str, str]:
+def _about(name: str, inode: Inode, etag: str, part: Part, *, is_inline: bool) -> dict[str, str]:
     """The headers of a download."""
     told = {**HEADERS, "ETag": etag, "Accept-Ranges": "bytes"}
     if part.status in (200, 206):
-        told["Content-Type"] = "application/octet-stream"
-        told["Content-Disposition"] = disposition(shown_name(link.name))
+        is_inline = is_inline and is_shown(type_of(name))
+        told |= headers_for(type_of(name) if is_inline else "") | {"x-frame-options": "SAMEORIGIN"}
+        told["Content-Disposition"] = disposition(name, is_inline=is_inline)
         told["Content-Length"] = str(part.end - part.start)
     if part.status == 206:
         told["Content-Range"] = f"bytes {part.start}-{part.end - 1}/{inode.size}"
@@ -226,8 +209,11 @@ def _busy() -> Response:
     return _html(503, page, {"Retry-After": str(BUSY_AFTER_S)})
 
 
-def _trouble(error: CloudVergeError) -> Response:
+def _refusal(request: Request, secret: str, error: CloudVergeError, *, is_page: bool) -> Response:
     """The page for an error. All links that do not open a file look the same."""
+    if error.code == Code.FORBIDDEN:
+        form = password_form(request.method, request.headers, is_page=is_page)
+        return _html(form.status, password_page(secret, form.complaint), form.headers)
     if error.code in _ABSENT:
         return absent_page()
     if error.code == Code.BUSY:
@@ -239,25 +225,3 @@ def _trouble(error: CloudVergeError) -> Response:
         "Temporarily unavailable", "The server cannot send this file right now. Try again in a few minutes."
     )
     return _html(max(503, status_of(error.code)), page, {"Retry-After": str(BUSY_AFTER_S)})
-
-
-def _password_of_form(body: bytes) -> str:
-    try:
-        fields = parse_qs(body.decode(), max_num_fields=8)
-    except ValueError:
-        return ""
-    return _bounded(fields.get("password", [""])[0])
-
-
-def _password_of_header(header: str) -> str:
-    scheme, _, value = header.partition(" ")
-    if scheme.lower() != "basic":
-        return ""
-    try:
-        return _bounded(base64.b64decode(value.strip(), validate=True).decode().partition(":")[2])
-    except (binascii.Error, ValueError):
-        return ""
-
-
-def _bounded(password: str) -> str:
-    return password if len(password) <= PASSWORD_MAX and password.isprintable() else ""

@@ -11,30 +11,47 @@ from html import escape
 from typing import Final
 from urllib.parse import quote
 
-_STYLE: Final = (
-    "body{font:1.1rem/1.6 system-ui,sans-serif;max-width:34rem;margin:12vh auto;padding:0 1rem;"
-    "color:#1a1a1a;background:#fff}h1{font-size:1.4rem;overflow-wrap:anywhere}"
-    "a,button{display:inline-block;font:inherit;padding:.5rem 1rem;border:2px solid #0b57a4;"
-    "border-radius:.3rem;background:#0b57a4;color:#fff;text-decoration:none}"
-    "a:focus,button:focus,input:focus{outline:3px solid #e08a00;outline-offset:2px}"
-    "input{font:inherit;padding:.4rem;border:2px solid #555;border-radius:.3rem}label{display:block}"
-    "img{max-width:100%}"
-    "@media(prefers-color-scheme:dark){body{color:#eee;background:#181818}}"
+from cloudverge_wire import linkrules
+from cloudverge_wire.mediatypes import is_shown, type_of
+
+# The colours and the logo are those of the web server's page, which this cluster may not have.
+_STYLE: Final = """
+:root{color-scheme:light dark;font:16px/1.5 system-ui,sans-serif;--ink:#1d2733;--faint:#566575;--paper:#fff;
+--raised:#f4f6f8;--line:#dbe1e7;--accent:#1262a0;--on-accent:#fff;--bad:#a4262c}
+@media(prefers-color-scheme:dark){:root{--ink:#e4e9ee;--faint:#a3b0bd;--paper:#161b21;
+--raised:#20272f;--line:#323c47;--accent:#7dbdf0;--on-accent:#10202e;--bad:#ffa8a3}}
+*{box-sizing:border-box}body{margin:0;color:var(--ink);background:var(--paper);overflow-wrap:anywhere}
+header{display:flex;gap:.5rem;align-items:center;padding:.8rem 1.5rem;font-weight:650;border-bottom:1px solid var(--line)}
+svg{width:1.6rem;fill:var(--accent)}main{max-width:64rem;margin:auto;padding:1.5rem}h1{font-size:1.35rem;margin:0}
+.head{display:flex;flex-wrap:wrap;gap:1rem;justify-content:space-between;align-items:center;margin-bottom:1.25rem}
+.head p{margin:0;color:var(--faint)}[role=alert]{color:var(--bad)}
+.card{max-width:26rem;margin:8vh auto;padding:1.5rem;border:1px solid var(--line);border-radius:12px}
+.empty{padding:4rem 1rem;text-align:center;color:var(--faint);background:var(--raised);border-radius:12px}
+a,button{font:inherit;padding:.5rem 1rem;border:0;border-radius:8px;background:var(--accent);color:var(--on-accent);
+text-decoration:none;cursor:pointer}:focus-visible{outline:3px solid var(--accent);outline-offset:2px}
+input{font:inherit;padding:.5rem;border:1px solid var(--faint);border-radius:8px;background:none}
+input,button,audio,iframe{width:100%}img,video{display:block;margin:auto;max-width:100%;max-height:75vh;border-radius:8px}
+iframe{height:75vh;border:1px solid var(--line);border-radius:8px}
+"""
+_LOGO: Final = (
+    '<svg viewBox="0 0 24 24" width="24" aria-hidden="true">'
+    '<path d="M7 19a5 5 0 0 1-.7-9.95 6 6 0 0 1 11.6-.9A5.5 5.5 0 0 1 17.5 19z"/></svg>'
 )
+TEXT_BYTES_MAX: Final = 1024 * 1024  # a frame loads all of a text
 _HASH: Final = base64.b64encode(hashlib.sha256(_STYLE.encode()).digest()).decode()
 _UNITS: Final = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
 HEADERS: Final = {
-    "Content-Security-Policy": (
+    "content-security-policy": (
         f"default-src 'none'; style-src 'sha256-{_HASH}'; img-src 'self'; form-action 'self'; base-uri 'none'; "
-        "frame-ancestors 'none'"
+        "media-src 'self'; frame-src 'self'; frame-ancestors 'none'"
     ),
-    "Referrer-Policy": "no-referrer",
-    "X-Robots-Tag": "noindex, nofollow",
-    "X-Content-Type-Options": "nosniff",
-    "X-Frame-Options": "DENY",
-    "Cross-Origin-Resource-Policy": "same-origin",
-    "Cache-Control": "no-store, no-transform",
+    "referrer-policy": "no-referrer",
+    "x-robots-tag": "noindex, nofollow",
+    "x-content-type-options": "nosniff",
+    "x-frame-options": "DENY",
+    "cross-origin-resource-policy": "same-origin",
+    "cache-control": "no-store, no-transform",
 }
 
 
@@ -42,24 +59,34 @@ def _page(title: str, body: str) -> bytes:
     return (
         '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n'
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n'
-        f"<title>{escape(title)}</title>\n<style>{_STYLE}</style>\n</head>\n"
-        f"<body>\n<main>\n{body}\n</main>\n</body>\n</html>\n"
+        f"<title>{escape(title)} · CloudVerge</title>\n<style>{_STYLE}</style>\n</head>\n"
+        f"<body>\n<header>{_LOGO}CloudVerge</header>\n<main>\n{body}\n</main>\n</body>\n</html>\n"
     ).encode(errors="replace")
 
 
-def is_picture(name: str) -> bool:
-    """Whether all browsers show this file as a picture, and run nothing in it."""
-    return name.lower().endswith((".jpg", ".jpeg", ".png", ".gif", ".webp", ".avif"))
-
-
-def file_page(secret: str, name: str, size_bytes: int, *, is_shown: bool = False) -> bytes:
-    """The page of a link: the file's name and size, and the download button. ``is_shown``: with the picture."""
-    picture = f'\n<img src="/l/{quote(secret)}/file?shown" alt="{escape(name)}">' if is_shown else ""
+def file_page(secret: str, file: linkrules.FileFacts) -> bytes:
+    """The page of a link: the file's name, sender and size, the download button, and a preview."""
+    url, sender = f"/l/{quote(secret)}/file", f"Shared by {escape(file.sender)} · " if file.sender else ""
     return _page(
-        name,
-        f"<h1>{escape(name)}</h1>\n<p>{escape(size_text(size_bytes))}</p>\n"
-        f'<p><a href="/l/{quote(secret)}/file" download>Download</a></p>{picture}',
+        file.name,
+        f'<div class="head"><div><h1>{escape(file.name)}</h1>\n<p>{sender}{size_text(file.size)}</p></div>\n'
+        f'<a href="{url}" download>Download</a></div>\n{_preview(f"{url}?shown", file)}',
     )
+
+
+def _preview(url: str, file: linkrules.FileFacts) -> str:
+    """Only what browsers show by themselves: the metaserver parses no file."""
+    kind, name = type_of(file.name), escape(file.name)
+    if file.is_limited:
+        return f'<p class="empty">{linkrules.LIMITED}</p>'
+    if not file.size or not is_shown(kind) or (kind == "text/plain" and file.size > TEXT_BYTES_MAX):
+        return '<p class="empty">There is no preview of this file. Download it to open it.</p>'
+    family = kind.partition("/")[0]
+    if family == "image":
+        return f'<img src="{url}" alt="{name}">'
+    if family in ("video", "audio"):
+        return f'<{family} src="{url}" controls preload="metadata"></{family}>'
+    return f'<iframe src="{url}" title="{name}"></iframe>'
 
 
 def password_page(secret: str, complaint: str = "") -> bytes:
@@ -67,23 +94,20 @@ def password_page(secret: str, complaint: str = "") -> bytes:
     said = f'<p role="alert"><strong>{escape(complaint)}</strong></p>\n' if complaint else ""
     return _page(
         "Password needed",
-        f"<h1>This link needs a password</h1>\n{said}"
+        f'<div class="card"><h1>This link needs a password</h1>\n{said}'
         f'<form method="post" action="/l/{quote(secret)}">\n'
         '<p><label for="password">Password</label>\n'
         '<input id="password" name="password" type="password" autocomplete="off" required autofocus></p>\n'
-        "<p><button>Open</button></p>\n</form>",
+        "<p><button>Open</button></p>\n</form></div>",
     )
 
 
 def trouble_page(title: str, text: str) -> bytes:
     """A page that explains an error and the next step."""
-    return _page(title, f"<h1>{escape(title)}</h1>\n<p>{escape(text)}</p>")
+    return _page(title, f'<div class="card"><h1>{escape(title)}</h1>\n<p>{escape(text)}</p></div>')
 
 
-ABSENT: Final = trouble_page(
-    "Link not found",
-    "This link does not exist or has ended. Ask the person who gave it to you for a new one.",
-)
+ABSENT: Final = trouble_page("Link not found", linkrules.ABSENT)
 
 
 def size_text(size_bytes: int) -> str:
@@ -101,7 +125,8 @@ def shown_name(name: str) -> str:
     return "".join(letter for letter in last if letter.isprintable())[:255] or "file"
 
 
-def disposition(name: str) -> str:
+def disposition(name: str, *, is_inline: bool = False) -> str:
     """Content-Disposition of a download: a name for old programs, and the exact one (RFC 6266, 8187)."""
     plain = "".join(each if " " <= each <= "~" and each not in '"\\%' else "_" for each in name)
-    return f"attachment; filename=\"{plain}\"; filename*=UTF-8''{quote(name, safe='', errors='replace')}"
+    how = "inline" if is_inline else "attachment"
+    return f"{how}; filename=\"{plain}\"; filename*=UTF-8''{quote(name, safe='', errors='replace')}"

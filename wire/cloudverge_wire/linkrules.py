@@ -1,0 +1,184 @@
+"""The rules of links to files and to folders: passwords, cookies, and what counts as a download. Pure.
+
+auth checks the secret and the password of each request, and keeps the count. The metaserver and the web server decide
+here what to ask it. The caller passes the time, and headers with names in lower case.
+
+A download counts when it starts. A request for a later range resumes it, if the same address has started to download
+the same version recently; that also holds for the download that used the link up. Any other range counts, or a client
+could avoid the limit by leaving out the first byte. Previews are free, so a link with a limit has none.
+"""
+
+import base64
+import re
+from collections import OrderedDict
+from collections.abc import Mapping
+from dataclasses import dataclass
+from hashlib import blake2b
+from typing import Final, NamedTuple, Protocol
+from urllib.parse import parse_qs
+
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_wire.httpranges import Part
+from cloudverge_wire.linkcookie import LIFE_S
+
+COOKIE: Final = "cv-link"
+PASSWORD_MAX: Final = 1024
+RESUMED_WITHIN_S: Final = 12 * 3600
+BEGUN_MAX: Final = 10_000
+ABSENT: Final = "This link does not exist or has ended. Ask the person who gave it to you for a new one."
+LIMITED: Final = "This link allows only a limited number of downloads, so there is no preview."
+_SECRET: Final = re.compile(r"[A-Za-z0-9_-]{16,128}")
+
+
+def absent() -> Refused:
+    """The one answer for links that do not exist or have ended."""
+    return Refused(Code.NOT_FOUND, ABSENT)
+
+
+def sender_of(user: str, display_name: str) -> str:
+    """Who has made a link. Anybody can choose any display name, so the user name stands beside it."""
+    return f"{display_name} ({user})" if display_name not in ("", user) else user
+
+
+@dataclass(frozen=True)
+class FileFacts:
+    """What the metaserver tells the web server about the file of a link, for its page."""
+
+    name: str
+    sender: str
+    is_limited: bool
+    space: int
+    ino: int
+    size: int
+    mtime_ns: int
+    ctime_ns: int
+    etag: str
+
+
+class Visitor(NamedTuple):
+    """What a visitor shows, and from which address. ``wants_cookie``: the password came by a form or a cookie."""
+
+    secret: str
+    password: str
+    address: str
+    wants_cookie: bool = False
+
+    def __repr__(self) -> str:
+        return f"<a visitor from {self.address}>"
+
+
+class Sealer(Protocol):
+    """See ``LinkCookies``."""
+
+    def seal(self, secret: str, password: str, now_s: float) -> str:
+        """The value of a cookie."""
+
+    def password_in(self, cookie: str, secret: str, now_s: float) -> str:
+        """The password in a valid cookie; else ""."""
+
+
+class Passwords:
+    """Finds the password in a request, and keeps it in a cookie. ``is_secure``: browsers use HTTPS."""
+
+    def __init__(self, sealer: Sealer, *, is_secure: bool) -> None:
+        self._sealer, self._is_secure = sealer, is_secure
+
+    def visitor(
+        self, secret: str, address: str, headers: Mapping[str, str], cookie: str, form: bytes, now_s: float
+    ) -> Visitor:
+        """The password is from the form, from HTTP Basic with any user name, or from the cookie. Raises Refused."""
+        if not _SECRET.fullmatch(secret):
+            raise absent()
+        typed = _in_form(form)
+        basic = "" if typed else _in_header(headers.get("authorization", ""))
+        password = typed or basic or self._sealer.password_in(cookie, secret, now_s)
+        if len(password) > PASSWORD_MAX or not password.isprintable():
+            password = ""
+        return Visitor(secret, password, address, wants_cookie=bool(password) and not basic)
+
+    def cookie(
+        self, visitor: Visitor, path: str, now_s: float, *, is_for_contents: bool = False
+    ) -> dict[str, str]:
+        """The header that keeps an accepted password for the addresses below ``path``.
+
+        A film or a download can outlast the cookie of its page. So contents get one of their own, which lasts as long
+        as a download can be resumed, or until the browser is closed.
+        """
+        if not visitor.wants_cookie:
+            return {}
+        longer_s, age = (RESUMED_WITHIN_S - LIFE_S, "") if is_for_contents else (0, f"; Max-Age={LIFE_S}")
+        sealed = self._sealer.seal(visitor.secret, visitor.password, now_s + longer_s)
+        secure = "; Secure" if self._is_secure else ""
+        return {"set-cookie": f"{COOKIE}={sealed}; HttpOnly{age}; Path={path}; SameSite=strict{secure}"}
+
+
+class PasswordForm(NamedTuple):
+    """How to send the form for the password."""
+
+    status: int
+    complaint: str
+    headers: dict[str, str]
+
+
+def password_form(method: str, headers: Mapping[str, str], *, is_page: bool) -> PasswordForm:
+    """The answer to a request whose password is missing or wrong."""
+    if method == "POST":
+        return PasswordForm(403, "This password is wrong. Try again.", {})
+    if is_page:
+        return PasswordForm(200, "", {})
+    is_browser = "sec-fetch-site" in headers  # it would open a window of its own
+    return PasswordForm(401, "", {} if is_browser else {"www-authenticate": 'Basic realm="this link"'})
+
+
+def is_download(method: str, part: Part, *, is_preview: bool, is_limited: bool) -> bool:
+    """Whether an answer is a download, or the rest of one."""
+    return method == "GET" and part.status in (200, 206) and (is_limited or not is_preview)
+
+
+class Downloads:
+    """The counted downloads that can be resumed. ``path``: of the file inside its link. ``now_s``: monotonic."""
+
+    def __init__(self) -> None:
+        self._begun: OrderedDict[bytes, tuple[str, float]] = OrderedDict()
+
+    def may_resume(self, visitor: Visitor, path: bytes, headers: Mapping[str, str], now_s: float) -> bool:
+        """Whether a used-up link shall be opened for this request. It gets bytes only if it ``resumes``."""
+        return "range" in headers and self._version(visitor, path, now_s) is not None
+
+    def resumes(self, visitor: Visitor, path: bytes, version: str, part: Part, now_s: float) -> bool:
+        """Whether this part belongs to a download that has been counted."""
+        return part.start > 0 and self._version(visitor, path, now_s) == version
+
+    def counted(self, visitor: Visitor, path: bytes, version: str, now_s: float) -> None:
+        """auth has counted a download."""
+        key = _key(visitor, path)
+        self._begun[key] = version, now_s
+        self._begun.move_to_end(key)
+        if len(self._begun) > BEGUN_MAX:
+            self._begun.popitem(last=False)
+
+    def _version(self, visitor: Visitor, path: bytes, now_s: float) -> str | None:
+        found = self._begun.get(_key(visitor, path))
+        return found[0] if found and now_s < found[1] + RESUMED_WITHIN_S else None
+
+
+def _key(visitor: Visitor, path: bytes) -> bytes:
+    """A hash, because paths can be long."""
+    return blake2b(f"{visitor.secret}\0{visitor.address}\0".encode() + path, digest_size=16).digest()
+
+
+def _in_form(body: bytes) -> str:
+    try:
+        return parse_qs(body.decode(), max_num_fields=8).get("password", [""])[0]
+    except ValueError:
+        return ""
+
+
+def _in_header(header: str) -> str:
+    scheme, _, value = header.partition(" ")
+    if scheme.lower() != "basic":
+        return ""
+    try:
+        return base64.b64decode(value.strip(), validate=True).decode().partition(":")[2]
+    except ValueError:
+        return ""
