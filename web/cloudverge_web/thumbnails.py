@@ -56,7 +56,13 @@ class Thumbnails:
         self._of_user = Turns(READERS - 1, trio.Semaphore)
 
     async def get(
-        self, files: Files, path: Sequence[bytes], inode: Inode, png_size: int = 0, size: int = 0
+        self,
+        files: Files,
+        path: Sequence[bytes],
+        inode: Inode,
+        png_size: int = 0,
+        size: int = 0,
+        page: int = 0,
     ) -> bytes:
         """The thumbnail of a file, in WebP, or with ``png_size`` in PNG; empty if there is none.
 
