@@ -14,6 +14,7 @@ from urllib.parse import urljoin, urlsplit
 
 import charset_normalizer
 from markdown_it import MarkdownIt
+from mdit_py_plugins.tasklists import tasklists_plugin
 
 HEADER: Final = struct.Struct("<LL")
 CPU_S: Final = 3.0  # for each request; then the signal ends the process
@@ -54,6 +55,7 @@ def legacy_encoding(data: bytes) -> str:
 def html_of(text: str, raw: str) -> bytes:
     """The text in HTML. Tables grow with the square of their text, so those that are too large stay text."""
     parser, lines = MarkdownIt("commonmark", {"html": False}), text.split("\n")
+    parser.enable("strikethrough").use(tasklists_plugin, label=True)
     if len(lines) * max(line.count("|") for line in lines) <= CELLS_MAX:
         parser.enable("table")
     tokens = parser.parse(text)

@@ -4,8 +4,8 @@ The process gets no secrets, cannot write files, and its memory is limited. It c
 server's user.
 
 Each picture on stdin begins with its length in four bytes, the size of a thumbnail in PNG in two, and that of one in
-WebP in two more. The first size that is not 0 counts. Each answer on stdout begins with its length. It is empty
-if there is no thumbnail.
+WebP in two more. The first size that is not 0 counts. Two further bytes number the page of a PDF file, from 0.
+Each answer on stdout begins with its length. It is empty if there is no thumbnail.
 """
 
 import contextlib
@@ -23,27 +23,27 @@ SIZE: Final = 320
 MEMORY_BYTES: Final = 1024 * 1024 * 1024
 PIXELS_MAX: Final = 120_000_000
 FORMATS: Final = ("JPEG", "PNG", "WEBP", "GIF", "BMP", "TIFF", "HEIF", "AVIF")
-HEADER: Final = struct.Struct("<LHH")
+HEADER: Final = struct.Struct("<LHHH")
 
 
-def _opened(data: bytes, side: int) -> Image.Image:
-    """A picture, or the first page of a PDF file."""
+def _opened(data: bytes, side: int, number: int) -> Image.Image:
+    """A picture, or one page of a PDF file."""
     if not data.startswith(b"%PDF"):
         pi_heif.register_heif_opener()
         Image.init()
         Image.MAX_IMAGE_PIXELS = None  # see ``small``
         return Image.open(io.BytesIO(data), formats=[each for each in FORMATS if each in Image.OPEN])
     with contextlib.closing(pypdfium2.PdfDocument(data)) as document:
-        page = document[0]
+        page = document[number]
         image: Image.Image = page.render(scale=side / max(page.get_size())).to_pil().copy()
         return image
 
 
-def small(data: bytes, png_size: int, size: int = SIZE) -> bytes:
+def small(data: bytes, png_size: int, size: int = SIZE, page: int = 0) -> bytes:
     """The picture in WebP or PNG; empty if it cannot be read."""
     sides = (png_size or size,) * 2
     try:
-        with _opened(data, sides[0]) as image:
+        with _opened(data, sides[0], page) as image:
             image.draft("RGB", sides)  # a JPEG is then read with fewer pixels
             if image.width * image.height > PIXELS_MAX:
                 return b""
@@ -64,8 +64,8 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
     pictures, answers = sys.stdin.buffer, sys.stdout.buffer
     while header := pictures.read(HEADER.size):
-        length, png_size, size = HEADER.unpack(header)
-        made = small(pictures.read(length), png_size, size)
+        length, png_size, size, page = HEADER.unpack(header)
+        made = small(pictures.read(length), png_size, size, page)
         answers.write(struct.pack("<L", len(made)) + made)
         answers.flush()
 

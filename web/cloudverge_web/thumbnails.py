@@ -1,10 +1,12 @@
 """Thumbnails, for lists on the page and in apps. Each is made once, and kept on this server's disk.
 
-``thumbnailer`` makes them, one at a time. If it takes too long or ends, a new one is started.
+``thumbnailer`` makes them, one at a time. If it takes too long or ends, a new one is started. Videos and office files
+go through ``converters`` first. An empty file on the disk says that there is no thumbnail.
 """
 
 import hashlib
 import struct
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -16,7 +18,9 @@ from cloudverge_client.api.contenttags import etag_of
 from cloudverge_client.api.files import Files
 from cloudverge_host.files import write_atomically
 from cloudverge_protocol.inodes import Inode
+from cloudverge_web.converters import PAGES_MAX, Converters, Recipe, recipe_for
 from cloudverge_web.download import READ_BYTES, type_of
+from cloudverge_web.sandbox import Sandbox
 from cloudverge_web.workers import Worker
 from cloudverge_wire.limits import Turns
 
@@ -25,13 +29,19 @@ READERS: Final = 3
 LIMIT_S: Final = 10.0
 KEPT_BYTES: Final = 1024 * 1024 * 1024
 LOOK_EVERY: Final = 500  # new ones, before old ones are deleted
+COUNTED_BYTES: Final = 256 * 1024  # a large one counts once for each of these
+CONVERSIONS: Final = 2
+TURN_WITHIN_S: Final = 60.0
+FAILED_S: Final = 24 * 3600  # then a file gets another try: the machine may only have been busy
 TYPES: Final = ("image/jpeg", "image/png", "image/webp", "image/gif", "image/bmp", "image/tiff", "image/heic",
                 "image/heif", "image/avif", "application/pdf")  # fmt: skip
 SIZES: Final = (320, 1024, 2048)  # of the longer side
 
 
 def has_thumbnail(name: bytes, inode: Inode) -> bool:
-    """Whether to try."""
+    """Whether to try in lists. Office files take seconds each, so only their own page asks for pictures."""
+    if recipe := recipe_for(name, inode):
+        return recipe.kind == "video"
     return inode.is_file and 0 < inode.size <= SOURCE_BYTES_MAX and type_of(name) in TYPES
 
 
@@ -49,11 +59,13 @@ def picture(data: bytes) -> Response:
 class Thumbnails:
     """All thumbnails, in one folder."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, converters: Converters | None = None) -> None:
         self._folder, self._made = folder, 0
         self._worker = Worker("cloudverge_web.thumbnailer")
         self._readers = trio.Semaphore(READERS)  # whose pictures are in memory
         self._of_user = Turns(READERS - 1, trio.Semaphore)
+        self._converters = converters or Converters(Sandbox(folder))
+        self._conversions, self._converting = trio.Semaphore(CONVERSIONS), Turns(1, trio.Semaphore)
 
     async def get(
         self,
@@ -66,38 +78,62 @@ class Thumbnails:
     ) -> bytes:
         """The thumbnail of a file, in WebP, or with ``png_size`` in PNG; empty if there is none.
 
-        ``size``: the longer side that is wanted. It is rounded up to one of ``SIZES``.
+        ``size``: the longer side that is wanted. It is rounded up to one of ``SIZES``. ``page``: of an office file, from 0.
         """
         found = await self._webp(
-            files, path, inode, next((each for each in SIZES if each >= size), SIZES[-1])
+            files, path, inode, next((each for each in SIZES if each >= size), SIZES[-1]), page
         )
         return (await self.make(found, png_size, payer=files.payer) or b"") if found and png_size else found
 
-    async def _webp(self, files: Files, path: Sequence[bytes], inode: Inode, size: int) -> bytes:
-        if not path or not has_thumbnail(path[-1], inode):
+    async def _webp(self, files: Files, path: Sequence[bytes], inode: Inode, size: int, page: int) -> bytes:
+        name = path[-1] if path else b""
+        recipe = recipe_for(name, inode)
+        pages = 1 if has_thumbnail(name, inode) else PAGES_MAX if recipe else 0
+        if not 0 <= page < pages:
             return b""
         key = hashlib.sha256(f"{files.session.space}/{etag_of(inode)}".encode()).hexdigest()
-        kept = self._folder / key[:2] / (key if size == SIZES[0] else f"{key}-{size}")
-        try:
-            return await trio.to_thread.run_sync(kept.read_bytes)
-        except FileNotFoundError:
-            pass
-        async with self._of_user.of(files.payer), self._readers:
-            made = await self.make(await _read(files, inode), size=size, payer=files.payer)
-        if made is None:
+        ending = f"-{size}-{page}" if page else "" if size == SIZES[0] else f"-{size}"
+        kept, converted = (self._folder / key[:2] / (key + each) for each in (ending, "-converted"))
+        if (made := await trio.to_thread.run_sync(_kept, kept)) is not None:
+            return made
+        if recipe and not await self._convert(recipe, files, inode, converted):
             return b""
-        await trio.to_thread.run_sync(_write, kept, made)
-        self._made += 1
-        if self._made % LOOK_EVERY == 0:
+        async with self._of_user.of(files.payer), self._readers:
+            source = await (trio.to_thread.run_sync(_kept, converted) if recipe else _read(files, inode))
+            made = await self.make(source, size=size, payer=files.payer, page=page) if source else None
+        if made is not None:
+            await self._keep(kept, made)
+        return made or b""
+
+    async def _convert(self, recipe: Recipe, files: Files, inode: Inode, kept: Path) -> bool:
+        """Convert a file, unless that was tried before. Returns whether ``kept`` has a result."""
+        if (start := await trio.to_thread.run_sync(_kept, kept, 1)) is not None:
+            return bool(start)
+        with trio.move_on_after(TURN_WITHIN_S) as patience:
+            async with self._converting.of(files.payer), self._converting.of(kept), self._conversions:
+                patience.deadline = float("inf")
+                made = await trio.to_thread.run_sync(_kept, kept, 1)  # by the request before this one
+                if (
+                    made is None
+                    and (made := await self._converters.convert(recipe, files, inode)) is not None
+                ):
+                    await self._keep(kept, made)
+                return bool(made)
+        return False
+
+    async def _keep(self, path: Path, data: bytes) -> None:
+        await trio.to_thread.run_sync(_write, path, data)
+        self._made += 1 + len(data) // COUNTED_BYTES
+        if self._made >= LOOK_EVERY:
+            self._made = 0
             await trio.to_thread.run_sync(_sweep, self._folder)
-        return made
 
     async def make(
-        self, picture: bytes, png_size: int = 0, size: int = SIZES[0], payer: str = ""
+        self, picture: bytes, png_size: int = 0, size: int = SIZES[0], payer: str = "", page: int = 0
     ) -> bytes | None:
         """The thumbnail of a picture; empty if there is none, and None if that is not known now."""
         return await self._worker.ask(
-            payer, LIMIT_S, struct.pack("<LHH", len(picture), png_size, size), picture
+            payer, LIMIT_S, struct.pack("<LHHH", len(picture), png_size, size, page), picture
         )
 
     async def aclose(self) -> None:
@@ -111,6 +147,16 @@ async def _read(files: Files, inode: Inode) -> bytes:
         for offset in range(0, inode.size, READ_BYTES):
             pieces.append(await files.fs.read(fh, offset, READ_BYTES))
     return b"".join(pieces)
+
+
+def _kept(path: Path, most: int = -1) -> bytes | None:
+    """None if it has to be made."""
+    try:
+        with path.open("rb") as file:
+            data = file.read(most)
+        return data if data or abs(time.time() - path.stat().st_mtime) < FAILED_S else None
+    except FileNotFoundError:
+        return None
 
 
 def _write(path: Path, data: bytes) -> None:

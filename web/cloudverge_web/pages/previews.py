@@ -1,62 +1,79 @@
 """Decides how the page shows a file, and reads the beginning of a text."""
 
-import codecs
 import struct
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from cloudverge_client.api.contenttags import etag_of
 from cloudverge_client.api.files import Files
+from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.inodes import Inode
-from cloudverge_protocol.typed import encoding_of
+from cloudverge_web.converters import PAGES_MAX, recipe_for
 from cloudverge_web.download import is_shown, type_of
+from cloudverge_web.pages.tables import table_of
+from cloudverge_web.textfiles import TEXT_BYTES as TEXT_BYTES  # released here
+from cloudverge_web.textfiles import editable, is_text, may_be_editable, shown_text, unicode_encoding
 from cloudverge_web.thumbnails import has_thumbnail
 from cloudverge_web.workers import Worker
 
-TEXT_BYTES: Final = 256 * 1024
 MARKDOWN_CHARS: Final = 64 * 1024  # longer files are shown as text
 WITHIN_S: Final = 20.0
-_CONTROL: Final = bytes((*range(7), *range(0x0E, 0x1A), *range(0x1C, 0x20)))
 
 
 class Preview(NamedTuple):
-    """``kind``: image, converted, video, audio, pdf, markdown, text, or empty. ``is_cut``: only the beginning."""
+    """``kind``: image, converted, document, video, audio, pdf, markdown, table, text, or empty."""
 
     kind: str = ""
     text: str = ""
-    is_cut: bool = False
+    is_cut: bool = False  # only the beginning
+    is_editable: bool = False
+    why_not_editable: str = ""
+    rows: Sequence[Sequence[str]] = ()
+    version: str = ""  # of a document, for the addresses of its pages
+    pages_max: int = PAGES_MAX
 
 
 async def preview_of(texts: Worker, files: Files, inode: Inode, name: bytes, raw: str) -> Preview:
     """How to show a file. ``texts`` runs ``textviewer``. ``raw``: the address of its contents."""
     kind = type_of(name)
     if not inode.is_file or not inode.size:
-        return Preview()
+        return Preview(is_editable=may_be_editable(name, inode))
     if is_shown(kind) and kind != "text/plain":
         return Preview("pdf" if kind == "application/pdf" else kind.partition("/")[0])
     if has_thumbnail(name, inode):
         return Preview("converted")
     async with files.opened(inode) as fh:
         data = await files.fs.read(fh, 0, TEXT_BYTES)
-
-    async def ask(address: str, content: bytes) -> str:
-        request = struct.pack("<LL", len(address), len(content)), address.encode("ascii"), content
-        return (await texts.ask(files.payer, WITHIN_S, *request) or b"").decode()
-
-    if (text := _unicode_in(data)) is None and b"\0" not in data:
-        text = data.decode(await ask("", data) or "cp1252", errors="replace")
-    if text is None or not _is_text(text):
+    if (recipe := recipe_for(name, inode)) and data.startswith(recipe.starts):
+        return Preview("document", version=etag_of(inode))
+    is_whole = inode.size <= len(data)
+    encoding = await encoding_in(texts, files, data, is_whole=is_whole)
+    text = shown_text(data, encoding or "cp1252", is_whole=is_whole)
+    if not is_text(text):
         return Preview()
-    is_markdown = name.lower().endswith((b".md", b".markdown")) and len(text) <= MARKDOWN_CHARS
-    html = await ask(raw, text.encode()) if is_markdown else ""
-    return Preview("markdown" if html else "text", html or text, inode.size > len(data))
-
-
-def _unicode_in(data: bytes) -> str | None:
+    plain = Preview("text", text, not is_whole)
     try:
-        return codecs.getincrementaldecoder(encoding_of(data))().decode(data, final=len(data) < TEXT_BYTES)
-    except UnicodeError:
-        return None
+        plain = plain._replace(is_editable=is_whole and bool(editable(data, encoding)))
+    except Refused as error:
+        plain = plain._replace(why_not_editable=error.message)
+    return await _formatted(texts, files, plain, name.lower(), raw)
 
 
-def _is_text(text: str) -> bool:
-    data = text.encode()
-    return "\0" not in text and len(data) - len(data.translate(None, _CONTROL)) <= len(text) // 100
+async def _formatted(texts: Worker, files: Files, plain: Preview, name: bytes, raw: str) -> Preview:
+    if name.endswith((b".csv", b".tsv")):
+        rows, is_cut = table_of(plain.text, is_whole=not plain.is_cut)
+        return plain._replace(kind="table", rows=rows, is_cut=is_cut) if rows else plain
+    is_markdown = name.endswith((b".md", b".markdown")) and len(plain.text) <= MARKDOWN_CHARS
+    html = await _ask(texts, files, raw, plain.text.encode()) if is_markdown else ""
+    return plain._replace(kind="markdown", text=html) if html else plain
+
+
+async def encoding_in(texts: Worker, files: Files, data: bytes, *, is_whole: bool) -> str:
+    """The encoding of a text, which is a guess unless it is Unicode; empty if none is found."""
+    found = unicode_encoding(data, is_whole=is_whole)
+    return found if found or b"\0" in data else await _ask(texts, files, "", data)
+
+
+async def _ask(texts: Worker, files: Files, address: str, content: bytes) -> str:
+    request = struct.pack("<LL", len(address), len(content)), address.encode("ascii"), content
+    return (await texts.ask(files.payer, WITHIN_S, *request) or b"").decode()

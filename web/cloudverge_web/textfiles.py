@@ -1,0 +1,116 @@
+"""A text as a browser edits it, and as its file stores it. No I/O.
+
+A text field knows no encoding and only one line end. So a file is editable only if its text gives its bytes again.
+"""
+
+import codecs
+import re
+from typing import Final, NamedTuple
+
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.typed import encoding_of
+from cloudverge_web.download import type_of
+
+TEXT_BYTES: Final = 256 * 1024
+LINE_ENDS: Final = {"LF": "\n", "CRLF": "\r\n", "CR": "\r"}
+ENCODINGS: Final = {
+    "utf-8": "UTF-8", "utf-16-le": "UTF-16", "utf-16-be": "UTF-16 BE", "utf-32-le": "UTF-32", "utf-32-be": "UTF-32 BE",
+    "cp1251": "Windows-1251", "cp1252": "Windows-1252", "cp1253": "Windows-1253", "cp1255": "Windows-1255",
+    "cp1256": "Windows-1256", "koi8_r": "KOI8-R", "cp932": "Shift JIS", "euc_jp": "EUC-JP", "gb18030": "GB 18030",
+    "big5": "Big5", "cp949": "Windows-949",
+}  # fmt: skip
+_BOM: Final = "\ufeff"
+_MARKED: Final = (
+    "utf-32-le",
+    "utf-32-be",
+    "utf-16-le",
+    "utf-16-be",
+    "utf-8",
+)  # the first mark begins with the third
+_CONTROL: Final = bytes((*range(7), *range(0x0E, 0x1A), *range(0x1C, 0x20)))
+_ENDINGS: Final = re.compile(rb"\.(md|markdown|json|ya?ml|toml|ini|conf|cfg|log|xml|sh|sql)$", re.IGNORECASE)
+
+
+class Format(NamedTuple):
+    """How a file stores its text. The defaults are those of a new file."""
+
+    encoding: str = "utf-8"
+    line_end: str = "LF"
+    has_bom: bool = False
+
+    @property
+    def key(self) -> str:
+        """Its name in a form."""
+        return f"{self.encoding} {self.line_end} {self.has_bom:d}"
+
+    @property
+    def words(self) -> str:
+        """Its name for people."""
+        return f"{ENCODINGS[self.encoding]}{' with BOM' * self.has_bom}, {self.line_end} line ends"
+
+    def encode(self, text: str) -> bytes:
+        """The bytes of a text with any line ends. Raises UnicodeEncodeError."""
+        return (_BOM * self.has_bom + with_lf(text).replace("\n", LINE_ENDS[self.line_end])).encode(
+            self.encoding
+        )
+
+
+def format_of(key: str) -> Format | None:
+    """The reverse of ``Format.key``."""
+    match key.split(" ", 2):
+        case [encoding, line_end, mark] if encoding in ENCODINGS and line_end in LINE_ENDS:
+            return Format(encoding, line_end, mark == "1")
+    return None
+
+
+def with_lf(text: str) -> str:
+    """The text with the line ends of a text field."""
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def may_be_editable(name: bytes, inode: Inode) -> bool:
+    """A guess for lists, which do not read their files."""
+    is_named_so = type_of(name).startswith("text/") or bool(_ENDINGS.search(name))
+    return inode.is_file and inode.size <= TEXT_BYTES and is_named_so
+
+
+def is_text(text: str) -> bool:
+    """Whether it has hardly any control characters."""
+    data = text.encode()
+    return "\0" not in text and len(data) - len(data.translate(None, _CONTROL)) <= len(text) // 100
+
+
+def unicode_encoding(data: bytes, *, is_whole: bool) -> str:
+    """The encoding with its byte order; empty if the bytes are not valid Unicode."""
+    marked = (each for each in _MARKED if data.startswith(_BOM.encode(each)))
+    encoding = next(marked, encoding_of(data).removesuffix("-sig"))
+    try:
+        codecs.getincrementaldecoder(encoding)().decode(data, final=is_whole)
+    except UnicodeError:
+        return ""
+    return encoding
+
+
+def shown_text(data: bytes, encoding: str, *, is_whole: bool) -> str:
+    """The text with marks for damaged bytes, and without a letter that was cut."""
+    return codecs.getincrementaldecoder(encoding)("replace").decode(data, final=is_whole).removeprefix(_BOM)
+
+
+def not_editable(why: str) -> Refused:
+    """The refusal to edit a file."""
+    return Refused(Code.INVALID, f"this file cannot be edited here, because {why}. Download it to edit it")
+
+
+def editable(data: bytes, encoding: str) -> tuple[str, Format]:
+    """The text and format of a whole file. Raises Refused if a save would change more than the user has."""
+    if encoding not in ENCODINGS or not is_text(text := shown_text(data, encoding, is_whole=True)):
+        raise not_editable("it is not plain text")
+    line_end = "CRLF" if "\r\n" in text else "CR" if "\r" in text else "LF"
+    if with_lf(text).replace("\n", LINE_ENDS[line_end]) != text:
+        raise not_editable("it has several kinds of line ends, which a browser would change")
+    found = Format(encoding, line_end, data[:4].decode(encoding, "ignore").startswith(_BOM))
+    is_misread = data.startswith(tuple(_BOM.encode(each) for each in _MARKED)) and not found.has_bom
+    if is_misread or (_BOM * found.has_bom + text).encode(encoding, "ignore") != data:
+        raise not_editable("some of its bytes do not fit its encoding, and a save would change them")
+    return with_lf(text), found
