@@ -73,8 +73,8 @@ class Services:
 
     @property
     def file_links_url(self) -> str:
-        """The beginning of new links to files. Of several metaservers, the web server finds one that answers."""
-        return self.links_url or (self.web_url if self.further.listed() else "") or self.metaserver_url
+        """The beginning of new links to files. The web server has all previews, and finds a metaserver that answers."""
+        return self.links_url or self.web_url or self.metaserver_url
 
     @property
     def passkeys(self) -> Passkeys:

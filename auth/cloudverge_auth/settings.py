@@ -39,7 +39,7 @@ class AuthSettings(DatabaseSettings):
     links_url: str = Field(
         "",
         max_length=1024,
-        description="beginning of all links (default: the metaserver's URL; with several, --web-url)",
+        description="beginning of links to files (default: --web-url, or else the metaserver's URL)",
     )
     web_url: str = Field("", max_length=1024, description="URL of the web page, for clients")
     url: str = Field("", max_length=1024, description="the cluster's one address, for clients")

@@ -6,7 +6,7 @@ Reading order:
 2. ``statefile``, ``cutoffs``, ``remembered``, ``locks``, ``download``,
    ``wholefolders``, ``zipstream``, ``thumbnails``; ``workers`` runs the programs ``thumbnailer`` and ``textviewer``
 3. ``views`` (pure: how files are shown), ``pages/``, ``templates/``, ``static/``, ``tus`` (uploads of the page) with
-   ``uploadcopies``, ``uploadlinks`` and ``folderlinks``
+   ``uploadcopies``, ``uploadlinks``, ``folderlinks`` and ``filelinks``
 4. ``sharenames``, ``dav/`` (WebDAV), ``nextcloud/`` (the protocol of apps)
 5. ``app``, ``connections``, ``front/`` (the one address) and ``__main__``
 """

@@ -6,27 +6,22 @@ if __name__ == "__main__":
     load("cloudverge_web.__main__")  # it does the imports below
 
 import signal
-import ssl
 import sys
-from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing, asynccontextmanager
+from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 from urllib.parse import urlsplit
 
-import httpx
 import structlog
 import trio
 from hypercorn.trio import serve as serve_http
 from pydantic import Field, field_validator, model_validator
 from starlette.types import ASGIApp
 
-from cloudverge_client.account.authserver import AuthClient, Metaserver, Ticket
+from cloudverge_client.account.authserver import AuthClient, Ticket
 from cloudverge_client.account.clusteraddress import Endpoints, remote
 from cloudverge_client.account.metaroutes import MetaRoutes
-from cloudverge_client.account.metaservers import Metaservers
 from cloudverge_client.api.hosting import STARTING, memory, sole_error
 from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError, file_error
@@ -35,9 +30,9 @@ from cloudverge_web.connections import Listener
 from cloudverge_web.cutoffs import Cutoffs
 from cloudverge_web.devices import Devices
 from cloudverge_web.folderlinks import FolderLinks
-from cloudverge_web.front.directory import LIST, Directory
+from cloudverge_web.front.directory import Directory
 from cloudverge_web.front.gate import Forwarded, Front, make_gate
-from cloudverge_web.front.links import DOWNLOADS_MAX, Links
+from cloudverge_web.front.links import reach_metaservers
 from cloudverge_web.remembered import Remembered
 from cloudverge_web.sharenames import ShareNames
 from cloudverge_web.spaces import Spaces
@@ -141,7 +136,11 @@ async def serve(settings: WebSettings) -> None:
         found = remote(settings.auth_url, ticket.metaserver or None, settings.tls_ca)
         return replace(found, metaserver_url=ticket.metaserver_url)
 
-    async with AuthClient(base.auth_url, base.tls()) as auth, trio.open_nursery() as nursery:
+    async with (
+        AuthClient(base.auth_url, base.tls()) as auth,
+        reach_metaservers(auth, base.tls(), settings.metaserver_url, proof) as (directory, file_links),
+        trio.open_nursery() as nursery,
+    ):
         cluster = (await STARTING.call(auth.keys)).cluster
         devices = Devices(settings.data_dir / "devices", auth, base, cluster, proof)
         cutoffs = Cutoffs(settings.data_dir / "tags", was_used=(settings.data_dir / "devices").exists())
@@ -154,13 +153,13 @@ async def serve(settings: WebSettings) -> None:
             devices, spaces, UploadLinks(folder / "upload-links", auth, cluster), thumbnails,
             is_secure=bool(settings.tls or settings.url), share_names=ShareNames(folder / "share-names"),
             remembered=Remembered(folder / "remembered"), upload_copies=UploadCopies(folder / "uploads"),
-            folder_links=FolderLinks(auth, MetaRoutes(base), cluster, proof),
+            folder_links=FolderLinks(auth, MetaRoutes(base), cluster, proof), file_links=file_links,
             auth_port=0 if settings.url else urlsplit(settings.auth_url).port or 443,
         )  # fmt: skip
         nursery.start_soon(_expire, app)
         memory.settle()
-        async with _with_front(app.serve, settings, ports, auth, cluster, proof) as (served, stopping):
-            await _serve_until_signal(Forwarded(served, settings.proxies), ports, settings, stopping)
+        served, stopping = _with_front(app.serve, settings, ports, directory, cluster, proof)
+        await _serve_until_signal(Forwarded(served, settings.proxies), ports, settings, stopping)
         if settings.ready_file is not None:
             settings.ready_file.unlink(missing_ok=True)
         await thumbnails.aclose()
@@ -168,28 +167,16 @@ async def serve(settings: WebSettings) -> None:
         nursery.cancel_scope.cancel()
 
 
-@asynccontextmanager
-async def _with_front(
-    app: ASGIApp, settings: WebSettings, ports: _Ports, auth: AuthClient, cluster: str, join_token: str
-) -> AsyncIterator[tuple[ASGIApp, Callable[[], None]]]:
-    """The application with links to files and all that --url adds, and what to call when it begins to stop."""
-    tls = remote(settings.auth_url, None, settings.tls_ca).tls()
-    trusted = tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # httpx would load all CAs of the system
-    limits = httpx.Limits(max_connections=DOWNLOADS_MAX, max_keepalive_connections=16)
-    async with (
-        aclosing(Metaservers(lambda: tls)) as metaservers,
-        httpx.AsyncHTTPTransport(verify=trusted, limits=limits) as way,
-    ):
-        ask = partial(auth.ask, "GET", LIST, list[Metaserver], token=join_token)
-        directory = Directory(ask, metaservers, settings.metaserver_url)
-        app = Links(app, directory.answering, way, join_token) if join_token else app
-        if not settings.url or settings.tls_ca is None:
-            yield app, lambda: None
-            return
-        servers = settings.auth_url, settings.metaserver, settings.metaserver_url
-        front = Front(settings.url, ports.front, cluster, settings.tls_ca, *servers)
-        gate = make_gate(app, front, directory, join_token)
-        yield gate, gate.end_tunnels
+def _with_front(
+    app: ASGIApp, settings: WebSettings, ports: _Ports, directory: Directory, cluster: str, join_token: str
+) -> tuple[ASGIApp, Callable[[], None]]:
+    """The application with all that --url adds, and what to call when it begins to stop."""
+    if not settings.url or settings.tls_ca is None:
+        return app, lambda: None
+    servers = settings.auth_url, settings.metaserver, settings.metaserver_url
+    front = Front(settings.url, ports.front, cluster, settings.tls_ca, *servers)
+    gate = make_gate(app, front, directory, join_token)
+    return gate, gate.end_tunnels
 
 
 async def _serve_until_signal(

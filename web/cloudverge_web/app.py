@@ -23,6 +23,7 @@ from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_web.dav.server import Dav
 from cloudverge_web.devices import Devices
 from cloudverge_web.download import status_for
+from cloudverge_web.filelinks import FileLinks
 from cloudverge_web.folderlinks import FolderLinks
 from cloudverge_web.locks import AllLocks
 from cloudverge_web.nextcloud.answers import make_answer_routes, make_sign_out_routes
@@ -38,7 +39,10 @@ from cloudverge_web.pages.changes import make_change_routes
 from cloudverge_web.pages.devices import make_device_routes
 from cloudverge_web.pages.entering import Entering, proof_url
 from cloudverge_web.pages.entry import make_entry_routes
+from cloudverge_web.pages.filelinkpage import FileLinkPages, make_received_routes
+from cloudverge_web.pages.linkdoor import LinkDoor
 from cloudverge_web.pages.linkpage import LinkPages
+from cloudverge_web.pages.linkpreviews import LinkPreviews
 from cloudverge_web.pages.methods import make_method_routes
 from cloudverge_web.pages.moving import make_moving_routes
 from cloudverge_web.pages.past import make_trash_routes
@@ -102,6 +106,7 @@ def make_app(
     remembered: Remembered | None = None,
     upload_copies: UploadCopies | None = None,
     folder_links: FolderLinks | None = None,
+    file_links: FileLinks | None = None,
     auth_port: int = 0,
 ) -> App:
     """The application. ``is_secure``: browsers reach it by HTTPS."""
@@ -118,8 +123,7 @@ def make_app(
     ):
         api.include_router(router)
     chunks = _add_apps(api, pages, devices, spaces, thumbnails)
-    if folder_links is not None:
-        api.mount("/s", LinkPages(pages, folder_links, spaces, thumbnails, is_secure=is_secure))
+    _add_links(api, pages, folder_links, file_links, spaces, thumbnails, is_secure=is_secure)
     api.mount("/static", Static(directory=str(resources.files(PACKAGE).joinpath("static"))))
     check_declared(routes_of(api), WEB)
     answer_errors(api, pages)
@@ -152,6 +156,26 @@ def _page_routes(
         make_account_routes(pages),
         make_admin_routes(pages),
     ]
+
+
+def _add_links(
+    api: FastAPI,
+    pages: Pages,
+    folders: FolderLinks | None,
+    files: FileLinks | None,
+    spaces: Spaces,
+    thumbnails: Thumbnails,
+    *,
+    is_secure: bool,
+) -> None:
+    """Add the pages of links and of single shared files. Their texts do not wait in one line with those of users."""
+    previews = LinkPreviews(Worker("cloudverge_web.textviewer"), thumbnails)
+    if folders is not None:
+        api.mount("/s", LinkDoor(pages, LinkPages(pages, folders, spaces, previews), is_secure=is_secure))
+    if files is not None:
+        of_files = FileLinkPages(pages, files, previews)
+        api.mount("/l", LinkDoor(pages, of_files, is_secure=is_secure))
+        api.include_router(make_received_routes(pages, of_files))
 
 
 def _add_apps(api: FastAPI, pages: Pages, devices: Devices, spaces: Spaces, thumbnails: Thumbnails) -> Chunks:
@@ -199,7 +223,7 @@ def answer_errors(api: FastAPI, pages: Pages) -> None:
         return answer(request, Refused(Code.INVALID, "this address is not complete"))
 
     async def bug(request: Request, error: Exception) -> Response:
-        path = re.sub("^/(s|add)/[^/]+", r"/\1/SECRET", request.url.path)
+        path = re.sub("^/(l|s|add)/[^/]+", r"/\1/SECRET", request.url.path)
         log.error("a request failed", method=request.method, path=path, exc_info=error)
         return answer(
             request,

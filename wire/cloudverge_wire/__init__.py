@@ -9,7 +9,8 @@ Reading order:
    ``limits``, ``backpressure``, ``misconduct``
 2. ``frameclient``: the client, for calls between servers
 3. ``tokencheck``, ``bodylimit``, ``httperrors``, ``openapi``, ``httpserve``, ``boundedhttp``,
-   ``httpranges``, ``linkcookie``: around a FastAPI application; ``rights`` (who may call what), ``routerights``
+   ``httpranges``, ``mediatypes``, ``linkcookie``, ``linkrules``:
+   around a FastAPI application; ``rights`` (who may call what), ``routerights``
 4. ``metrics``: for Prometheus
 5. ``database``, ``dsn``, ``arraytypes``,
    ``migrate``, ``clusterid``, ``marks``, ``clockleaps``, ``clusterclock``, ``databasedisk``: PostgreSQL

@@ -20,6 +20,7 @@ from urllib.parse import parse_qs
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_wire.httpranges import Part
 from cloudverge_wire.linkcookie import LIFE_S
+from cloudverge_wire.sharedfiles import grant_in
 
 COOKIE: Final = "cv-link"
 PASSWORD_MAX: Final = 1024
@@ -91,6 +92,8 @@ class Passwords:
             raise absent()
         typed = _in_form(form)
         basic = "" if typed else _in_header(headers.get("authorization", ""))
+        if grant_in(secret) and not basic:  # no access token belongs into a form or a cookie
+            raise absent()
         password = typed or basic or self._sealer.password_in(cookie, secret, now_s)
         if len(password) > PASSWORD_MAX or not password.isprintable():
             password = ""

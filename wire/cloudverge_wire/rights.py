@@ -157,6 +157,7 @@ WEB: Final = _routes(
         GET /healthz  OPTIONS /  * /static/{path:path}  GET /sign-in-port
         GET,POST /sign-up  GET,POST /sign-in  POST /sign-in/code  POST /handover  GET,POST /enter
         GET /sign-in/sso  GET /sign-in/sso/back  POST /sign-in/passkey/begin  POST /sign-in/passkey
+        * /l/{path:path}
         * /s/{path:path}  GET /add/{code}  POST,OPTIONS /add/{code}/upload  DELETE,HEAD,PATCH /add/{code}/uploads/{key}
         GET /status.php  GET /204  GET /index.php/204  POST /index.php/login/v2  POST /index.php/login/v2/poll
     """),
@@ -166,6 +167,7 @@ WEB: Final = _routes(
         GET,POST /teams  GET,POST /teams/{space}
         GET,POST /files/{place}  GET,POST /files/{place}/{path:path}  GET /watch/{place}
         GET,HEAD /raw/{place}/{path:path}  GET /thumb/{place}/{path:path}
+        GET /file/{grant}  GET,HEAD /file/{grant}/{area}
         GET,POST /zip/{place}  GET,POST /zip/{place}/{path:path}
         GET,POST /choose/{place}  GET,POST /choose/{place}/{path:path}
         POST,OPTIONS /upload/{place}  POST,OPTIONS /upload/{place}/{path:path}  DELETE,HEAD,PATCH /uploads/{key}

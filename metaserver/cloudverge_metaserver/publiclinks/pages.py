@@ -17,12 +17,13 @@ from cloudverge_wire.mediatypes import is_shown, type_of
 # The colours and the logo are those of the web server's page, which this cluster may not have.
 _STYLE: Final = """
 :root{color-scheme:light dark;font:16px/1.5 system-ui,sans-serif;--ink:#1d2733;--faint:#566575;--paper:#fff;
---raised:#f4f6f8;--line:#dbe1e7;--accent:#1262a0;--on-accent:#fff;--bad:#a4262c}
+--raised:#f5f7fa;--line:#e2e7ed;--accent:#0b5cd5;--on-accent:#fff;--bad:#a4262c}
 @media(prefers-color-scheme:dark){:root{--ink:#e4e9ee;--faint:#a3b0bd;--paper:#161b21;
---raised:#20272f;--line:#323c47;--accent:#7dbdf0;--on-accent:#10202e;--bad:#ffa8a3}}
+--raised:#1e252d;--line:#323c47;--accent:#86b9ff;--on-accent:#10202e;--bad:#ffa8a3}}
 *{box-sizing:border-box}body{margin:0;color:var(--ink);background:var(--paper);overflow-wrap:anywhere}
-header{display:flex;gap:.5rem;align-items:center;padding:.8rem 1.5rem;font-weight:650;border-bottom:1px solid var(--line)}
-svg{width:1.6rem;fill:var(--accent)}main{max-width:64rem;margin:auto;padding:1.5rem}h1{font-size:1.35rem;margin:0}
+header{display:flex;gap:.5rem;align-items:center;padding:.8rem 1.5rem;font-weight:650;
+border-bottom:1px solid var(--line)}
+svg{width:30px;fill:#0b5cd5}main{max-width:64rem;margin:auto;padding:1.5rem}h1{font-size:1.35rem;margin:0}
 .head{display:flex;flex-wrap:wrap;gap:1rem;justify-content:space-between;align-items:center;margin-bottom:1.25rem}
 .head p{margin:0;color:var(--faint)}[role=alert]{color:var(--bad)}
 .card{max-width:26rem;margin:8vh auto;padding:1.5rem;border:1px solid var(--line);border-radius:12px}

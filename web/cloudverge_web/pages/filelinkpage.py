@@ -1,4 +1,4 @@
-"""The page of a single file. BASE is /l/SECRET for a public link, and /received/GRANT for a signed-in user.
+"""The page of a single file. BASE is /l/SECRET for a public link, and /file/GRANT for a signed-in user.
 
 BASE         the page           BASE/file?shown    the file, for its preview
 BASE/file    one download       BASE/thumb         a picture of it
@@ -18,10 +18,11 @@ from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.views import Crumb
 from cloudverge_web.visits import visit_of
 from cloudverge_wire.linkrules import Visitor, absent
+from cloudverge_wire.sharedfiles import secret_of
 
 
 class FileLinkPages:
-    """Links to files, for ``LinkDoor``. The metaserver has lower limits on downloads, and these leave room for pages."""
+    """Links to files, for ``LinkDoor``. Its limits leave room for pages above the metaserver's for downloads."""
 
     prefix, at_once, at_once_each = "/l", 1024, 128
 
@@ -67,15 +68,15 @@ def make_received_routes(pages: Pages, files: FileLinkPages) -> APIRouter:
     """The routes of a file that was shared with the user. auth checks the sign-in and the grant for each request."""
     router = APIRouter()
 
-    @router.get("/received/{grant}")
-    @router.api_route("/received/{grant}/{area}", methods=["GET", "HEAD"])
+    @router.get("/file/{grant}")
+    @router.api_route("/file/{grant}/{area}", methods=["GET", "HEAD"])
     async def received(request: Request, grant: int) -> Response:
         """The page, the file, or a picture of it."""
         visit = visit_of(request)
         try:
-            key = await visit.device.people.received_file(grant)
-            visitor = Visitor(key.secret, key.password, address_of(request))
-            asked = Asked(request, visitor, f"/received/{grant}", request.path_params.get("area", ""))
+            access = await visit.device.people.sign_in.access_token()
+            visitor = Visitor(secret_of(grant), access, address_of(request))
+            asked = Asked(request, visitor, f"/file/{grant}", request.path_params.get("area", ""))
             if asked.area:
                 return await files.contents(asked)
             values = await files.values(asked, Crumb("Shared with me", "/shared/with-me"))

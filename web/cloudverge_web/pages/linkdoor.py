@@ -18,7 +18,8 @@ from cloudverge_web.views import path_in, url_of
 from cloudverge_web.visits import body_of
 from cloudverge_wire.limits import Turns
 from cloudverge_wire.linkcookie import LinkCookies
-from cloudverge_wire.linkrules import ABSENT, COOKIE, Passwords, Visitor, password_form
+from cloudverge_wire.linkrules import ABSENT, COOKIE, Passwords, Visitor, absent, password_form
+from cloudverge_wire.sharedfiles import grant_in
 
 BODY_WITHIN_S: Final = 10.0
 BUSY_AFTER_S: Final = 5
@@ -91,6 +92,8 @@ class LinkDoor:
             raise Refused(Code.NOT_FOUND, "a link allows only reading")
         names = path_in(request.scope["raw_path"])
         secret, area = (each.decode("latin-1") for each in (*names, b"", b"")[1:3])
+        if grant_in(secret):  # it has a route for signed-in users
+            raise absent()
         cookie = request.cookies.get(COOKIE, "")
         visitor = self._passwords.visitor(
             secret, address_of(request), request.headers, cookie, form, time.time()

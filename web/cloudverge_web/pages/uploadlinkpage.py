@@ -3,10 +3,13 @@
 from fastapi import APIRouter, Request
 from starlette.responses import Response
 
+from cloudverge_protocol.errors import CloudVergeError, Unavailable
+from cloudverge_web.pages.linkdoor import PRIVATE, trouble_page
 from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.spaces import Spaces
 from cloudverge_web.tus import Target, Uploads, add_upload_routes
 from cloudverge_web.uploadlinks import UploadLinks
+from cloudverge_wire.linkrules import absent, sender_of
 
 
 def make_upload_link_routes(
@@ -26,11 +29,17 @@ def make_upload_link_routes(
     @router.get("/add/{code}")
     async def show(request: Request, code: str) -> Response:
         """The page."""
-        link = await upload_links.find(code)
-        async with spaces.use(
-            link.owner, link.place, upload_links.identity(link), link.payer or link.by
-        ):  # else the link has ended
-            return pages.public("uploadlink.html", name=link.name, by=link.by, upload=f"/add/{code}/upload")
+        try:
+            link = await upload_links.find(code)
+            identity = upload_links.identity(link)
+            ticket = await identity.ticket()  # it names the present owner, also after a handover
+            async with spaces.use(link.owner, link.place, identity, link.payer or link.by):  # else it has ended
+                by = sender_of(ticket.by or link.by, ticket.by_name)
+                page = pages.public("uploadlink.html", name=link.name, by=by, upload=f"/add/{code}/upload")
+        except CloudVergeError as error:
+            page = trouble_page(pages, request, error if isinstance(error, Unavailable) else absent())
+        page.headers.update(PRIVATE)
+        return page
 
     add_upload_routes(router, uploads, ("/add/{code}/upload",), "/add/{code}/uploads", target)
     return router
