@@ -8,6 +8,7 @@ import pytest
 from PIL import Image
 
 from cloudverge_web.pages.previews import TEXT_BYTES
+from cloudverge_web.pages.tables import CELLS_MAX, table_of
 from tests.web.browsing import picture
 
 # 96 by 64 pixels of teal
@@ -51,7 +52,7 @@ def test_heic_tiff_and_pdf_have_thumbnails(ann, name, data):
 
 
 def test_the_page_says_when_there_is_no_preview(ann):
-    ann.upload("letter.docx", b"PK\3\4\0\0")
+    ann.upload("letter.docx", bytes(9))
     assert 'id="no-preview">' in ann.get(f"{ann.home}/letter.docx").text
 
 
@@ -60,3 +61,23 @@ def test_markdown_shows_the_pictures_beside_it(ann):
     page = ann.get(f"{ann.home}/notes/a.md").text
     assert "<h1>Title</h1>" in page
     assert f'src="/raw/{ann.space}/notes/img/sea%201.png"' in page
+
+
+def test_tasks_and_cells_are_formatted_and_their_text_stays_text(ann):
+    ann.upload("a.md", b"- [x] ~~old~~ <b>")
+    ann.upload("a.csv", b"name,sum\n<b>,2")
+    assert 'type="checkbox"> <s>old</s> &lt;b&gt;' in ann.get(f"{ann.home}/a.md").text
+    assert "<td>&lt;b&gt;</td><td>2</td>" in ann.get(f"{ann.home}/a.csv").text
+
+
+@pytest.mark.parametrize(
+    "text", ['a,"1,5"\nb,"2,5"', "a;1,5\r\nb;2,5\r\n", "a\t1,5\rb\t2,5", "sep=|\na|1,5\nb|2,5"]
+)
+def test_a_table_is_read_with_its_delimiter(text):
+    assert table_of(text, is_whole=True) == ([["a", "1,5"], ["b", "2,5"]], False)
+
+
+def test_a_table_is_bounded_and_one_with_broken_quotes_stays_text():
+    rows, is_cut = table_of("," * 999 + "\na" * 999, is_whole=True)
+    assert (sum(map(len, rows)), is_cut) == (CELLS_MAX, True)
+    assert table_of('a,"b\nc,d', is_whole=True) == ([], False)

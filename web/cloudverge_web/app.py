@@ -36,6 +36,7 @@ from cloudverge_web.pages.admin import make_admin_routes
 from cloudverge_web.pages.browse import Browser, make_browse_routes
 from cloudverge_web.pages.changes import make_change_routes
 from cloudverge_web.pages.devices import make_device_routes
+from cloudverge_web.pages.editing import make_edit_routes
 from cloudverge_web.pages.entering import Entering, proof_url
 from cloudverge_web.pages.entry import make_entry_routes
 from cloudverge_web.pages.linkpage import LinkPages
@@ -140,10 +141,12 @@ def make_app(
 def _page_routes(
     pages: Pages, devices: Devices, upload_links: UploadLinks, thumbnails: Thumbnails
 ) -> list[APIRouter]:
-    browser, selections = Browser(pages, Worker("cloudverge_web.textviewer")), Selections()
+    texts = Worker("cloudverge_web.textviewer")
+    browser, selections = Browser(pages, texts), Selections()
     return [
         make_browse_routes(browser, thumbnails),
         make_change_routes(browser, upload_links, selections),
+        make_edit_routes(pages, texts),
         make_moving_routes(pages, selections),
         make_search_routes(pages),
         make_trash_routes(pages),

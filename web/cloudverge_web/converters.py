@@ -12,9 +12,9 @@ import structlog
 import trio
 from cachetools.func import ttl_cache
 
-from cloudverge_client.api.files import Files
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.download import READ_BYTES
+from cloudverge_web.readable import Readable
 from cloudverge_web.sandbox import Limits, NoSandbox, Sandbox
 
 FFMPEG: Final = "/usr/bin/ffmpeg"
@@ -91,7 +91,7 @@ class Converters:
     def __init__(self, sandbox: Sandbox) -> None:
         self._sandbox, self._off_until_s = sandbox, float("-inf")
 
-    async def convert(self, recipe: Recipe, files: Files, inode: Inode) -> bytes | None:
+    async def convert(self, recipe: Recipe, files: Readable, inode: Inode) -> bytes | None:
         """Empty if the file is damaged or passes a limit. None if there is no sandbox."""
         if trio.current_time() < self._off_until_s:
             return None
@@ -112,7 +112,7 @@ class Converters:
             os.close(source)
 
 
-async def _copy_ends(files: Files, inode: Inode, copy: int) -> None:
+async def _copy_ends(files: Readable, inode: Inode, copy: int) -> None:
     """The middle of a large file stays a hole, which takes no memory. The copy cannot be changed afterwards."""
     os.ftruncate(copy, inode.size)
     head = range(0, min(inode.size, END_BYTES), READ_BYTES)

@@ -13,6 +13,7 @@ import trio
 
 BWRAP: Final = "/usr/bin/bwrap"
 NOBODY: Final = 65534
+SCRATCH: Final = "/tmp"  # noqa: S108 - that of the sandbox
 # Not all of /usr and /etc: clusters and their keys can be in /usr/local or /etc.
 VISIBLE: Final = (
     "/usr/bin", "/usr/lib", "/usr/lib64", "/usr/share", "/bin", "/lib", "/lib64", "/etc/alternatives",
@@ -44,8 +45,8 @@ def command_for(script: str, limits: Limits, bwrap: str) -> list[str]:
         bwrap, "--unshare-all", "--unshare-user", "--disable-userns", "--cap-drop", "ALL",
         "--die-with-parent", "--new-session",
         *(word for path in VISIBLE for word in ("--ro-bind-try", path, path)),
-        "--proc", "/proc", "--dev", "/dev", "--size", str(limits.scratch_bytes), "--tmpfs", "/tmp",
-        "--remount-ro", "/dev", "--remount-ro", "/", "--chdir", "/tmp",  # both are in memory, without a limit
+        "--proc", "/proc", "--dev", "/dev", "--size", str(limits.scratch_bytes), "--tmpfs", SCRATCH,
+        "--remount-ro", "/dev", "--remount-ro", "/", "--chdir", SCRATCH,  # both are in memory, without a limit
         "prlimit", f"--as={limits.memory_bytes}", f"--fsize={limits.scratch_bytes}", f"--nproc={limits.tasks}",
         "--nofile=512", "--core=0",
         "sh", "-c", f"exec 2>/dev/null; printf '\\0'; {script}",
@@ -59,7 +60,7 @@ class Sandbox:
         self._private, self._bwrap = private.resolve(), bwrap
 
     async def run(self, script: str, source: int, limits: Limits) -> bytes:
-        """The output of a script for the open file ``source``; empty if it fails or passes a limit. Raises NoSandbox."""
+        """A script's output for the open file ``source``; empty if it fails or passes a limit. Raises NoSandbox."""
         process, output = await self._start(script, source, limits), bytearray()
         assert process.stdout is not None
         try:
@@ -79,12 +80,15 @@ class Sandbox:
             raise NoSandbox(errors.decode(errors="replace").strip() or "bubblewrap did not start in time")
         return bytes(made) if process.returncode == 0 else b""
 
-    async def _start(self, script: str, source: int, limits: Limits) -> trio.Process:
+    def _check(self) -> None:
         if not os.access(self._bwrap, os.X_OK):
             raise NoSandbox(f"{self._bwrap} is missing: install the package bubblewrap")
         for path in VISIBLE:
             if self._private.is_relative_to(os.path.realpath(path)):
                 raise NoSandbox(f"the cluster is in {path}, which the programs can read: move it to /var/lib")
+
+    async def _start(self, script: str, source: int, limits: Limits) -> trio.Process:
+        self._check()
         # Root would own the visible files, and have no limit on processes.
         user: dict[str, Any] = {} if os.geteuid() else {"user": NOBODY, "group": NOBODY, "extra_groups": []}
         try:
@@ -92,7 +96,7 @@ class Sandbox:
                 command_for(script, limits, self._bwrap), stdin=source, stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT, cwd="/", **user,
                 # Each arena of malloc takes 64 MiB of the address space.
-                env={"PATH": "/usr/bin:/bin", "HOME": "/tmp", "LANG": "C.UTF-8", "MALLOC_ARENA_MAX": "2"},
+                env={"PATH": "/usr/bin:/bin", "HOME": SCRATCH, "LANG": "C.UTF-8", "MALLOC_ARENA_MAX": "2"},
             )  # fmt: skip
         except OSError as error:
             raise NoSandbox(f"bubblewrap could not be started: {error}") from error

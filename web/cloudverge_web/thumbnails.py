@@ -15,11 +15,11 @@ import trio
 from starlette.responses import Response
 
 from cloudverge_client.api.contenttags import etag_of
-from cloudverge_client.api.files import Files
 from cloudverge_host.files import write_atomically
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.converters import PAGES_MAX, Converters, Recipe, recipe_for
 from cloudverge_web.download import READ_BYTES, type_of
+from cloudverge_web.readable import Readable
 from cloudverge_web.sandbox import Sandbox
 from cloudverge_web.workers import Worker
 from cloudverge_wire.limits import Turns
@@ -69,7 +69,7 @@ class Thumbnails:
 
     async def get(
         self,
-        files: Files,
+        files: Readable,
         path: Sequence[bytes],
         inode: Inode,
         png_size: int = 0,
@@ -78,14 +78,17 @@ class Thumbnails:
     ) -> bytes:
         """The thumbnail of a file, in WebP, or with ``png_size`` in PNG; empty if there is none.
 
-        ``size``: the longer side that is wanted. It is rounded up to one of ``SIZES``. ``page``: of an office file, from 0.
+        ``size``: the longer side that is wanted. It is rounded up to one of ``SIZES``.
+        ``page``: of an office file, from 0.
         """
         found = await self._webp(
             files, path, inode, next((each for each in SIZES if each >= size), SIZES[-1]), page
         )
         return (await self.make(found, png_size, payer=files.payer) or b"") if found and png_size else found
 
-    async def _webp(self, files: Files, path: Sequence[bytes], inode: Inode, size: int, page: int) -> bytes:
+    async def _webp(
+        self, files: Readable, path: Sequence[bytes], inode: Inode, size: int, page: int
+    ) -> bytes:
         name = path[-1] if path else b""
         recipe = recipe_for(name, inode)
         pages = 1 if has_thumbnail(name, inode) else PAGES_MAX if recipe else 0
@@ -105,7 +108,7 @@ class Thumbnails:
             await self._keep(kept, made)
         return made or b""
 
-    async def _convert(self, recipe: Recipe, files: Files, inode: Inode, kept: Path) -> bool:
+    async def _convert(self, recipe: Recipe, files: Readable, inode: Inode, kept: Path) -> bool:
         """Convert a file, unless that was tried before. Returns whether ``kept`` has a result."""
         if (start := await trio.to_thread.run_sync(_kept, kept, 1)) is not None:
             return bool(start)
@@ -141,7 +144,7 @@ class Thumbnails:
         await self._worker.aclose()
 
 
-async def _read(files: Files, inode: Inode) -> bytes:
+async def _read(files: Readable, inode: Inode) -> bytes:
     pieces = []
     async with files.opened(inode) as fh:
         for offset in range(0, inode.size, READ_BYTES):

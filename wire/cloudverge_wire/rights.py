@@ -166,6 +166,7 @@ WEB: Final = _routes(
         GET,POST /teams  GET,POST /teams/{space}
         GET,POST /files/{place}  GET,POST /files/{place}/{path:path}  GET /watch/{place}
         GET,HEAD /raw/{place}/{path:path}  GET /thumb/{place}/{path:path}
+        GET,POST /edit/{place}  GET,POST /edit/{place}/{path:path}
         GET,POST /zip/{place}  GET,POST /zip/{place}/{path:path}
         GET,POST /choose/{place}  GET,POST /choose/{place}/{path:path}
         POST,OPTIONS /upload/{place}  POST,OPTIONS /upload/{place}/{path:path}  DELETE,HEAD,PATCH /uploads/{key}

@@ -166,12 +166,12 @@ def make_browse_routes(browser: Browser, thumbnails: Thumbnails) -> APIRouter:
 
     @router.get("/thumb/{place}/{path:path}")
     async def thumb(
-        request: Request, png: Annotated[int, Query(ge=0, le=PNG_MAX)] = 0, size: int = 0
+        request: Request, png: Annotated[int, Query(ge=0, le=PNG_MAX)] = 0, size: int = 0, page: int = 0
     ) -> Response:
         """A small picture of a picture; ``png``: the longest side of one in PNG; ``size``: of a larger one."""
         place, path = where(request.scope["raw_path"])
         files = await visit_of(request).files(place)
-        return picture(await thumbnails.get(files, path, await files.find(path), png, size))
+        return picture(await thumbnails.get(files, path, await files.find(path), png, size, page))
 
     @router.get("/watch/{place}")
     async def watch(request: Request, place: str, seq: int) -> Response:

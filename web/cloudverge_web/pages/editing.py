@@ -27,7 +27,9 @@ from cloudverge_web.workers import Worker
 
 FORM_BYTES_MAX: Final = 10 * TEXT_BYTES  # the byte for € in an old encoding takes nine in a form
 STEP_BYTES: Final = 16 * 1024
-CHANGED: Final = "somebody has changed this file since you opened it. If you replace that version, it stays as an earlier one"
+CHANGED: Final = (
+    "this file was changed since you opened it. If you replace it, it stays as an earlier version"
+)
 GONE: Final = "this file was moved or deleted since you opened it"
 
 
@@ -73,11 +75,11 @@ async def _saved(visit: Visit, files: Files, draft: Draft, form: Form) -> Draft:
     try:
         data = wanted.encode(draft.text)
     except UnicodeEncodeError as error:
-        line, letter = (
-            draft.text.partition(error.object[error.start])[0].count("\n") + 1,
-            error.object[error.start],
+        letter = error.object[error.start]
+        line = draft.text.partition(letter)[0].count("\n") + 1
+        problem = (
+            f"this file's encoding, {ENCODINGS[wanted.encoding]}, lacks the character {letter} in line {line}"
         )
-        problem = f"the encoding of this file, {ENCODINGS[wanted.encoding]}, lacks the character {letter} in line {line}"
         return draft.failed("encoding", problem, 400)
     if len(data) > TEXT_BYTES:
         raise _too_long()

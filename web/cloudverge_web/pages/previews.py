@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from cloudverge_client.api.contenttags import etag_of
-from cloudverge_client.api.files import Files
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.converters import PAGES_MAX, recipe_for
 from cloudverge_web.download import is_shown, type_of
 from cloudverge_web.pages.tables import table_of
+from cloudverge_web.readable import Readable
 from cloudverge_web.textfiles import TEXT_BYTES as TEXT_BYTES  # released here
 from cloudverge_web.textfiles import editable, is_text, may_be_editable, shown_text, unicode_encoding
 from cloudverge_web.thumbnails import has_thumbnail
@@ -33,7 +33,7 @@ class Preview(NamedTuple):
     pages_max: int = PAGES_MAX
 
 
-async def preview_of(texts: Worker, files: Files, inode: Inode, name: bytes, raw: str) -> Preview:
+async def preview_of(texts: Worker, files: Readable, inode: Inode, name: bytes, raw: str) -> Preview:
     """How to show a file. ``texts`` runs ``textviewer``. ``raw``: the address of its contents."""
     kind = type_of(name)
     if not inode.is_file or not inode.size:
@@ -59,7 +59,7 @@ async def preview_of(texts: Worker, files: Files, inode: Inode, name: bytes, raw
     return await _formatted(texts, files, plain, name.lower(), raw)
 
 
-async def _formatted(texts: Worker, files: Files, plain: Preview, name: bytes, raw: str) -> Preview:
+async def _formatted(texts: Worker, files: Readable, plain: Preview, name: bytes, raw: str) -> Preview:
     if name.endswith((b".csv", b".tsv")):
         rows, is_cut = table_of(plain.text, is_whole=not plain.is_cut)
         return plain._replace(kind="table", rows=rows, is_cut=is_cut) if rows else plain
@@ -68,12 +68,12 @@ async def _formatted(texts: Worker, files: Files, plain: Preview, name: bytes, r
     return plain._replace(kind="markdown", text=html) if html else plain
 
 
-async def encoding_in(texts: Worker, files: Files, data: bytes, *, is_whole: bool) -> str:
+async def encoding_in(texts: Worker, files: Readable, data: bytes, *, is_whole: bool) -> str:
     """The encoding of a text, which is a guess unless it is Unicode; empty if none is found."""
     found = unicode_encoding(data, is_whole=is_whole)
     return found if found or b"\0" in data else await _ask(texts, files, "", data)
 
 
-async def _ask(texts: Worker, files: Files, address: str, content: bytes) -> str:
+async def _ask(texts: Worker, files: Readable, address: str, content: bytes) -> str:
     request = struct.pack("<LL", len(address), len(content)), address.encode("ascii"), content
     return (await texts.ask(files.payer, WITHIN_S, *request) or b"").decode()

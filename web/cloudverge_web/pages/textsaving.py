@@ -29,7 +29,10 @@ async def read_version(files: Files, inode: Inode) -> tuple[bytes, str]:
 
 
 async def save(files: Files, path: Path, data: bytes, expected: str) -> str:
-    """Replace the version ``expected``, or create the file if that is empty. Returns the new one. Raises OtherVersion."""
+    """Replace the version ``expected``, or create the file if that is empty.
+
+    Returns the new version. Raises OtherVersion.
+    """
     folder = await _folder_of(files, path)
     with unless_gone():
         there = await files.find(path)

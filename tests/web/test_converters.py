@@ -1,0 +1,79 @@
+"""Thumbnails of videos and previews of office files, by the real programs."""
+
+import io
+import struct
+import subprocess
+from contextlib import nullcontext
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+import trio
+from PIL import Image
+from playwright.sync_api import expect
+from structlog.testing import capture_logs
+
+from cloudverge_protocol.inodes import Inode
+from cloudverge_web.converters import Converters
+from cloudverge_web.sandbox import NoSandbox
+from cloudverge_web.thumbnails import Thumbnails
+from tests.fixtures.needs import needs
+from tests.web.tour import Tour
+
+pytestmark = [pytest.mark.slow, needs("bwrap"), needs("ffmpeg"), needs("soffice")]
+
+
+async def thumbnail(thumbnails, name, data):
+    read = AsyncMock(side_effect=lambda _, offset, size: data[offset : offset + size])
+    files = SimpleNamespace(
+        payer="ann", session=SimpleNamespace(space=1), opened=nullcontext, fs=SimpleNamespace(read=read)
+    )
+    return await thumbnails.get(files, (name,), Inode(2, 0o100644, 0, 0, 1, len(data), 0, 0, 0, 0))
+
+
+@pytest.mark.trio
+async def test_a_large_video_with_its_index_at_the_end_has_a_thumbnail(tmp_path):
+    video, gap = trio.Path(tmp_path / "a.mp4"), 70 * 1024 * 1024
+    await trio.run_process(
+        ["ffmpeg", "-f", "lavfi", "-i", "color=teal:64x32:d=0.2", video], stderr=subprocess.DEVNULL
+    )
+    data, thumbnails = await video.read_bytes(), Thumbnails(tmp_path)
+    at = data.rindex(b"moov") - 4
+    made = await thumbnail(
+        thumbnails, b"a.MP4", data[:at] + struct.pack(">L4s", gap + 8, b"free") + bytes(gap) + data[at:]
+    )
+    assert await thumbnail(thumbnails, b"cut.mp4", data[:at]) == b""
+    await thumbnails.aclose()
+    image = Image.open(io.BytesIO(made))
+    assert image.size == (320, 160)
+    assert image.getpixel((9, 9)) == pytest.approx((0, 128, 128), abs=12)
+
+
+@pytest.mark.trio
+async def test_a_damaged_file_is_tried_once_but_is_not_blamed_for_a_missing_sandbox(tmp_path):
+    sandbox = SimpleNamespace(run=AsyncMock(side_effect=[NoSandbox("no namespaces"), b""]))
+    with capture_logs() as logged:
+        for tries in (1, 2, 2):  # each round is a start of the web server
+            thumbnails = Thumbnails(tmp_path, Converters(sandbox))
+            async with trio.open_nursery() as nursery:
+                for _ in range(3):
+                    nursery.start_soon(thumbnail, thumbnails, b"a.mp4", b"damaged")
+            assert sandbox.run.call_count == tries
+    assert [each["reason"] for each in logged] == ["no namespaces"]
+
+
+def test_a_browser_shows_all_pages_of_a_document_and_none_of_a_damaged_one(browser, web_url, ann):
+    ann.upload("letter.rtf", rb"{\rtf1 Dear Bob,\page Yours, Ann}")
+    ann.upload("cut.docx", b"PK\3\4\0\0 and no more")
+    tour = Tour(browser, web_url, "phone", "dark")
+    tour.enter(ann)
+    page, tour.expected_status = tour.page, 404
+    with page.expect_response(lambda answer: answer.url.endswith("page=2")):
+        page.goto(f"{ann.home}/letter.rtf")
+        page.get_by_alt_text("Page 2").scroll_into_view_if_needed()
+    expect(page.locator("#document img")).to_have_count(2)
+    tour.check("document")
+    page.goto(f"{ann.home}/cut.docx")
+    tour.says("There is no preview")
+    assert not tour.faults
+    tour.context.close()

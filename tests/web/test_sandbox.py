@@ -1,0 +1,72 @@
+"""What a program in the sandbox can reach and use, tried with files and a listener of the test."""
+
+import os
+import socket
+import subprocess
+import tempfile
+from pathlib import Path
+
+import pytest
+import trio
+
+from cloudverge_web.sandbox import Limits, NoSandbox, Sandbox
+from tests.fixtures.cluster import wait_until
+from tests.fixtures.needs import needs
+
+pytestmark = [pytest.mark.slow, needs("bwrap")]
+MIB = 1024 * 1024
+
+
+def run(script, sandbox=None, time_s=30, **limits):
+    with tempfile.TemporaryFile(buffering=0) as source:
+        os.pwrite(source.fileno(), b"input", 0)
+        sandbox = sandbox or Sandbox(Path("/var/lib/cluster"))
+        return trio.run(sandbox.run, script, source.fileno(), Limits(time_s, **limits))
+
+
+def test_it_reads_its_input_but_no_other_file_process_or_variable(monkeypatch):
+    monkeypatch.setenv("CLOUDVERGE_SECRET", "secret")
+    with tempfile.NamedTemporaryFile(dir="/var/tmp", buffering=0) as other:
+        other.write(b"secret")
+        os.fchmod(other.fileno(), 0o644)
+        assert (
+            run(f"cat - {other.name} /proc/{os.getpid()}/cmdline; printf %s $CLOUDVERGE_SECRET") == b"input"
+        )
+    assert run("for each in / /dev /dev/shm /usr/lib /tmp; do [ -w $each ] && echo $each; done") == b"/tmp\n"
+
+
+def test_it_has_no_network():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        script = f"bash -c ': >/dev/tcp/127.0.0.1/{listener.getsockname()[1]}'; echo $?"
+        assert subprocess.check_output(["sh", "-c", script]) == b"0\n"
+        assert run(script) == b"1\n"
+
+
+@pytest.mark.parametrize(
+    ("script", "limit"),
+    [
+        ("dd if=/dev/zero of=/dev/null bs=64M count=1", {"memory_bytes": 32 * MIB}),
+        ("head -c 2M /dev/zero", {"output_bytes": MIB}),
+        ("head -c 700K /dev/zero >a && cp --sparse=never a b", {"scratch_bytes": MIB}),
+        ("for each in 1 2 3 4 5 6; do sleep 9 & done", {"tasks": 4}),
+    ],
+)
+def test_past_a_limit_there_is_no_result(script, limit):
+    assert run(f"{script} && echo done").endswith(b"done\n")
+    assert run(f"{script} && echo done", **limit) == b""
+
+
+def test_all_its_processes_end_when_the_time_is_over():
+    sleep = f"sleep 60.{os.getpid()}"
+    assert run(f"echo half; setsid {sleep} & {sleep}", time_s=3) == b""
+    wait_until(lambda: subprocess.run(["pgrep", "-fx", sleep]).returncode == 1, 10, "they have ended")
+
+
+def test_without_a_sandbox_nothing_runs_and_there_is_a_reason(tmp_path):
+    for sandbox, reason in (
+        (Sandbox(tmp_path, str(tmp_path / "bwrap")), "install the package bubblewrap"),
+        (Sandbox(tmp_path, "/bin/cat"), "unrecognized option"),
+        (Sandbox(Path("/usr/share/cluster")), "the cluster is in /usr/share"),
+    ):
+        with pytest.raises(NoSandbox, match=reason):
+            run("echo done", sandbox)
