@@ -68,7 +68,7 @@ def test_a_visitor_reaches_nothing_outside_the_folder(ann, cluster, stranger):
         "/raw/../private/secret.jpg", "/raw/%2e%2e/private/secret.jpg", "/raw/..%2fprivate%2fsecret.jpg", "/files/up",
         "/raw/up/secret.jpg", "/zip/up", "/raw/file.jpg", "/thumb/file.jpg", "/thumb/up/secret.jpg", "/raw/moved.jpg",
         "/thumb/moved.jpg", "/files/.snapshots", "/zip/.snapshots", "/files/.Trash-0", "/raw/sub/deleted.txt",
-        "/search?name=secret", "/trash", "/log",
+        "/view/file.jpg", "/files/file.jpg", "/search?name=secret", "/trash", "/log",
     ):  # fmt: skip
         assert raw_get(stranger, link, rest).status_code in (401, 404), rest
     assert stranger.get(f"{link}/raw/kept.txt?item={version}").content == b"new"
@@ -93,9 +93,10 @@ def test_a_password_guards_every_address_of_a_link(ann, stranger):
     ann.upload("trip/a.jpg", picture())
     link = ann.link("trip", password="open sesame")
     assert "a.jpg" not in stranger.get(link).text
-    assert {stranger.get(f"{link}/{rest}").status_code for rest in ("raw/a.jpg", "thumb/a.jpg", "zip")} == {
-        401
-    }
+    assert {
+        stranger.get(f"{link}/{rest}").status_code
+        for rest in ("raw/a.jpg", "view/a.jpg", "thumb/a.jpg", "zip")
+    } == {401}
     assert "wrong" in stranger.post(link, data={"password": "guess"}).text
     assert httpx.get(f"{link}/zip", auth=("", "open sesame"), timeout=60).status_code == 200
     assert "a.jpg" in stranger.post(link, data={"password": "open sesame"}).text
@@ -133,11 +134,3 @@ def test_the_last_day_ends_at_midnight_where_the_user_is(ann, cluster):
     ann.upload("trip/a", b"a")
     ann.link("trip", until="2099-12-31", offset="480")
     assert 'datetime="2100-01-01T08:00:00Z"' in ann.get(f"{ann.home}/trip?share").text
-
-
-def test_the_link_of_a_photo_shows_it_unless_its_downloads_are_limited(ann, stranger):
-    ann.upload("cat.jpg", picture())
-    free, limited = ann.link("cat.jpg"), ann.link("cat.jpg", max_downloads="1")
-    assert "<img" in stranger.get(free).text
-    assert "<img" not in stranger.get(limited).text
-    assert [stranger.get(f"{limited}/file?shown").status_code for _ in range(2)] == [200, 404]

@@ -6,7 +6,7 @@ import pytest
 import structlog
 
 from cloudverge_metaserver.publiclinks import filereader as contents
-from cloudverge_metaserver.publiclinks.gateway import COOKIE
+from cloudverge_wire.linkrules import COOKIE
 from cloudverge_wire.logging import blank_secrets
 
 pytestmark = [pytest.mark.anyio, pytest.mark.faults]
