@@ -74,6 +74,11 @@ class Tour:
         """Open a menu."""
         (within or self.page).locator("summary", has_text=text).first.click()
 
+    def act(self, name, action):
+        """Choose from the menu of a row."""
+        self.follow(f"Actions for {name}")
+        self.press(action, "menuitem")
+
     def fill(self, within=None, **fields):
         for name, value in fields.items():
             (within or self.page).locator(f"[name={name}]:visible").first.fill(value)

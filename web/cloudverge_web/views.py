@@ -19,6 +19,7 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.typed import folded
 from cloudverge_web.devices import Place
 from cloudverge_web.download import type_of
+from cloudverge_web.textfiles import may_be_editable
 from cloudverge_web.thumbnails import has_thumbnail
 
 PAGE_ROWS: Final = 200
@@ -47,6 +48,8 @@ class Row(NamedTuple):
     size: str
     time: str  # ISO
     thumbnail: str = ""  # the part of its address that changes with the file
+    ino: int = 0
+    is_editable: bool = False
 
 
 class Crumb(NamedTuple):
@@ -132,8 +135,9 @@ def row_of(name: bytes, inode: Inode) -> Row:
     size = size_in_words(inode.size) if inode.is_file else ""
     thumbnail = etag_of(inode) if has_thumbnail(name, inode) else ""
     return Row(
-        shown(name), key_of(name), kind_of(name, inode), size, time_of(inode.mtime_ns / 1e9), thumbnail
-    )
+        shown(name), key_of(name), kind_of(name, inode), size, time_of(inode.mtime_ns / 1e9), thumbnail,
+        inode.ino, may_be_editable(name, inode),
+    )  # fmt: skip
 
 
 def inode_of(listed: ListedFile) -> Inode:

@@ -12,11 +12,13 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.devices import Place
 from cloudverge_web.download import Download
+from cloudverge_web.favourites import favourites_in
 from cloudverge_web.pages.listing import SORTED_MAX, listing_of, remember_view
 from cloudverge_web.pages.past import versions_of
 from cloudverge_web.pages.previews import preview_of
 from cloudverge_web.pages.rendering import Pages, notice_in
 from cloudverge_web.pages.sharing import sharing_of
+from cloudverge_web.sharemarks import marks_in
 from cloudverge_web.thumbnails import Thumbnails, picture
 from cloudverge_web.views import crumbs, in_order, place_of, row_of, shown, url_of, where
 from cloudverge_web.visits import Visit, visit_of
@@ -51,6 +53,7 @@ class Browser:
         inode = await files.find(path)
         is_sharing = is_sharing or bool(link) or "share" in asked
         is_list = inode.is_dir and not (has_details or "details" in asked)
+        starred = await favourites_in(visit, place)
         common = notice_in(request) | {
             "crumbs": crumbs(place, await visit.name_of(place), path),
             "message": message,
@@ -60,6 +63,9 @@ class Browser:
             "is_sharing": is_sharing,
             "sharing": await sharing_of(visit, place, files, path) if is_sharing or not is_list else {},
             "link": link,
+            "starred": starred,
+            "is_favourite": inode.ino in starred,
+            "favourite": url_of("favourite", place, path),
             "log": url_of("log", place, path),
             "watch": "" if is_sharing else watch_url(place, files),  # a new page would close the dialog
             "zip": url_of("zip", place, path) if inode.is_dir else "",
@@ -81,7 +87,8 @@ class Browser:
             visit, "folder.html", status, place=place, **common,
             **await listing_of(request, files, inode, common["here"], part),
             upload=url_of("upload", place, path), thumbs=url_of("thumb", place, path), raw=url_of("raw", place, path),
-            usage="" if place.grant else _usage(files),
+            usage="" if place.grant else _usage(files), edit=url_of("edit", place, path),
+            marks=await marks_in(visit, place),
         )  # fmt: skip
         return remember_view(request, page)
 

@@ -13,9 +13,11 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_web.devices import Place
 from cloudverge_web.pages.browse import Browser
 from cloudverge_web.pages.forms import Form, form_of, outdated
+from cloudverge_web.pages.listing import in_same_order
 from cloudverge_web.pages.rendering import notice_url
 from cloudverge_web.pages.selections import SELECTED_MAX, Selection, Selections
 from cloudverge_web.pages.sharing import SHARING, share
+from cloudverge_web.pages.transfers import move_back, transfer_all
 from cloudverge_web.pages.undoing import before_deleting, undo
 from cloudverge_web.uploadlinks import UploadLinks
 from cloudverge_web.views import shown, url_of, where
@@ -95,8 +97,10 @@ async def _delete(asked: Asked) -> str:
 
 async def _undo(asked: Asked) -> str:
     selection = asked.selections.find(
-        asked.visit.who.key, asked.form.text("what"), "restore it from the trash"
+        asked.visit.who.key, asked.form.text("what"), "restore it from the trash, or move it back"
     )
+    if selection.moved:
+        return await move_back(asked.visit, selection)
     note = "restored" if await undo(asked.visit, asked.upload_links, selection) else "unshared"
     return notice_url(url_of("files", *selection[:2]), note, len(selection.items))
 
@@ -120,6 +124,23 @@ async def _move(asked: Asked) -> str:
     return asked.url(folder, "renamed" if folder == asked.path[:-1] else "moved")
 
 
+async def _rename(asked: Asked) -> str:
+    """Rename an item from the page of its folder, so that a refusal appears there."""
+    if len(names := asked.form.names("item")) != 1:
+        raise outdated()
+    return await _move(asked._replace(path=(*asked.path, checked_name(names[0]))))
+
+
+async def _drop(asked: Asked) -> str:
+    """Move dragged rows to the folder whose address is ``to``."""
+    if not (to := asked.form.text("to")).startswith("/files/"):
+        raise outdated()
+    (place, path), selection = where(os.fsencode(to)), await _selected(asked)
+    return await transfer_all(
+        asked.visit, asked.selections, selection, place, path, is_move=True, then=asked.url(asked.path)
+    )
+
+
 async def _copy(asked: Asked) -> str:
     files, (folder, name) = asked.files, move_target(asked.path, asked.form)
     await files.store(await files.copy(await files.find(asked.path), await files.find_folder(folder), name))
@@ -141,6 +162,8 @@ ACTIONS: Final[dict[str, Callable[[Asked], Awaitable[str]]]] = {
     "choose": _choose,
     "choose-selected": _choose,
     "move": _move,
+    "move-selected": _drop,
+    "rename": _rename,
     "copy": _copy,
     "restore": _restore,
 }
@@ -184,7 +207,9 @@ def make_change_routes(browser: Browser, upload_links: UploadLinks, selections: 
             if (action := ACTIONS.get(form.text("do"))) is None:
                 raise outdated()
             asked = Asked(visit, place, await visit.files(place), path, form, selections, upload_links)
-            return RedirectResponse(await action(asked), 303)
+            url = await action(asked)
+            is_here = url.partition("?")[0] == asked.url(path)
+            return RedirectResponse(in_same_order(request, url) if is_here else url, 303)
         except CloudVergeError as error:
             return await browser.show(
                 request,

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
+from urllib.parse import urlencode
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -43,7 +44,7 @@ async def listing_of(
     if not sort:
         shown = [(each.names[-1], inode_of(each)) for each in (await part(start, PAGE_ROWS)).files]
     rows = [row_of(*each) for each in shown if not is_public or _is_ordinary(each[1])]
-    is_gallery = is_public and 2 * sum(row.kind == "image" for row in rows) > len(rows)
+    is_gallery = is_public and 2 * sum(row.kind in ("image", "video") for row in rows) > len(rows)
     views = (asked.get("view"), request.cookies.get(VIEW_COOKIE), "grid" if is_gallery else "list")
     view = next(each for each in views if each in VIEWS)
     order = f"{here}?sort={sort}{'&reverse' * is_reversed}&" if sort else f"{here}?"
@@ -55,9 +56,17 @@ async def listing_of(
         "columns": _columns(here, sort, is_reversed=is_reversed),
         "previous": f"{order}page={number - 1}" if number > 1 else "",
         "following": f"{order}page={number + 1}" if number < pages else "",
+        "here_in_order": in_same_order(request, here),
         "view": view,
         "other_view": f"{order}page={number}&view={'list' if view == 'grid' else 'grid'}",
     }
+
+
+def in_same_order(request: Request, url: str) -> str:
+    """The address with the order and the page of this request, so that a change keeps the user's place in a list."""
+    asked = request.query_params
+    kept = urlencode({key: asked[key] for key in ("sort", "reverse", "page") if key in asked})
+    return f"{url}{'&' if '?' in url else '?'}{kept}" if kept else url
 
 
 def remember_view(request: Request, page: Response) -> Response:

@@ -5,19 +5,16 @@ from typing import Final
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
-from cloudverge_client.api.files import Path, unless_gone
-from cloudverge_client.api.transfer import Destination, transfer
-from cloudverge_client.pacing import paced
-from cloudverge_protocol.errors import CloudVergeError, make_error
-from cloudverge_protocol.ids import ROOT_INODE
-from cloudverge_web.devices import Place
+from cloudverge_client.api.files import Path
+from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_web.download import status_for
 from cloudverge_web.pages.changes import new_folder
 from cloudverge_web.pages.forms import form_of, outdated
-from cloudverge_web.pages.rendering import Pages, notice_url
+from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.pages.selections import Selection, Selections
+from cloudverge_web.pages.transfers import transfer_all
 from cloudverge_web.views import Crumb, natural, shown, url_of, where
-from cloudverge_web.visits import Visit, visit_of
+from cloudverge_web.visits import visit_of
 
 FOLDERS_MAX: Final = 1000
 ADVICE: Final = "select the files again"
@@ -49,9 +46,9 @@ def make_moving_routes(pages: Pages, selections: Selections) -> APIRouter:
                 return RedirectResponse(f"{url_of('choose', place, (*path, name))}?what={what}", 303)
             if form.text("do") not in ("move", "copy"):
                 raise outdated()
-            return RedirectResponse(
-                await _transfer(visit, selection, place, path, form.text("do") == "move"), 303
-            )
+            is_move, then = form.text("do") == "move", url_of("files", place, path)
+            url = await transfer_all(visit, selections, selection, place, path, is_move=is_move, then=then)
+            return RedirectResponse(url, 303)
         except CloudVergeError as error:
             return await _page(pages, request, selection, what, error.message, status_for(error))
 
@@ -82,31 +79,3 @@ async def _page(
         back=url_of("files", *selection[:2]), may_write=not files.session.read_only,
         may_move=not is_source and not (await visit.files(selection.place)).session.read_only,
     )  # fmt: skip
-
-
-async def _transfer(visit: Visit, selection: Selection, place: Place, path: Path, is_move: bool) -> str:
-    """Returns the address of the page with the result."""
-    source, target = await visit.files(selection.place), await visit.files(place)
-    root = (await visit.ticket(place)).root if place.grant else None
-    to, count, numbered = Destination(target, path, root or ROOT_INODE), 0, 0
-    folders = await source.find_folder(selection.folder), await target.find_folder(path)
-    try:
-        async for name in paced(selection.items):
-            inode = None
-            with unless_gone():  # it was deleted meanwhile, or moved by an earlier attempt
-                inode = await source.find((*selection.folder, name))
-            if inode is None:
-                continue
-            if is_move:
-                await visit.check_unlocked(source, (*selection.folder, name))
-            numbered += await transfer(source, (*selection.folder, name), to, is_move=is_move) != name
-            count += 1
-    except CloudVergeError as error:
-        done = f". Before that, {count} of {len(selection.items)} were {'moved' if is_move else 'copied'}"
-        raise make_error(error.code, error.message + done * bool(count)) from None
-    finally:
-        await target.store(folders[1])
-        if is_move:
-            await source.store(folders[0])
-    note = ("moved" if is_move else "copied") * bool(count)
-    return notice_url(url_of("files", place, path), note, count, numbered=numbered)

@@ -42,6 +42,8 @@ NOTES: Final = {
     "restored": "Restored.",
     "unshared": "Restored, but some shares, links or machine tokens have ended. Those who made them can share again.",
     "moved": "Moved.",
+    "moved-back": "Moved back.",
+    "not-all-back": "Some items were not moved back, because they were moved, replaced or deleted in the meantime.",
     "copied": "Copied.",
     "revoked": "The device was signed out.",
     "all-ended": "The device was signed out, and all that it had added or shared has ended.",
@@ -55,6 +57,7 @@ NOTES_OF_MANY: Final = {
     "deleted": "{} items were moved to the trash.",
     "restored": "{} items were restored.",
     "moved": "{} items were moved.",
+    "moved-back": "{} items were moved back.",
     "copied": "{} items were copied.",
     "purged": "{} items were deleted for good.",
 }

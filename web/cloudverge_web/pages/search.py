@@ -45,6 +45,7 @@ def make_search_routes(pages: Pages) -> APIRouter:
                 "row": row_of(file.names[-1], inode_of(file)),
                 "path": shown(b"/".join(file.names)),
                 "url": url_of("files", each, file.names),
+                "thumb": url_of("thumb", each, file.names),
                 "place": names.get(each, ""),
                 "folder": url_of("files", each, file.names[:-1]),
             }

@@ -1,4 +1,4 @@
-"""Remembers selected files from one page to the next: until a folder is chosen, or a deletion is undone."""
+"""Remembers selected files from one page to the next: until a folder is chosen, or a change is undone."""
 
 import secrets
 from typing import Final, NamedTuple
@@ -23,6 +23,7 @@ class Selection(NamedTuple):
     items: dict[bytes, int]
     shares: tuple[tuple[Path, Grant], ...] = ()  # of deleted items, and of what is in them
     trashed: tuple[Path, ...] = ()  # what had been deleted in them before
+    moved: tuple[Path, ...] = ()  # where each item went, in the same place
 
 
 class Selections:
@@ -32,7 +33,9 @@ class Selections:
         self._held: TTLCache[tuple[str, str], Selection] = TTLCache(
             NAMES_MAX,
             KEPT_S,
-            getsizeof=lambda each: 10 + len(each.items) + len(each.shares) + len(each.trashed),
+            getsizeof=lambda each: (
+                10 + len(each.items) + len(each.shares) + len(each.trashed) + len(each.moved)
+            ),
         )
 
     def add(self, user: str, selection: Selection) -> str:

@@ -1,7 +1,7 @@
-// The pages work without this script. It adds the viewer for pictures, and makes dialogs, menus and fields behave.
+// The pages work without this script. It adds the viewer for pictures and videos, and makes dialogs, menus and fields behave.
 (() => {
   "use strict";
-  const COPIED_MS = 2000, LARGE_PIXELS = 2048;
+  const COPIED_MS = 2000, LARGE_PIXELS = 2048, CONTROLS_PIXELS = 72;
   const find = (selector) => document.querySelector(selector);
   const all = (selector, within = document) => [...within.querySelectorAll(selector)];
 
@@ -51,7 +51,7 @@
   // --- menus and fields --------------------------------------------------------------------------------
 
   document.addEventListener("toggle", (event) => {
-    const field = event.target.open && event.target.matches(".menu") && event.target.querySelector("input:not([type=hidden])");
+    const field = event.target.open && event.target.matches(".menu") && event.target.querySelector("input:not([type=hidden], [type=file])");
     if (!field) return;
     field.focus();
     const dot = field.value.lastIndexOf(".");
@@ -66,7 +66,9 @@
   });
 
   document.addEventListener("click", (event) => {
-    for (const menu of all(".menu[open]")) if (!menu.contains(event.target)) menu.open = false;
+    const isChosen = event.target.closest?.(".options :is([download], [popovertarget], [type=file])");
+    if (isChosen) event.target.closest(".menu")?.querySelector("summary").focus();
+    for (const menu of all(".menu[open]")) if (isChosen || !menu.contains(event.target)) menu.open = false;
     const button = event.target.closest?.("[data-copy]");
     if (button) copy(button);
   });
@@ -108,7 +110,10 @@
 
   // --- the viewer --------------------------------------------------------------------------------------
 
+  const VIEWED = "[data-large], [data-video]";
+
   function slideOf(link) {
+    if (link.dataset.video) return {type: "video", video: link.dataset.video, alt: link.textContent, download: link.dataset.download};
     const {naturalWidth, naturalHeight, currentSrc} = link.querySelector("img");
     const [width, height] = naturalWidth ? [naturalWidth, naturalHeight] : [4, 3];
     const scale = LARGE_PIXELS / Math.max(width, height);
@@ -118,8 +123,35 @@
     };
   }
 
+  // A video is loaded only while it is the current slide.
+  function addVideos(viewer) {
+    const videoOf = (content) => content.element?.querySelector("video");
+    viewer.on("contentLoad", (event) => {
+      const {content} = event;
+      if (!content.data.video) return;
+      event.preventDefault();
+      const frame = content.element = Object.assign(document.createElement("div"), {className: "pswp__content pswp__video"});
+      frame.append(Object.assign(document.createElement("video"), {
+        controls: true, playsInline: true, autoplay: true, ariaLabel: content.data.alt,
+        onerror: () => { frame.textContent = "This browser cannot play this video. Download it to open it."; },
+      }));
+    });
+    viewer.on("contentActivate", ({content}) => videoOf(content)?.setAttribute("src", content.data.video));
+    for (const name of ["contentDeactivate", "contentDestroy"]) {
+      viewer.on(name, ({content}) => {
+        videoOf(content)?.removeAttribute("src");
+        videoOf(content)?.load();
+      });
+    }
+    viewer.on("pointerDown", (event) => {  // seeking is not a swipe
+      const {target, clientY} = event.originalEvent;
+      if (target.matches("video") && clientY > target.getBoundingClientRect().bottom - CONTROLS_PIXELS) event.preventDefault();
+    });
+    viewer.addFilter("preventPointerEvent", (prevents, {target}) => prevents && !target.matches?.("video"));
+  }
+
   function view(link) {
-    const links = all("[data-large]");
+    const links = all(VIEWED);
     const viewer = new PhotoSwipe({
       dataSource: links.map(slideOf), index: links.indexOf(link), bgOpacity: 1, loop: false, showHideAnimationType: "fade",
       errorMsg: "There is no preview of this picture. Download it to open it.",
@@ -145,7 +177,7 @@
     });
     const follow = (update) => (element) => viewer.on("change", () => update(element, viewer.currSlide.data));
     viewer.on("uiRegister", () => {
-      viewer.element.setAttribute("aria-label", "Pictures");
+      viewer.element.setAttribute("aria-label", "Pictures and videos");
       viewer.ui.registerElement({
         name: "download", order: 8, isButton: true, tagName: "a", html: "Download", title: "Download",
         onInit: follow((element, data) => Object.assign(element, {href: data.download, download: ""})),
@@ -154,11 +186,12 @@
         name: "caption", appendTo: "root", onInit: follow((element, data) => { element.textContent = data.alt; }),
       });
     });
+    addVideos(viewer);
     viewer.init();
   }
 
   document.addEventListener("click", (event) => {
-    const link = event.target.closest?.("[data-large]");
+    const link = event.target.closest?.(VIEWED);
     if (!link || event.ctrlKey || event.metaKey || event.shiftKey) return;
     event.preventDefault();
     event.stopPropagation();

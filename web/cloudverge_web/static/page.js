@@ -2,6 +2,7 @@
 (() => {
   "use strict";
   const WATCH_MS = 3000, AT_ONCE = 3, DONE_SHOWN = 5, SMALL_BYTES = 2 ** 20, PIECE_BYTES = 2 ** 26;
+  const SHORT_TIME = new Intl.DateTimeFormat(undefined, {dateStyle: "medium", timeStyle: "short"});  // too slow to make for each row
   const find = (selector) => document.querySelector(selector);
   const page = () => find("#page");
 
@@ -12,8 +13,9 @@
     for (const each of document.querySelectorAll("[data-script][hidden]")) each.hidden = false;
     for (const time of document.querySelectorAll("time:not([title])")) {
       const at = new Date(time.dateTime);
+      if (isNaN(at)) continue;
       time.title = at.toLocaleString();
-      time.textContent = at.toLocaleString(undefined, {dateStyle: "medium", timeStyle: "short"});
+      time.textContent = SHORT_TIME.format(at);
     }
   }
 
@@ -87,7 +89,7 @@
 
   // --- changes of other devices ------------------------------------------------------------------------
 
-  const isBusy = () => find("#list :checked, details[open], :popover-open, #page input:focus:not(#all, [name=item]), #main :is(video, audio, iframe), .pswp");
+  const isBusy = () => find("#list :checked, details[open], :popover-open, .renaming, .dragged, #page input:focus:not(#all, [name=item]), #main :is(video, audio, iframe), .pswp");
 
   // The answer to a refresh may arrive after the user has opened another page or a menu. It must not undo that.
   let swaps = 0;
@@ -146,7 +148,7 @@
   document.addEventListener("keydown", (event) => {
     const relation = {ArrowLeft: "prev", ArrowRight: "next"}[event.key];
     const isTyping = event.target.closest("input, select, textarea, video, audio") || event.altKey || event.ctrlKey;
-    if (relation && !isTyping && !find(".pswp, dialog[open]")) find(`.pages [rel=${relation}]`)?.click();
+    if (relation && !isTyping && !find(".pswp, dialog[open], :popover-open")) find(`.pages [rel=${relation}]`)?.click();
   });
 
   // --- uploads -----------------------------------------------------------------------------------------
