@@ -31,7 +31,7 @@ SLOW = (
     "web/test_accessibility", "web/test_app_features", "web/test_app_requests", "web/test_apps",
     "web/test_deleted_user", "web/test_signin",
     "web/test_hostile_visitors", "web/test_page_script", "web/test_random_devices", "web/test_saving",
-    "web/test_every_control", "web/test_restarts", "web/test_share_names", "web/test_thumbnails",
+    "web/test_every_control", "web/test_restarts", "web/test_rows", "web/test_share_names", "web/test_thumbnails",
 )  # fmt: skip
 NOT_SLOW = ("devices/test_openfiles", "history/test_together", "history/test_undo")
 # They take minutes, and must not begin last.
