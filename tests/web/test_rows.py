@@ -65,7 +65,7 @@ def test_the_menu_acts_on_its_row_or_on_the_selection_that_has_the_row(tour, ann
     tour.enter(bob.enter(f"Trip ({ann.name})"))
     tour.follow("Actions for plan.txt")
     expect(page.get_by_role("menuitem")).to_have_text(
-        ["Download", "Add to favourites", "Copy", "Activity", "Details"]
+        ["Download", "Add to favourites", "Copy", "Details"]
     )
 
 
