@@ -162,6 +162,8 @@ ROWS = {
         ("GET", "/v1/path"): IDENTITY,
         ("GET", "/v1/search"): IDENTITY,
         ("GET", "/v1/newest"): IDENTITY,
+        ("GET", "/v1/recent"): IDENTITY,
+        ("GET", "/v1/inodes"): IDENTITY,
         ("GET", "/v1/page"): IDENTITY,
         ("GET", "/v1/sizes"): IDENTITY,
         ("GET", "/v1/places"): IDENTITY,

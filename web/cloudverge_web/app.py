@@ -32,6 +32,7 @@ from cloudverge_web.nextcloud.past import make_past_routes
 from cloudverge_web.nextcloud.shares import make_share_routes
 from cloudverge_web.nextcloud.signin import make_signin_routes
 from cloudverge_web.pages.account import make_account_routes
+from cloudverge_web.pages.activity import make_activity_routes
 from cloudverge_web.pages.admin import make_admin_routes
 from cloudverge_web.pages.browse import Browser, make_browse_routes
 from cloudverge_web.pages.changes import make_change_routes
@@ -46,7 +47,7 @@ from cloudverge_web.pages.rendering import PACKAGE, Pages
 from cloudverge_web.pages.search import make_search_routes
 from cloudverge_web.pages.security import make_security_routes
 from cloudverge_web.pages.selections import Selections
-from cloudverge_web.pages.sharing import make_log_routes
+from cloudverge_web.pages.shortlists import make_shortlist_routes
 from cloudverge_web.pages.uploadlinkpage import make_upload_link_routes
 from cloudverge_web.remembered import Remembered
 from cloudverge_web.sharenames import ShareNames
@@ -147,7 +148,8 @@ def _page_routes(
         make_moving_routes(pages, selections),
         make_search_routes(pages),
         make_trash_routes(pages),
-        make_log_routes(pages),
+        make_activity_routes(pages),
+        make_shortlist_routes(pages),
         make_device_routes(pages, devices),
         make_account_routes(pages),
         make_admin_routes(pages),

@@ -130,6 +130,7 @@ METASERVER: Final = _routes(
     (Rule(ANYONE), "GET /v1/keys  GET,HEAD /l/{secret}/file  GET,HEAD,POST /l/{secret:path}"),
     (Rule(TICKETS), """
         GET /v1/path  GET /v1/places  GET /v1/health  GET /v1/search  GET /v1/newest  GET /v1/page  GET /v1/sizes
+        GET /v1/recent  GET /v1/inodes
     """),
     (Rule(MANAGERS | Role.GUEST), "GET /v1/log"),
     (Rule(TICKETS | Role.OPERATOR), "GET /v1/servers  GET /v1/status"),
@@ -170,6 +171,7 @@ WEB: Final = _routes(
         GET,POST /choose/{place}  GET,POST /choose/{place}/{path:path}
         POST,OPTIONS /upload/{place}  POST,OPTIONS /upload/{place}/{path:path}  DELETE,HEAD,PATCH /uploads/{key}
         GET /search  GET /search/{place}  GET,POST /trash/{place}  GET /log/{place}  GET /log/{place}/{path:path}
+        GET /activity  GET /recent  GET /favourites  POST /favourite/{place}/{path:path}
     """),
     (Rule(Role.ADMIN), "GET,POST /admin"),
     (Rule(Role.USER | Role.APP), """

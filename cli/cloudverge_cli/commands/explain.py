@@ -5,6 +5,7 @@ from dataclasses import asdict
 from typing import Annotated
 
 import typer
+from msgspec.structs import replace
 
 from cloudverge_cli.commands.flags import AsJson, Cluster, Server, User, wish_of
 from cloudverge_cli.commands.paths import Found, find, locate_here, refuse_in_grant, wish_for
@@ -14,15 +15,18 @@ from cloudverge_cli.commands.terminal import clean
 from cloudverge_client.account.answers import Grant, Log, LogEntry, Member
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
-from cloudverge_client.words.loglines import Line, merged
+from cloudverge_client.words.loglines import concerns, merged
 from cloudverge_client.words.reach import Reach, Verdict, who_reaches, why_not
 from cloudverge_client.words.reach import why as why_reaches
+from cloudverge_client.words.sentences import sentences_of
 from cloudverge_client.words.units import show_when
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.terminaltext import clean_lines
 
 NEWEST = 50
 PAGES_MAX = 100
+PAGE_MAX = 500  # entries; the server refuses more
+ENTRIES_MAX = 5000  # from which the sentences are made
 
 
 async def _rules(people: People, found: Found) -> tuple[list[Member], list[Grant], bool]:
@@ -117,41 +121,50 @@ def log(
 
     async def ask(people: People) -> None:
         found = await find(people, located, departed=True)
-        files = await _files_log(people, found, limit)
+        files = await _files_log(people, found, limit if as_json else ENTRIES_MAX, 0 if as_json else limit)
         rights = await people.rights_log(found.space, limit=1000)
         members, grants, _ = await _rules(people, found)
         now_s = time.time()
         reaching = [each for each in grants if not why_not(each, members, found.chain, now_s)]
-        lines = merged(files, rights, found.path, reaching, limit)
         if as_json:
             intact = {"files": files.intact, "rights": rights.intact}
-            show_json({"entries": lines, "intact": intact})
+            show_json({"entries": merged(files, rights, found.path, reaching, limit), "intact": intact})
         else:
-            show(lines, _LOG_COLUMNS, as_json=False, none="there are no changes")
+            numbers = {each.id for each in reaching}
+            _show_sentences(
+                files, [each for each in rights.entries if concerns(each, found.path, numbers)], limit
+            )
         _say_if_broken(files, rights)
 
     run(wish_for(located, wish_of(server, cluster, user)), ask)
 
 
-async def _pages(people: People, found: Found, limit: int, *, below: bool) -> Log:
-    """As many pages as ``limit`` entries take: a server looks through so much of a large log at a time."""
+async def _pages(people: People, found: Found, limit: int, sentences: int, *, below: bool) -> Log:
+    """As many pages as ``limit`` entries take: a server looks through so much of a large log at a time.
+
+    ``sentences``, unless 0: fewer entries are enough if they make so many.
+    """
     entries: list[LogEntry] = []
     intact, before = True, None
     for _ in range(PAGES_MAX):
         page = await people.files_log(
-            found.ticket, found.thing.ino, below=below, before=before, limit=limit - len(entries)
+            found.ticket,
+            found.thing.ino,
+            below=below,
+            before=before,
+            limit=min(PAGE_MAX, limit - len(entries)),
         )
         entries += page.entries
         intact, before = intact and page.intact, page.next
-        if before is None or len(entries) >= limit:
+        if before is None or len(entries) >= limit or 0 < sentences < len(sentences_of(entries, ())):
             break
     return Log(entries, intact, before)
 
 
-async def _files_log(people: People, found: Found, limit: int) -> Log:
+async def _files_log(people: People, found: Found, limit: int, sentences: int) -> Log:
     try:
         below = found.thing.kind == "folder"
-        return await _pages(people, found, limit, below=below)
+        return await _pages(people, found, limit, sentences, below=below)
     except Refused as error:
         if error.code != Code.NOT_FOUND:
             raise
@@ -160,15 +173,20 @@ async def _files_log(people: People, found: Found, limit: int) -> Log:
 
 _LOG_COLUMNS = {
     "WHEN": lambda line: show_when(line.at),
-    "WHO": lambda line: line.user or "the operator",
     "DEVICE": lambda line: line.device,
-    "WHAT": lambda line: line.action,
-    "": lambda line: _what_of(line),
+    "WHAT": lambda line: line.text,
 }
 
 
-def _what_of(line: Line) -> str:
-    return "  ".join(part for part in (line.path, line.detail) if part)
+def _show_sentences(files: Log, rights: list[LogEntry], limit: int) -> None:
+    entries = files.entries
+    if entries and files.next is not None:
+        entries = [*entries[:-1], replace(entries[-1], is_cut=True)]
+    show(sentences_of(entries, rights)[:limit], _LOG_COLUMNS, as_json=False, none="there are no changes")
+    if len(entries) == ENTRIES_MAX and files.next is not None:
+        say(
+            f"only the last {ENTRIES_MAX} changes of files were read: name a path further down to see older ones"
+        )
 
 
 def _say_if_broken(files: Log, rights: Log) -> None:

@@ -184,6 +184,8 @@ class LogEntry(msgspec.Struct, frozen=True):
     detail: object = ""
     hash: str = ""
     path_hex: str = ""  # the bytes of a path that is not UTF-8
+    ino: int = 0
+    is_cut: bool = False  # older changes that were made together with it may be missing
 
 
 class Log(msgspec.Struct, frozen=True):
@@ -272,6 +274,7 @@ class Listed(msgspec.Struct, frozen=True):
 
     files: list[ListedFile]
     is_complete: bool = True
+    times: dict[int, float] = {}  # of recent files: when each was added or changed
 
 
 class Sizes(msgspec.Struct, frozen=True):

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeVar
 
 import trio
 
@@ -12,6 +12,9 @@ from cloudverge_client.account.serverapi import People
 from cloudverge_protocol.errors import CloudVergeError
 
 AT_ONCE: Final = 4
+
+P = TypeVar("P")
+T = TypeVar("T")
 
 
 async def places_of(people: People) -> list[Space | Grant]:
@@ -24,15 +27,23 @@ async def ask_everywhere(
     people: People, places: Sequence[Space | Grant], ask: Callable[[Ticket], Awaitable[Listed]]
 ) -> list[Listed | None]:
     """The answer for each place; None where it has failed."""
-    answers: list[Listed | None] = [None] * len(places)
+
+    async def with_ticket(place: Space | Grant) -> Listed:
+        is_space = isinstance(place, Space)
+        return await ask(await (people.ticket(place.id) if is_space else people.ticket("", place.id)))
+
+    return await ask_each(places, with_ticket)
+
+
+async def ask_each(places: Sequence[P], ask: Callable[[P], Awaitable[T]]) -> list[T | None]:
+    """The same for a question that differs from place to place."""
+    answers: list[T | None] = [None] * len(places)
     waiting = iter(enumerate(places))
 
     async def work() -> None:
         for number, place in waiting:
             with suppress(CloudVergeError):
-                is_space = isinstance(place, Space)
-                ticket = await (people.ticket(place.id) if is_space else people.ticket("", place.id))
-                answers[number] = await ask(ticket)
+                answers[number] = await ask(place)
 
     async with trio.open_nursery() as nursery:
         for _ in range(AT_ONCE):

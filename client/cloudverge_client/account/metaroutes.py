@@ -72,6 +72,18 @@ class MetaRoutes:
         asked = {"limit": limit, "after": after_s, "before": before_s, "endings": ",".join(endings)}
         return await self._ask_meta(ticket, "/v1/newest", a.Listed, {k: str(v) for k, v in asked.items()})
 
+    async def recent(self, ticket: Ticket, limit: int) -> a.Listed:
+        """The files that were added or changed last, with the times of that."""
+        return await self._ask_meta(ticket, "/v1/recent", a.Listed, {"limit": str(limit)})
+
+    async def inodes(self, ticket: Ticket, inos: Sequence[int]) -> a.Listed:
+        """Those of these files and folders that lie below the ticket's root now."""
+        found: list[a.ListedFile] = []
+        for at in range(0, len(inos), PLACES_AT_ONCE):
+            asked = {"inos": ",".join(map(str, inos[at : at + PLACES_AT_ONCE]))}
+            found += (await self._ask_meta(ticket, "/v1/inodes", a.Listed, asked)).files
+        return a.Listed(found)
+
     async def page(self, ticket: Ticket, folder: int, offset: int, limit: int) -> a.Listed:
         """A part of a folder: its folders, then its files, each in the order of the bytes of their names."""
         asked = {"ino": str(folder), "offset": str(offset), "limit": str(limit)}
@@ -90,12 +102,19 @@ class MetaRoutes:
         return await self._ask_meta(ticket, "/v1/status", dict[str, Any], {})
 
     async def files_log(
-        self, ticket: Ticket, ino: int, *, below: bool, before: int | None = None, limit: int | None = None
+        self,
+        ticket: Ticket,
+        ino: int,
+        *,
+        below: bool,
+        before: int | None = None,
+        limit: int | None = None,
+        brief: bool = False,
     ) -> a.Log:
-        """The changes to an inode, or also to all below it."""
+        """The changes to an inode, or also to all below it. ``brief``: of very many at once, only the last ones."""
         asked = {"ino": ino, "below": "true" if below else "false", "before": before, "limit": limit}
         given = {name: str(value) for name, value in asked.items() if value is not None}
-        return await self._ask_meta(ticket, "/v1/log", a.Log, given)
+        return await self._ask_meta(ticket, "/v1/log", a.Log, given | ({"brief": "true"} if brief else {}))
 
     async def _ask_meta(
         self, ticket: Ticket, path: str, reply: type[T], params: dict[str, str], timeout_s: float = TIMEOUT_S

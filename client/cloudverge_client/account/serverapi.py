@@ -236,8 +236,8 @@ class People(MetaRoutes):
     async def revoke(self, grant: int) -> None:
         await self._ask("DELETE", f"/v1/grants/{grant}", a.Fine)
 
-    async def rights_log(self, space: int, limit: int) -> a.Log:
-        return await self._ask("GET", f"/v1/spaces/{space}/log", a.Log, limit=limit)
+    async def rights_log(self, space: int, limit: int, before: int | None = None) -> a.Log:
+        return await self._ask("GET", f"/v1/spaces/{space}/log", a.Log, limit=limit, before=before)
 
     # --- administrators ----------------------------------------------------------------------------------
 

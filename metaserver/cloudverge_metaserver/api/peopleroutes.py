@@ -12,6 +12,7 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.api.bodies import Bytes64, PlacesOut, ServersOut, StatusOut
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.audit.reader import LIMIT_MAX, Asked, AuditLog, LogOut
+from cloudverge_metaserver.audit.recent import RecentOut
 from cloudverge_metaserver.chunks.buckets import all_buckets
 from cloudverge_metaserver.chunks.servers import ServerRow
 from cloudverge_metaserver.database.witnesses import rollback_problem
@@ -124,8 +125,15 @@ def _add_space(router: APIRouter, paths: Paths, log: AuditLog) -> None:
         below: bool = True,
         before: Bytes64 = 0,
         limit: Annotated[int, Query(ge=1, le=LIMIT_MAX)] = 100,
+        brief: bool = False,
     ) -> LogOut:
-        return await log.page(_person(request), Asked(InodeId(ino), below, before, limit))
+        """The changes, the newest first; ``brief``: of very many that were made at once, only the last ones."""
+        return await log.page(_person(request), Asked(InodeId(ino), below, before, limit, brief))
+
+    @router.get("/v1/recent", responses=_REFUSALS | problems(400, 403))
+    async def recent(request: Request, limit: Annotated[int, Query(ge=1, le=LIMIT_MAX)] = 100) -> RecentOut:
+        """The files that were added or changed last, without hidden ones."""
+        return await log.recent(_person(request), limit)
 
 
 def make_finding_routes(finding: Finding) -> APIRouter:
@@ -161,6 +169,11 @@ def make_finding_routes(finding: Finding) -> APIRouter:
     ) -> ListedOut:
         """A part of a folder: its folders, then the rest, each in the order of the bytes of their names."""
         return await finding.page(_person(request), ino, offset, limit)
+
+    @router.get("/v1/inodes")
+    async def inodes(request: Request, inos: Annotated[str, Query(pattern=INOS_PATTERN)]) -> ListedOut:
+        """Files and folders with their paths; ``inos``: up to 500 numbers, with commas between them."""
+        return await finding.numbered(_person(request), [int(ino) for ino in inos.split(",")])
 
     @router.get("/v1/sizes")
     async def sizes(request: Request, inos: Annotated[str, Query(pattern=INOS_PATTERN)]) -> SizesOut:

@@ -6,7 +6,7 @@ of the log come from the current namespace.
 Queries ask for many inodes at once, level by level upwards. The results are kept for one request.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from cloudverge_metaserver.database.rows import Connection
@@ -127,11 +127,13 @@ class Whereabouts:
 
     def is_below(self, ino: InodeId, folder: InodeId) -> bool:
         """Whether ``ino`` is ``folder`` or below it. Call ``learn_parents`` first."""
+        return folder in self.upwards(ino)
+
+    def upwards(self, ino: InodeId) -> Iterator[InodeId]:
+        """``ino`` and the folders above it. Call ``learn_parents`` first."""
         for _ in range(DEPTH_MAX):
-            if ino == folder:
-                return True
+            yield ino
             above = self._parents.get(ino, NOWHERE)
             if above in (ino, NOWHERE):
-                return False
+                return
             ino = above
-        return False

@@ -17,8 +17,10 @@ import asyncpg
 import pydantic
 
 from cloudverge_auth.tokens import Identity
-from cloudverge_metaserver.audit.lines import COLUMNS, is_true
+from cloudverge_metaserver.audit import folderindex
+from cloudverge_metaserver.audit.lines import COLUMNS, TOGETHER_S, is_true
 from cloudverge_metaserver.audit.pastpaths import NOWHERE, Moment, Whereabouts
+from cloudverge_metaserver.audit.recent import RecentOut, recent_files
 from cloudverge_metaserver.audit.recorder import Auditor
 from cloudverge_metaserver.database.authors import authors_of
 from cloudverge_metaserver.database.database import Database
@@ -32,6 +34,7 @@ from cloudverge_metaserver.namespace.paths import (
     names_in,
     no_path,
     real_ino,
+    shown_ino,
 )
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import ID_MAX, ROOT_INODE, InodeId, SpaceId
@@ -41,6 +44,9 @@ PAGE: Final = 1_000
 AT_ONCE: Final = 100  # lines whose paths are looked up together
 SCANNED_MAX: Final = 50_000  # lines that one request looks through
 CHECK_PAGE: Final = 5_000
+RUN_MAX: Final = 300  # lines of one run on a brief page
+# A run is what one session adds, or removes, without a pause.
+_ADDING: Final = ("created", "linked", "wrote", "changed")
 
 _ROW: Final = ", ".join(f'"{column}"' for column in COLUMNS)
 _DATED: Final = f"{_ROW}, meta.date_of(at) as date"
@@ -48,6 +54,16 @@ _ALL: Final = f"select {_DATED} from meta.audit where space = $1 and n < $2 orde
 _OF_ONE: Final = f"""
     select {_DATED} from meta.audit where space = $1 and ino = $4 and n < $2 order by n desc limit $3
 """  # noqa: S608
+_NUMBERED: Final = f"""
+    select a.* from unnest($2::bigint[]) k(number)
+    cross join lateral (select {_DATED} from meta.audit where space = $1 and n = k.number offset 0) a order by n desc
+"""  # noqa: S608
+_BEFORE_RUN: Final = """
+    select n from (
+        select n, session, action, lag(at) over (order by n desc) - at as pause
+        from meta.audit where space = $1 and n <= $2 and n >= $3 order by n desc
+    ) a where session <> $4 or action <> all($5::text[]) or pause > $6::float8 * interval '1 s' limit 1
+"""
 _LINKS: Final = "select n, prev, hash from meta.audit where space = $1 and n = any($2::bigint[])"
 _HEAD: Final = "select n, hash, first_n, first_prev from meta.audited where space = $1"
 _FORWARD: Final = f"select {_ROW} from meta.audit where space = $1 and n >= $2 order by n limit $3"  # noqa: S608
@@ -76,6 +92,8 @@ class LogLine(pydantic.BaseModel):
     detail: str
     hash: str
     path_hex: str = pydantic.Field("", description="the bytes of the path, if it is not UTF-8")
+    ino: int = 0
+    is_cut: bool = pydantic.Field(False, description="older lines of the same run may be left out")
 
 
 class LogOut(pydantic.BaseModel):
@@ -92,12 +110,13 @@ class LogOut(pydantic.BaseModel):
 
 @dataclass(frozen=True)
 class Asked:
-    """A request for a page. ``before`` 0: the newest lines."""
+    """A request for a page. ``before`` 0: the newest lines. ``is_brief``: with only the end of each long run."""
 
     ino: InodeId
     below: bool
     before: int
     limit: int
+    is_brief: bool = False
 
 
 class AuditLog:
@@ -122,6 +141,13 @@ class AuditLog:
                     raise Refused(Code.NOT_FOUND, "there is no such file or folder")
             reading = _Reading(connection, identity, where)
             return await reading.page(ino, asked)
+
+    async def recent(self, identity: Identity, limit: int) -> RecentOut:
+        """The files that were added or changed last."""
+        await self.auditor.catch_up(identity.space)
+        async with self._database.snapshot() as connection:
+            await check_epoch(connection, identity)
+            return await recent_files(connection, identity, limit)
 
     async def find_departed(self, identity: Identity, path: str) -> PathOut:
         """The file or folder that was at ``path`` before it was removed or renamed; raises Refused(NOT_FOUND).
@@ -187,21 +213,44 @@ class _Reading:
         return LogOut(entries=lines, intact=await self._intact(rows), next=self.reached)
 
     async def _back(self, ino: InodeId, asked: Asked) -> AsyncGenerator[tuple[asyncpg.Record, LogLine], None]:
-        before = asked.before or ID_MAX
+        before, run = asked.before or ID_MAX, list[asyncpg.Record]()
         for _ in range(0, SCANNED_MAX, PAGE):
             some = await self._some(ino, asked.below, before)
             wanted = await self._wanted(some, ino, asked.below)
-            for at in range(0, len(wanted), AT_ONCE):
-                for told in await self._lines(wanted[at : at + AT_ONCE]):
-                    yield told
-            if len(some) < PAGE:
-                self.reached = None
+            following = some[-1]["n"] if len(some) == PAGE else None
+            async with aclosing(self._visible(wanted)) as visible:
+                async for row, line in visible:
+                    run = [*run, row] if run and _is_same_run(run[-1], row) else [row]
+                    line.is_cut = asked.is_brief and len(run) == RUN_MAX
+                    yield row, line
+                    if line.is_cut:
+                        following, run = await self._start_of_run(row), []
+                        break
+            self.reached = following
+            if following is None:
                 return
-            self.reached = before = some[-1]["n"]
+            before = following
+
+    async def _visible(
+        self, rows: Sequence[asyncpg.Record]
+    ) -> AsyncGenerator[tuple[asyncpg.Record, LogLine], None]:
+        for at in range(0, len(rows), AT_ONCE):
+            for told in await self._lines(rows[at : at + AT_ONCE]):
+                yield told
+
+    async def _start_of_run(self, row: asyncpg.Record) -> int:
+        lowest = max(1, row["n"] - SCANNED_MAX)
+        other = await self.connection.fetchval(
+            _BEFORE_RUN, self.identity.space, row["n"], lowest, row["session"], _alike(row), TOGETHER_S
+        )
+        return int(lowest if other is None else other + 1)
 
     async def _some(self, ino: InodeId, below: bool, before: int) -> list[asyncpg.Record]:
         space = self.identity.space
-        if below:
+        if below and self.identity.root != ROOT_INODE:
+            numbers = await folderindex.candidates(self.connection, space, self.identity.root, before, PAGE)
+            rows = await self.connection.fetch(_NUMBERED, space, numbers)
+        elif below:
             rows = await self.connection.fetch(_ALL, space, before, PAGE)
         else:
             rows = await self.connection.fetch(_OF_ONE, space, before, PAGE, ino)
@@ -249,6 +298,7 @@ class _Reading:
             path_hex="" if name_text(path).encode() == path else path.hex(),
             detail=detail,
             hash=bytes(row["hash"]).hex(),
+            ino=shown_ino(self.identity, row["ino"]),
         )
 
     def _path(self, row: asyncpg.Record) -> bytes | None:
@@ -292,6 +342,17 @@ class _Reading:
         if after is None and n != head["n"]:
             return False
         return bool(row["prev"] == linked_back and linked_on == row["hash"])
+
+
+def _alike(row: asyncpg.Record) -> tuple[str, ...]:
+    return _ADDING if row["action"] in _ADDING else (row["action"],)
+
+
+def _is_same_run(newer: asyncpg.Record, row: asyncpg.Record) -> bool:
+    pause_s = (newer["at"] - row["at"]).total_seconds()
+    return bool(
+        row["session"] == newer["session"] and row["action"] in _alike(newer) and pause_s <= TOGETHER_S
+    )
 
 
 def _touched(row: asyncpg.Record) -> list[InodeId]:

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from cloudverge_metaserver.audit import folderindex
 from cloudverge_metaserver.audit.lines import COLUMNS, Gathering, Line, Who, row_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection, unpack_operation
@@ -35,18 +36,19 @@ FORGET_EVERY_S: Final = 3600.0
 FORGET_AT_ONCE: Final = 5_000
 
 _DUE: Final = """
-    select s.space from meta.spaces s
-    left join lateral (select seq from meta.audited where space = s.space offset 0) a on true
+    select s.space, due.is_untold from meta.spaces s
+    left join lateral (select * from meta.audited where space = s.space offset 0) a on true
     cross join lateral (select coalesce(a.seq, 0) as seq) told
     left join lateral (select at from meta.oplog where space = s.space and seq = s.seq offset 0) newest on true
     left join lateral (
         select at from meta.oplog where space = s.space and seq > told.seq order by seq limit 1
     ) oldest on true
-    where s.seq > told.seq and (
+    cross join lateral (select s.seq > told.seq and (
         s.seq - told.seq > $1 or newest.at is null
         or newest.at < clock_timestamp() - $2::float8 * interval '1 s'
         or oldest.at < clock_timestamp() - $3::float8 * interval '1 s'
-    )
+    ) as is_untold) due
+    where due.is_untold or a.n - a.indexed_n >= $4
 """
 _BEGIN: Final = "insert into meta.audited (space) values ($1) on conflict do nothing"
 _HEAD: Final = "select seq, n, hash from meta.audited where space = $1 for update"
@@ -102,10 +104,12 @@ class Auditor:
                 self._keep_days = (
                     0 if await connection.fetchval("select one from meta.whole_log") else KEEP_DAYS
                 )
-            due = await connection.fetch(_DUE, BACKLOG_MAX, QUIET_S, WAITING_S)
+            due = await connection.fetch(_DUE, BACKLOG_MAX, QUIET_S, WAITING_S, folderindex.STEP)
         more = False
-        for row in due:
-            more |= await self.tell(SpaceId(row[0]))
+        for space, is_untold in due:
+            if is_untold:
+                more |= await self.tell(space)
+            more |= await self._index(space)
         if self._keep_days and time.monotonic() - self._forgot_at_s > FORGET_EVERY_S:
             more |= await self._forget()
         return more
@@ -139,6 +143,13 @@ class Auditor:
                 await self._on_replaced(space, gathered.successors(named))
         return bool(upto < last)
 
+    async def _index(self, space: SpaceId) -> bool:
+        for _ in range(0, PASS_MAX, folderindex.STEP):
+            async with self._database.transaction() as connection:
+                if not await folderindex.extend(connection, space):
+                    return False
+        return True
+
     async def _forget(self) -> bool:
         async with self._database.connection() as connection:
             spaces = [SpaceId(row[0]) for row in await connection.fetch(_KNOWN)]
@@ -158,6 +169,7 @@ class Auditor:
             if last is None:
                 return False
             await connection.execute(_FORGET, space, last["n"])
+            await folderindex.forget(connection, space, last["n"])
             await connection.execute(_FORGOTTEN, space, last["n"] + 1, last["hash"])
         return True
 

@@ -29,6 +29,7 @@ from cloudverge_protocol.typed import words_of
 CANDIDATES_MAX: Final = 50_000  # in the whole space, among which those of a shared folder are looked for
 WALKED_MAX: Final = 100_000  # names, for the sizes of one request
 WALKED_MIN: Final = 500  # for each folder
+HARD_LINKS_MAX: Final = 10  # names that are listed for a file that is asked for by its number
 TIME_MAX_S: Final = 9_000_000_000  # its nanoseconds fit into 64 bits
 
 _COLUMNS: Final = "d.parent, d.name, i.ino, i.mode, i.size, i.mtime_ns, i.ctime_ns"
@@ -56,6 +57,11 @@ _NEWEST: Final = f"""
         select * from meta.dentries
         where space + 0 = $1 and ino + 0 = i.ino and lower(encode(name, 'escape')) ~ $4 offset 0
     ) d limit $5
+"""  # noqa: S608
+_NUMBERED: Final = f"""
+    select {_COLUMNS} from unnest($2::bigint[]) with ordinality k(ino, at) cross join lateral (
+        select * from meta.dentries where space + 0 = $1 and ino + 0 = k.ino limit {HARD_LINKS_MAX}
+    ) d {_INODE} order by k.at, d.dentry
 """  # noqa: S608
 _SUBFOLDERS: Final = (
     "select nlink - 2 from meta.inodes where space = $1 and ino = $2 and mode & 61440 = 16384"
@@ -147,6 +153,12 @@ class Finding:
             )
             return await _placed(connection, identity, rows, limit, len(rows) < most)
 
+    async def numbered(self, identity: Identity, inos: Sequence[int]) -> ListedOut:
+        """These files and folders, except those that are deleted or not below the caller's root."""
+        async with self._database.snapshot() as connection:
+            await check_epoch(connection, identity)
+            return await listed_by_number(connection, identity, inos)
+
     async def page(self, identity: Identity, ino: int, offset: int, limit: int) -> ListedOut:
         """A part of a folder: its folders, then the rest, each in the order of the bytes of their names."""
         space, folder, rows = identity.space, real_ino(identity, ino), []
@@ -176,6 +188,12 @@ class Finding:
             most = max(WALKED_MIN, WALKED_MAX // max(1, len(found)))
             rows = await connection.fetch(_SIZES, identity.space, list(found), most)
         return SizesOut(sizes={shown_ino(identity, ino): size for ino, size in rows})
+
+
+async def listed_by_number(connection: Connection, identity: Identity, inos: Sequence[int]) -> ListedOut:
+    """Those of these inodes that lie below the caller's root, in the same order."""
+    rows = await connection.fetch(_NUMBERED, identity.space, inos)
+    return await _placed(connection, identity, rows, len(rows), True)
 
 
 def _candidates(identity: Identity, wanted: int) -> int:

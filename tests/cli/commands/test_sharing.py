@@ -262,8 +262,10 @@ def test_the_log_merges_files_and_rights_and_reports_missing_entries(cv, enter, 
     ]
     people.intact = False
     assert cv("log", "ann:photos/cat.jpg") == 0
-    shown = [line.split() for line in cv.out.splitlines()[1:]]
-    assert [line[4] for line in shown] == ["grant.give", "write", "member.add"]
+    shared, written, added = cv.out.splitlines()[1:]
+    assert shared.endswith(" shared photos with bob (read only).")
+    assert written.endswith("cat.jpg.")
+    assert added.endswith(" added bob as editor.")
     assert "music" not in cv.out
     assert cv.err == "the log of rights is not intact: entries were changed or removed in the database\n"
     cv("log", "ann:photos/cat.jpg", "--json")
@@ -276,5 +278,5 @@ def test_a_space_that_was_never_mounted_has_members_and_a_log(cv, enter, people,
     people.rights_log = [{"seq": 1, "at": SINCE, "user": "ann", "action": "space.create", "detail": "ann"}]
     assert [each["who"] for each in cv.json("who", "ann:")] == ["ann"]
     assert cv("log", "ann:") == 0
-    assert "space.create" in cv.out
+    assert "ann created the space ann." in cv.out
     assert cv("who", "ann:photos") == 1

@@ -1,0 +1,161 @@
+"""Finds what people did in the log of files, which lists what programs did. Pure.
+
+For example, an editor saves a file by writing another one and renaming it, and an upload has no name until its end.
+"""
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from cloudverge_client.account.answers import LogEntry
+from cloudverge_client.words.units import seconds_of
+from cloudverge_protocol.moments import moment_of
+
+TOGETHER_S: Final = 120.0  # a file that is being written gets a line each minute
+SAVE_S: Final = 5.0  # for which a save may leave a name without a file
+NEW: Final = ("added", "saved", "restored")
+
+# Programs keep these beside an open document or folder.
+_COMPANION: Final = re.compile(r"\.~lock\..*#|~\$.*|\..*\.sw[px]|\.#.*|\.DS_Store", re.DOTALL)
+_TEMPORARY: Final = re.compile(
+    r"[.~#].*|.*(~|\.(tmp|temp|part|partial|crdownload|lock)|-journal|-wal|-shm|___)|4913|sed\w{6}|[0-9A-F]{8}",
+    re.DOTALL,
+)
+_NO_PATH: Final = re.compile(r"\(inode \d+\)")
+_CLONED: Final = re.compile(r"(?:^|, )cloned from inode (\d{1,20})")
+
+
+@dataclass
+class Step:
+    """What happened to one file or folder. ``source``: its path before a move. No ``verb``: part of another step."""
+
+    verb: str
+    entry: LogEntry  # the last one
+    first_s: float
+    last_s: float
+    source: str = ""
+    is_folder: bool = False
+
+    @property
+    def path(self) -> str:
+        """Its path afterwards."""
+        return self.entry.path
+
+
+def steps_of(entries: Iterable[LogEntry]) -> list[Step]:
+    """The steps in the entries of one device. Both are the oldest first."""
+    folding = _Folding()
+    for entry in entries:
+        folding.add(entry)
+    return [each for each in folding.steps if each.verb and (each.source or not _is(_COMPANION, each.path))]
+
+
+def _is(pattern: re.Pattern[str], path: str) -> bool:
+    return bool(pattern.fullmatch(path.rpartition("/")[2]))
+
+
+class _Folding:
+    def __init__(self) -> None:
+        self.steps: list[Step] = []
+        self._at: dict[str, Step] = {}  # the last step of the file with this path
+        self._left: dict[str, Step] = {}  # the step by which a file gave up this path
+        self._unnamed: set[str] = set()  # by the path that they will get
+
+    def add(self, entry: LogEntry) -> None:
+        at_s, details = seconds_of(entry.at) or 0.0, str(entry.detail).split(", ")
+        step = Step(entry.action, entry, at_s, at_s, is_folder=details[0] == "folder")
+        if _NO_PATH.fullmatch(entry.path) and entry.action in ("wrote", "changed"):
+            return
+        match entry.action:
+            case "created" if details[0] == "without a name":
+                self._unnamed.add(entry.path)
+            case "created" | "linked":
+                self._unnamed.discard(entry.path)
+                self._arrive(step, "restored" if "restored" in details else "added")
+            case "wrote" | "changed" if entry.path in self._unnamed:
+                pass
+            case "wrote":
+                self._write(step)
+            case "changed":
+                if details != ["times"] and not self._before(step, entry.path):
+                    self._keep(step, "adjusted")
+            case "renamed":
+                self._rename(step)
+            case "replaced":
+                self._replace(step)
+            case "removed":
+                self._remove(step)
+            case _:
+                self.steps.append(step)
+
+    def _before(self, step: Step, path: str) -> Step | None:
+        known = self._at.get(path)
+        return known if known and step.last_s - known.last_s <= TOGETHER_S else None
+
+    def _keep(self, step: Step, verb: str) -> None:
+        step.verb, self._at[step.path] = verb, step
+        self.steps.append(step)
+
+    def _arrive(self, step: Step, verb: str) -> None:
+        left = self._left.pop(step.path, None)
+        if left and verb != "restored" and not step.is_folder and step.last_s - left.last_s <= SAVE_S:
+            verb = "changed"
+            _absorb(step, left)
+        self._keep(step, verb)
+
+    def _write(self, step: Step) -> None:
+        cloned, known = _CLONED.search(str(step.entry.detail)), self._before(step, step.path)
+        if cloned and moment_of(int(cloned[1])):
+            self._keep(step, "restored")
+        elif known and known.verb == "added" and known.entry.action == "created":
+            known.last_s = step.last_s
+        else:
+            self._keep(step, "changed")
+
+    def _rename(self, step: Step) -> None:
+        detail = str(step.entry.detail)
+        if detail in ("from elsewhere", "to elsewhere"):
+            return self._keep(step, "moved in" if detail.startswith("from") else "moved out")
+        source = detail.removeprefix("from ")
+        known = self._before(step, source)
+        if known and known.verb in NEW and _is(_TEMPORARY, source):
+            verb, step.is_folder = (
+                known.verb if known.is_folder or known.verb == "restored" else "saved",
+                known.is_folder,
+            )
+            _absorb(step, self._at.pop(source))
+            return self._arrive(step, verb)
+        step.source = source
+        if _is(_TEMPORARY, step.path):
+            self._left[source] = step
+        self._keep(step, "renamed" if source.rpartition("/")[0] == step.path.rpartition("/")[0] else "moved")
+
+    def _replace(self, step: Step) -> None:
+        """This line follows that of its rename."""
+        rename = self._at.get(step.path)
+        if rename is None or rename.entry.action != "renamed" or rename.entry.seq != step.entry.seq - 1:
+            return self._keep(step, "replaced")
+        written = self._before(step, rename.source) if rename.source else None
+        if written and written.verb == "added" and not written.is_folder:
+            _absorb(rename, self._at.pop(rename.source))
+            rename.verb, rename.source = "changed", ""
+        elif rename.verb in ("renamed", "moved"):
+            rename.verb = "replaced"
+        elif rename.verb == "saved":
+            rename.verb = "changed"
+
+    def _remove(self, step: Step) -> None:
+        known = self._before(step, step.path)
+        self._at.pop(step.path, None)
+        if known and known.verb in ("", "added") and _is(_TEMPORARY, step.path):
+            known.verb = ""
+            return
+        step.verb = "deleted"
+        self.steps.append(step)
+        if not step.is_folder:
+            self._left[step.path] = step
+
+
+def _absorb(step: Step, part: Step) -> None:
+    step.first_s, part.verb = min(step.first_s, part.first_s), ""

@@ -1,0 +1,163 @@
+"""A sentence for each entry in the logs of auth: those about the rights in a space, and that about accounts. Pure.
+
+The stored entries cannot be reworded, because hashes cover them. So this module reads the forms that auth writes.
+"""
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from cloudverge_client.account.answers import LogEntry
+from cloudverge_client.words.pendingwork import size_in_words
+from cloudverge_client.words.reach import UPLOADS
+
+_TERMS: Final = r"(read only|read and write)(.*)"
+_GIVEN: Final = rf"\d+: (?P<path>.*) to (the team .*|\S+), {_TERMS}"
+_FOR_UPLOADS: Final = rf"\d+: (?P<path>.*) for {UPLOADS}, {_TERMS}"
+_FOR_MACHINE: Final = rf"\d+: (?P<path>.*) for (.*), {_TERMS}"
+_LINKED: Final = rf"\d+: (?P<path>.*), {_TERMS}"
+_ALL: Final = "(.*)"
+
+# For each action, the forms of its detail with their words. The first form that fits counts.
+_FORMS: Final[dict[str, dict[str, str]]] = {
+    "grant.give": {_GIVEN: "shared {0} with {1} ({2}{3})"},
+    "grant.change": {r"\d+: (.*)": "changed a share: {0}"},
+    "grant.end": {
+        r"[\d, ]+: all of a revoked device": "ended the shares and links that a signed-out device had made",
+        r"\d+: (?P<path>.*)": "ended a share of {0}",
+    },
+    "grant.transfer": {r"(\S+) to (\S+)": "handed the shares and links of {0} over to {1}"},
+    "token.make": {
+        _FOR_UPLOADS: "made a link for uploads to {0}{2}",
+        _FOR_MACHINE: "made the machine token {1} for {0} ({2}{3})",
+    },
+    "token.change": {r"\d+: (.*)": "changed a link for uploads or a machine token: {0}"},
+    "token.end": {r"\d+: (?P<path>.*)": "ended a link for uploads or a machine token for {0}"},
+    "link.make": {_LINKED: "made a public link to {0}{2}"},
+    "link.change": {r"\d+: (.*)": "changed a public link: {0}"},
+    "link.end": {r"\d+: (?P<path>.*)": "ended a public link to {0}"},
+    "member.add": {r"\S+ as (\w+), by invitation \d+": "joined as {0}, by invitation", _ALL: "added {0}"},
+    "member.accept": {_ALL: "agreed to be an owner"},
+    "member.role": {_ALL: "changed the role of {0}"},
+    "member.remove": {_ALL: "removed the member {0}"},
+    "group.set": {_ALL: "added the group {0}"},
+    "group.remove": {_ALL: "removed the group {0}"},
+    "space.create": {_ALL: "created the space {0}"},
+    "space.delete": {_ALL: "deleted the space {0}"},
+    "space.restore": {_ALL: "restored the space {0}"},
+    "space.purge": {_ALL: "deleted the space for good"},
+    "space.owner": {r"counts for (\S+) now": "moved the space to the quota of {0}"},
+    "space.transfer": {r"(\S+) to (\S+)": "handed the space over from {0} to {1}"},
+    "user.create": {_ALL: "created the account {0}"},
+    "user.delete": {_ALL: "deleted the account {0}"},
+    "user.restore": {_ALL: "restored the account {0}"},
+    "user.purge": {_ALL: "deleted the account {0} for good"},
+    "user.name": {
+        r"(\S+): ": "removed the display name of {0}",
+        r"(\S+): (.*)": "set the display name of {0} to {1}",
+    },
+    "user.transfer": {r"(\S+) to (\S+)": "handed the files of {0} over to {1}"},
+    "admin.claim": {_ALL: "became an administrator, by invitation"},
+    "invite.make": {r"(\d+): (.*)": "made invitation {0} {1}"},
+    "invite.revoke": {_ALL: "revoked invitation {0}"},
+    "password.change": {_ALL: "chose a new password"},
+    "password.reset": {_ALL: "reset the password of {0}"},
+    "password.recover": {_ALL: "chose a new password through a mailed link"},
+    "email.set": {_ALL: "entered a new email address"},
+    "email.confirm": {_ALL: "confirmed an email address"},
+    "email.remove": {_ALL: "removed an email address"},
+    "mail.set": {_ALL: "set up mail through {0}"},
+    "mail.off": {_ALL: "turned mail off"},
+    "device.add": {_ALL: "signed in on the new device {0}"},
+    "device.signin": {_ALL: "signed in on {0}"},
+    "device.leave": {_ALL: "signed out on {0}"},
+    "device.revoke": {_ALL: "revoked the device {0}"},
+    "signin.end-others": {_ALL: "signed out on all other devices"},
+    "signin.reuse": {_ALL: "was signed out, because {0}"},
+    "factor.add": {_ALL: "added {0} as a second factor"},
+    "factor.remove": {_ALL: "removed {0} as a second factor"},
+    "factor.codes": {_ALL: "made new recovery codes"},
+    "factor.recover": {r".*; (\d+) are left": "used a recovery code, and has {0} left"},
+    "factor.reset": {_ALL: "removed the second factors of {0}"},
+    "policy.factor": {"required": "required a second factor of all users", _ALL: "made second factors {0}"},
+    "policy.sign_up": {"open": "opened sign-up to everyone", _ALL: "set sign-up to '{0}'"},
+    "policy.directory": {
+        "open": "opened the list of people to all users",
+        "closed": "closed the list of people",
+    },
+    "keys.rotate": {_ALL: "rotated the signing key; the new one is {0}"},
+    "keys.replace": {_ALL: "replaced the signing key at once; the new one is {0}"},
+    "sso.set": {_ALL: "set up single sign-on with {0}"},
+    "sso.off": {_ALL: "turned single sign-on off"},
+    "sso.link": {_ALL: "turned on single sign-on for {0}"},
+    "sso.suspend": {_ALL: "suspended the account {0}"},
+}
+_SUBJECTS: Final = {
+    "grant.give": {_GIVEN: "the share of {0} with {1}"},
+    "token.make": {
+        _FOR_UPLOADS: "the link for uploads to {0}",
+        _FOR_MACHINE: "the machine token {1} for {0}",
+    },
+    "link.make": {_LINKED: "the public link to {0}"},
+}
+_SETTINGS: Final = {
+    "disabled true": "disabled the account {}",
+    "disabled false": "enabled the account {}",
+    "admin true": "made {} an administrator",
+    "admin false": "made {} an ordinary user",
+    "quota_bytes 0": "removed the quota of {}",
+    "quota_inodes 0": "removed the limit on the number of files of {}",
+}
+
+
+def subjects_in(entries: Iterable[LogEntry]) -> dict[str, str]:
+    """Words for the shares and links that these entries made, by their numbers. Later entries have only the number."""
+    return {
+        str(each.detail).partition(":")[0]: words
+        for each in entries
+        if (words := _filled(_SUBJECTS.get(each.action, {}), str(each.detail)))
+    }
+
+
+def sentence_of(entry: LogEntry, subjects: Mapping[str, str] | None = None) -> str:
+    """Who did what. An action of a newer server is shown as it is."""
+    detail = str(entry.detail)
+    first, _, rest = detail.partition(": ")
+    subject = (subjects or {}).get(first)
+    match entry.action.split("."):
+        case ["grant" | "token" | "link", "end"] if subject:
+            words = f"ended {subject}"
+        case ["grant" | "token" | "link", "change"] if subject:
+            words = f"changed {subject}: {rest}"
+        case ["user", "change"]:
+            words = " and ".join(_setting(each, first) for each in rest.split(", "))
+        case ["space", "quota"]:
+            words = " and ".join(_setting(each, "the space") for each in detail.split(", "))
+        case ["member", "remove"] if detail == entry.user:
+            words = "left the space"
+        case _:
+            words = (
+                _filled(_FORMS.get(entry.action, {}), detail) or f"made a change ({entry.action}): {detail}"
+            )
+    return f"{entry.user or 'The server'} {words.removesuffix(': ')}."
+
+
+def _filled(forms: Mapping[str, str], detail: str) -> str:
+    for form, words in forms.items():
+        if found := re.fullmatch(form, detail, re.DOTALL):
+            parts = list(found.groups())
+            if "path" in found.groupdict():
+                parts[0] = found["path"].strip("/") or "the whole space"
+            return words.format(*parts)
+    return ""
+
+
+def _setting(text: str, whose: str) -> str:
+    name, _, value = text.partition(" ")
+    if text in _SETTINGS:
+        return _SETTINGS[text].format(whose)
+    if name == "quota_bytes" and value.isdecimal():
+        return f"set the quota of {whose} to {size_in_words(int(value))}"
+    if name == "quota_inodes" and value.isdecimal():
+        return f"limited {whose} to {int(value):,} files and folders"
+    return f"set {name} of {whose} to {value}"

@@ -1,0 +1,147 @@
+"""One sentence for each thing that a person did, from the logs of a space. For the page and ``cv log``. Pure."""
+
+import re
+from collections import defaultdict
+from collections.abc import Sequence
+from os.path import commonprefix
+from typing import Final, NamedTuple
+
+from cloudverge_client.account.answers import LogEntry
+from cloudverge_client.words.filesteps import TOGETHER_S, Step, steps_of
+from cloudverge_client.words.reach import UPLOADS
+from cloudverge_client.words.rightsentences import sentence_of, subjects_in
+from cloudverge_client.words.units import seconds_of
+
+_TOKEN: Final = re.compile(r"(\S+) \(token: (.*)\)", re.DOTALL)
+_ALTERNATING: Final = {"added", "changed", "adjusted"}  # as in a copy over an older one
+# The words before the object, and the word before the folder of several objects.
+_VERBS: Final = {
+    "added": ("added", "to"),
+    "deleted": ("deleted", "from"),
+    "adjusted": ("changed the properties of", "in"),
+    "purged": ("purged the earlier versions of", "in"),
+    "moved": ("moved", "to"),
+    "moved in": ("added", "to"),
+    "moved out": ("moved", "from"),
+}
+
+
+class Sentence(NamedTuple):
+    """``name``: the part that stands for a file or folder, which is ``ino`` if that is not 0.
+
+    ``at``: when it began, so that ``cv undo --since`` includes all of it. ``paths``: of several files and folders.
+    """
+
+    at: float
+    device: str
+    verb: str
+    start: str
+    name: str = ""
+    end: str = ""
+    ino: int = 0
+    paths: tuple[str, ...] = ()
+
+    @property
+    def text(self) -> str:
+        """The whole sentence."""
+        return self.start + self.name + self.end
+
+
+def sentences_of(files: Sequence[LogEntry], rights: Sequence[LogEntry]) -> list[Sentence]:
+    """The sentences for the entries of both logs. All are the newest first."""
+    devices = defaultdict[tuple[str, str], list[LogEntry]](list)
+    for entry in reversed(files):
+        devices[entry.user, entry.device].append(entry)
+    found = []
+    for entries in devices.values():
+        cuts = [each.seq for each in entries if each.is_cut]
+        steps = steps_of(entries)
+        after_cuts = {next((each.entry.seq for each in steps if each.entry.seq >= cut), 0) for cut in cuts}
+        found += [
+            _of_group(group, any(each.entry.seq in after_cuts for each in group)) for group in _grouped(steps)
+        ]
+    subjects = subjects_in(rights)
+    found += [
+        Sentence(seconds_of(each.at) or 0.0, each.device, "shared", sentence_of(each, subjects))
+        for each in reversed(rights)
+    ]
+    return sorted(found, key=lambda each: each.at)[::-1]
+
+
+def _kind(step: Step) -> str:
+    return "added" if step.verb == "saved" else step.verb
+
+
+def _grouped(steps: Sequence[Step]) -> list[list[Step]]:
+    groups, growing = list[list[Step]](), dict[str, list[Step]]()
+    for step in steps:
+        kind = _kind(step)
+        growing = {key: each for key, each in growing.items() if key == kind or {key, kind} <= _ALTERNATING}
+        if kind not in growing or not _continues(growing[kind][-1], step):
+            growing[kind] = []
+            groups.append(growing[kind])
+        growing[kind].append(step)
+    return groups
+
+
+def _continues(last: Step, step: Step) -> bool:
+    if step.source and (
+        step.source == last.path or (step.verb == "moved" and _folder([last]) != _folder([step]))
+    ):
+        return False
+    return step.first_s - last.last_s <= TOGETHER_S
+
+
+def _folder(steps: Sequence[Step]) -> str:
+    """The deepest folder that contains all."""
+    return "/".join(commonprefix([each.path.split("/")[:-1] for each in steps]))
+
+
+def _of_group(group: Sequence[Step], is_cut: bool) -> Sentence:
+    steps = list({each.path: each for each in group}.values())
+    top = min(steps, key=lambda each: len(each.path))
+    rest = [each for each in steps if each is not top]
+    verb, before_folder = _VERBS.get(_kind(top), (top.verb, "in"))
+    ino = top.entry.ino
+    if not rest:
+        verb, name, end = _of_one(top, verb)
+    elif top.is_folder and all(each.path.startswith(f"{top.path}/") for each in rest):
+        verb, name, end = f"{verb} the folder", top.path, f" with {_counted(rest, is_cut)}"
+    else:
+        folder = _folder(steps) or ("the top folder" if top.verb == "moved" else "")
+        name, end, ino = _counted(steps, is_cut), f" {before_folder} {folder}" if folder else "", 0
+    if top.verb == "moved out":
+        end += " out of the shared folder"
+    who, device = top.entry.user or "The server", top.entry.device
+    if (token := _TOKEN.fullmatch(who)) and token[2] == UPLOADS:
+        who, device, verb = "Someone", "", verb.replace("added", "uploaded")
+        end += f" through {token[1]}'s link"
+    elif token:
+        who = f"{token[1]}'s machine token {token[2]}"
+    paths = tuple(each.path for each in steps) if rest else ()
+    at_s = min(each.first_s for each in group)
+    return Sentence(at_s, device, _kind(top), f"{who} {verb} ", name, f"{end}.", ino, paths)
+
+
+def _of_one(step: Step, verb: str) -> tuple[str, str, str]:
+    folder, _, name = step.path.rpartition("/")
+    match step.verb:
+        case "renamed":
+            return f"renamed {step.source} to", name, ""
+        case "moved" if step.source.rpartition("/")[2] == name:
+            return verb, step.source, f" to {folder or 'the top folder'}"
+        case "moved":
+            return f"moved {step.source} to", step.path, ""
+        case "replaced" if step.source:
+            return verb, step.path, f" with {step.source}"
+        case "saved":
+            return "saved", step.path, ""
+    return f"{verb} the folder" if step.is_folder else verb, step.path or "the top folder", ""
+
+
+def _counted(steps: Sequence[Step], is_cut: bool) -> str:
+    folders = sum(each.is_folder for each in steps)
+    # The other lines of the log do not say whether they are about a folder.
+    noun = "file" if _kind(steps[0]) in ("added", "changed", "deleted", "restored") else "item"
+    counts = ((len(steps) - folders, noun), (folders, "folder"))
+    return "at least " * is_cut + " and ".join(f"{n:,} {word}{'s' * (n != 1)}" for n, word in counts if n)

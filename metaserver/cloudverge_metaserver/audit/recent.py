@@ -1,0 +1,57 @@
+"""The files that were added or changed last.
+
+The order is that of the audit log. The times of files would need an index that each commit has to write, and an
+upload keeps the time that the file had before. Paths are those of the present, so readers may ask, too.
+"""
+
+from typing import Final
+
+from cloudverge_auth.tokens import Identity
+from cloudverge_metaserver.audit import folderindex
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_metaserver.namespace.finding import ListedFile, ListedOut, listed_by_number
+from cloudverge_protocol.ids import ID_MAX
+
+PAGE: Final = 500
+SCANNED_MAX: Final = 50_000  # lines that one request looks through
+
+_FILES: Final = """
+    select c.ino, meta.date_of(c.at) from (
+        select a.ino, max(a.n) as n, max(a.at) as at from unnest($2::bigint[]) k(n)
+        cross join lateral (select * from meta.audit where space = $1 and n = k.n offset 0) a
+        where a.action in ('created', 'wrote', 'linked', 'renamed') group by a.ino
+    ) c cross join lateral (select mode from meta.inodes where space = $1 and ino = c.ino offset 0) i
+    where i.mode & 61440 = 32768 order by c.n desc
+"""
+
+
+class RecentOut(ListedOut):
+    """``times``: when each file was added or changed, in Unix seconds, by inode."""
+
+    times: dict[int, float]
+
+
+async def recent_files(connection: Connection, identity: Identity, limit: int) -> RecentOut:
+    """Those below the caller's root, the newest first. Hidden files and folders are left out."""
+    files, paths, times, before = list[ListedFile](), dict[int, str](), dict[int, float](), ID_MAX
+    for _ in range(0, SCANNED_MAX, PAGE):
+        numbers = await folderindex.candidates(connection, identity.space, identity.root, before, PAGE)
+        rows = await connection.fetch(_FILES, identity.space, numbers)
+        if new := {ino: at.timestamp() for ino, at in rows if ino not in times}:
+            listed = await listed_by_number(connection, identity, list(new))
+            files += [each for each in listed.files if not _is_hidden(bytes.fromhex(each.path_hex))]
+            times |= new
+            paths |= listed.paths
+        if len(files) >= limit or len(numbers) < PAGE:
+            break
+        before = numbers[-1]
+    return RecentOut(
+        files=files[:limit],
+        is_complete=len(files) <= limit and len(numbers) < PAGE,
+        paths={each.ino: paths[each.ino] for each in files[:limit]},
+        times={each.ino: times[each.ino] for each in files[:limit]},
+    )
+
+
+def _is_hidden(path: bytes) -> bool:
+    return any(name.startswith((b".", b"~$")) for name in path.split(b"/"))
