@@ -5,5 +5,6 @@ Reading order: rendering (templates and what all pages show), forms; then one mo
 browse (folders and files) with listing, previews and tables, editing with textsaving,
 search, changes (what the forms of these pages do) with
 selections, transfers, moving and undoing, past (trash and versions), sharing, linkpage and uploadlinkpage (visitors without
-an account), devices, account, security, admin.
+an account), devices, account, security, admin,
+shortlists (Recent and Favourites), activity with logpaging.
 """
