@@ -130,6 +130,7 @@ METASERVER: Final = _routes(
     (Rule(ANYONE), "GET /v1/keys  GET,HEAD /l/{secret}/file  GET,HEAD,POST /l/{secret:path}"),
     (Rule(TICKETS), """
         GET /v1/path  GET /v1/places  GET /v1/health  GET /v1/search  GET /v1/newest  GET /v1/page  GET /v1/sizes
+        GET /v1/recent  GET /v1/inodes
     """),
     (Rule(MANAGERS | Role.GUEST), "GET /v1/log"),
     (Rule(TICKETS | Role.OPERATOR), "GET /v1/servers  GET /v1/status"),
@@ -157,6 +158,7 @@ WEB: Final = _routes(
         GET /healthz  OPTIONS /  * /static/{path:path}  GET /sign-in-port
         GET,POST /sign-up  GET,POST /sign-in  POST /sign-in/code  POST /handover  GET,POST /enter
         GET /sign-in/sso  GET /sign-in/sso/back  POST /sign-in/passkey/begin  POST /sign-in/passkey
+        * /l/{path:path}
         * /s/{path:path}  GET /add/{code}  POST,OPTIONS /add/{code}/upload  DELETE,HEAD,PATCH /add/{code}/uploads/{key}
         GET /status.php  GET /204  GET /index.php/204  POST /index.php/login/v2  POST /index.php/login/v2/poll
     """),
@@ -166,10 +168,13 @@ WEB: Final = _routes(
         GET,POST /teams  GET,POST /teams/{space}
         GET,POST /files/{place}  GET,POST /files/{place}/{path:path}  GET /watch/{place}
         GET,HEAD /raw/{place}/{path:path}  GET /thumb/{place}/{path:path}
+        GET /file/{grant}  GET,HEAD /file/{grant}/{area}
+        GET,POST /edit/{place}  GET,POST /edit/{place}/{path:path}
         GET,POST /zip/{place}  GET,POST /zip/{place}/{path:path}
         GET,POST /choose/{place}  GET,POST /choose/{place}/{path:path}
         POST,OPTIONS /upload/{place}  POST,OPTIONS /upload/{place}/{path:path}  DELETE,HEAD,PATCH /uploads/{key}
         GET /search  GET /search/{place}  GET,POST /trash/{place}  GET /log/{place}  GET /log/{place}/{path:path}
+        GET /activity  GET /recent  GET /favourites  POST /favourite/{place}/{path:path}
     """),
     (Rule(Role.ADMIN), "GET,POST /admin"),
     (Rule(Role.USER | Role.APP), """
