@@ -27,6 +27,7 @@ from cloudverge_auth import (
 )
 from cloudverge_auth.audit import ACCOUNTS, Actor
 from cloudverge_auth.factors import Offer
+from cloudverge_auth.mail import addresses
 from cloudverge_auth.passwords import Passwords
 from cloudverge_auth.policy import SignUpDefaults
 from cloudverge_auth.signins import Caller, SignIn
@@ -111,6 +112,7 @@ class Accounts:
             actor = Actor(user, given.user, DeviceId(0), given.device)
             if invite:
                 await invites.join_team(connected, invite, actor)
+                await invites.take_address(connected, invite, user)
             detail = f"{given.user}, an administrator" if admin else given.user
             await audit.record(connected, actor, ACCOUNTS, "user.create", detail)
             if (await factors.of_user(connected, user)).is_required:
@@ -191,6 +193,8 @@ class Accounts:
             user, _ = await admin.lock(connected, caller, name)
             await admin.guard_administrator(connected, caller, user)
             await _set_password(connected, caller, user, hashed)
+            if user != caller.user:  # a thief or a leaver could undo this by mail
+                await addresses.clear(connected, user)
             await epochs.raise_spaces_of(connected, user)
             if had_sso := await connected.fetchval(_UNLINK, user):
                 await members.follow_user(connected, user)

@@ -16,6 +16,7 @@ import asyncpg
 import msgspec
 
 from cloudverge_auth import audit, devices, epochs, groups, invites, members, signins
+from cloudverge_auth.mail import addresses
 from cloudverge_auth.signins import Caller
 from cloudverge_auth.tokens import Role
 from cloudverge_protocol.errors import Code, Denied, Refused
@@ -29,7 +30,7 @@ MAX_LISTED: Final = 1000  # of each query
 
 
 class Addition(msgspec.Struct, frozen=True):
-    """``kind``: device, sign-in, grant, token, link, member, group or invitation; account for a change that stays.
+    """``kind``: device, sign-in, grant, token, link, member, group, email or invitation; account for what stays.
 
     ``name``: of the device, user, machine or group.
     ``before``: the role of a member or group before the device raised it.
@@ -115,6 +116,8 @@ async def _end(pool: asyncpg.Pool, caller: Caller, each: Addition) -> None:
         await groups.remove(pool, caller, each.space, each.name)
     elif each.kind == "invitation":
         await invites.revoke(pool, caller, each.id)
+    elif each.kind == "email":
+        await addresses.forget(pool, caller)
 
 
 _LINEAGE = """
@@ -223,6 +226,7 @@ select 'account' as kind, at, said || ' ' || detail as name,
     coalesce((select name from spaces where id = space_id and action <> 'space.delete'), '') as space_name
 from audit join (values
     ('user.create', 'created the user'), ('user.restore', 'restored the user'), ('user.change', 'changed'),
+    ('mail.set', 'set the mail server'), ('mail.off', 'turned mail off'), ('email.remove', 'removed the address of'),
     ('user.delete', 'deleted the user'),
     ('password.reset', 'set the password of'), ('factor.reset', 'removed the second factors of'),
     ('factor.add', 'added'), ('factor.codes', 'made'), ('sso.set', 'set the sign-in provider'),
@@ -250,4 +254,5 @@ from lines join (values
 ) words(action, said) using (action)
 join spaces s on s.id = space_id and s.purged_at is null where not is_own order by at desc
 """
-_ALL: Final = (_DEVICES, _MEMBERS, _GROUPS, _GRANTS, _INVITATIONS, _ACCOUNTS, _BY_NEW_OWNERS)
+_EMAILS = "select 'email' as kind, confirmed_at as at, address as name from emails where device_id = any($1)"
+_ALL: Final = (_DEVICES, _EMAILS, _MEMBERS, _GROUPS, _GRANTS, _INVITATIONS, _ACCOUNTS, _BY_NEW_OWNERS)

@@ -16,8 +16,10 @@ from cloudverge_auth.routes.admin import make_admin_routes
 from cloudverge_auth.routes.devices import make_device_routes
 from cloudverge_auth.routes.entry import make_entry_routes
 from cloudverge_auth.routes.factors import make_factor_routes
+from cloudverge_auth.routes.mail import make_mail_routes
 from cloudverge_auth.routes.members import make_member_routes
 from cloudverge_auth.routes.methods import make_method_routes
+from cloudverge_auth.routes.notices import make_notice_routes
 from cloudverge_auth.routes.people import make_people_routes
 from cloudverge_auth.routes.rights import make_right_routes
 from cloudverge_auth.routes.servers import make_enrolment_routes, make_operator_routes, make_server_routes
@@ -73,6 +75,8 @@ def make_api(services: Services) -> FastAPI:
         make_device_routes,
         make_space_routes,
         make_member_routes,
+        make_notice_routes,
+        make_mail_routes,
         make_admin_routes,
         make_server_routes,
         make_operator_routes,

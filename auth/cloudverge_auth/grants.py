@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Literal
 import asyncpg
 import msgspec
 
-from cloudverge_auth import audit, epochs, spaces, userlookup
+from cloudverge_auth import audit, epochs, notices, spaces, userlookup
 from cloudverge_auth.expiry import moment_of
 from cloudverge_auth.passwords import Passwords, hash_of
 from cloudverge_auth.signins import Caller
@@ -143,6 +143,7 @@ async def _give(
             Code.QUOTA, f"{name} already has {MAX_FROM_ONE} grants from you, the maximum: revoke one first"
         )
     grant = await _insert(connected, caller, wanted, kind, user, "", None, team)
+    await notices.of_share(connected, grant)
     detail = f"{grant}: {wanted.path} to {name}, {described(wanted)}"
     await audit.record(connected, caller, wanted.space, "grant.give", detail)
     return grant

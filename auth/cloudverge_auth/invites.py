@@ -50,7 +50,12 @@ class Invitation(msgspec.Struct, frozen=True):
 
 
 async def make(
-    pool: asyncpg.Pool, caller: Caller, admin: bool, until: datetime | None, space: int | None = None, to: str = ""
+    pool: asyncpg.Pool,
+    caller: Caller,
+    admin: bool,
+    until: datetime | None,
+    space: int | None = None,
+    to: str = "",
 ) -> tuple[int, str]:
     """Create an invitation: its id and its secret, which is not shown again. Raises Refused(NOT_FOUND).
 
@@ -108,7 +113,9 @@ async def describe(pool: asyncpg.Pool, secret: str) -> Invitation:
         if row is None:
             return Invitation()
         team = row["team"] if await connected.fetchval(_OWNS, row["space_id"], row["made_by"]) else ""
-    return Invitation(notices.person(row["name"] or "", row["display_name"]), team, row["admin"], row["mailed_to"])
+    return Invitation(
+        notices.person(row["name"] or "", row["display_name"]), team, row["admin"], row["mailed_to"]
+    )
 
 
 async def take_address(connected: "PoolConnectionProxy", secret: str, user: UserId) -> None:

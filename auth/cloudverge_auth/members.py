@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 import asyncpg
 import msgspec
 
-from cloudverge_auth import audit, epochs, spaces, userlookup
+from cloudverge_auth import audit, epochs, notices, spaces, userlookup
 from cloudverge_auth.audit import OPERATOR
 from cloudverge_auth.signins import Caller
 from cloudverge_auth.spaces import Entered
@@ -82,6 +82,7 @@ async def add(pool: asyncpg.Pool, caller: Caller, space: SpaceId, name: str, rol
                 raise Refused(Code.EXISTS, f"{name} is already a member of {seen.name}")
             await _set_role(connected, seen.id, user, found.role, role, "")
             since = await connected.fetchval(_FACTS, space, user)
+        await notices.of_member(connected, space, user, caller.user)
         await audit.record(connected, caller, space, "member.add", f"{name} as {role}")
     return Member(name, role, since, role != "owner")
 
@@ -139,6 +140,7 @@ async def follow_groups(connected: "PoolConnectionProxy", space: SpaceId, user: 
             action, detail = "member.remove", f"{name}, who was a member through the group {row['had_group']}"
         elif had is None:
             await connected.execute(_JOIN, space, member, role, group)
+            await notices.of_member(connected, space, member, None)
             action, detail = "member.add", f"{name} as {role}, through the group {group}"
         else:
             await _set_role(connected, space, member, had, role, group)

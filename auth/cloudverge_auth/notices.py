@@ -62,7 +62,9 @@ async def of_share(connected: "PoolConnectionProxy", grant: GrantId) -> None:
     await connected.execute(_OF_SHARE, timedelta(), grant)
 
 
-async def of_member(connected: "PoolConnectionProxy", space: SpaceId, user: UserId, by: UserId | None) -> None:
+async def of_member(
+    connected: "PoolConnectionProxy", space: SpaceId, user: UserId, by: UserId | None
+) -> None:
     """Tell a new member."""
     await connected.execute(_OF_MEMBER, timedelta(), space, user, by)
 
@@ -103,7 +105,7 @@ _OF_SHARE = f"""
 insert into notices (user_id, kind, by_user, grant_id, mail_at)
 select u.id, 'share', g.given_by, g.id, {_MAIL_AT}
 from received_grants g join users u on u.id = g.user_id and u.disabled_at is null
-where g.id = $2 
+where g.id = $2
 """  # noqa: S608  # our own text
 _OF_MEMBER = f"""
 insert into notices (user_id, kind, by_user, space_id, mail_at)
@@ -131,7 +133,7 @@ select n.id, n.at, n.is_read, n.files, coalesce(b.name, '') as by, coalesce(b.di
     coalesce(substring(g.path from '([^/]+)/*$'), s.name) as name,
     s.id as space, coalesce(g.id, 0) as grant, coalesce(g.root, 0) as root
 {_VISIBLE} and ($2::bigint[] is null or n.id = any($2)) order by n.at desc, n.id desc limit {MAX_LISTED}
-"""
+"""  # noqa: S608  # our own text
 _COUNT = f"select count(*) {_VISIBLE} and not n.is_read"
 _READ = "update notices set is_read = true, mail_at = null where user_id = $1 and id <= $2 and not is_read"
 _SWEEP = """

@@ -13,11 +13,13 @@ import asyncpg
 import structlog
 from cryptography.x509 import GeneralName, load_pem_x509_certificate
 
-from cloudverge_auth import invites, namereuse, ssorefresh
+from cloudverge_auth import invites, namereuse, notices, ssorefresh
 from cloudverge_auth.accounts import Accounts, Quota
 from cloudverge_auth.certificates import Authority
 from cloudverge_auth.changes import Changes
 from cloudverge_auth.links import Links
+from cloudverge_auth.mail.mailer import Mailer
+from cloudverge_auth.mail.resets import Requests
 from cloudverge_auth.metaservers import FurtherMetaservers
 from cloudverge_auth.passkeys import Passkeys, origin_of
 from cloudverge_auth.passwords import Passwords
@@ -39,9 +41,11 @@ from cloudverge_wire.migrate import migrate
 PACKAGE, SCHEMA = "cloudverge_auth", "auth"
 SWEEP_S = 600.0
 # After a restore: servers may know higher epochs than the backup contains, and the provider may have refused users.
+# Mailed links may have been used, and notices may have been mailed.
 _RAISE_EPOCHS = f"""
 update spaces set membership_epoch = {raised("membership_epoch")}, epoch_raised_at = clock_timestamp();
-update sso_accounts set due_at = cluster_time()
+update sso_accounts set due_at = cluster_time();
+delete from mail_links; delete from alerts; update notices set mail_at = null where mail_at is not null
 """  # noqa: S608  # our own number
 
 log = structlog.get_logger("cloudverge.auth")
@@ -70,6 +74,7 @@ class Services:
     changes: Changes = field(default_factory=Changes)
     history_ended: asyncio.Event = field(default_factory=asyncio.Event)
     further: FurtherMetaservers = field(default_factory=FurtherMetaservers)
+    reset_requests: Requests = field(default_factory=Requests)
 
     @property
     def file_links_url(self) -> str:
@@ -80,6 +85,11 @@ class Services:
     def passkeys(self) -> Passkeys:
         """For the address of the page."""
         return Passkeys(self.pool, self.ids.cluster, origin_of(self.web_url))
+
+    @property
+    def mailer(self) -> Mailer:
+        """For the address of the page."""
+        return Mailer(self.pool, self.web_url)
 
     @property
     def sso(self) -> Sso:
@@ -246,6 +256,8 @@ async def sweep(pool: asyncpg.Pool) -> None:
     await namereuse.purge_due(pool)
     async with connection(pool) as connected:
         await sweep_tokens(connected)
+        await notices.sweep(connected)
+        await connected.execute("delete from mail_links where until < now()")
         await connected.execute(
             "delete from families f where created_at < date_of(cluster_time() - interval '1 day')"
             " and not exists (select from refresh_tokens t where t.family_id = f.id and not t.spare)"

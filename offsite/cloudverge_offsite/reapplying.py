@@ -41,6 +41,8 @@ _WAYS_TO_ADMINISTER: Final = """
         or exists (select from open_invites where admin)
 """
 _GROUPS: Final = "groups (an owner ends one with cv member remove SPACE group:NAME)"
+_EMAILS: Final = "addresses that can reset a password (cv admin user passwd NAME removes one)"
+_LATER_TABLES: Final = {_GROUPS: "member_groups", _EMAILS: "emails"}
 _ACCESS: Final = {
     "users (an administrator ends one with cv admin user disable NAME)": """
         select name || case when admin then ', administrator' else '' end from users
@@ -58,6 +60,7 @@ _ACCESS: Final = {
         join users u on u.id = m.user_id and u.disabled_at is null
         where s.kind = 'team' or s.owner_id <> u.id order by s.id, u.name
     """,
+    _EMAILS: "select format('%s  of %s', address, name) from recipients where has_password order by name",
     _GROUPS: """
         select format('%s  %s: group:%s is %s', s.id, s.name, g.name, g.role)
         from member_groups g join spaces s on s.id = g.space_id and s.deleted_at is null order by s.id, g.name
@@ -158,8 +161,8 @@ async def _access(dsn: str) -> list[str]:
     async with connected(dsn) as connection:
         await connection.execute(_IN_AUTH)
         for title, query in _ACCESS.items():
-            if title == _GROUPS and not await connection.fetchval(
-                "select to_regclass('member_groups')::text"
+            if title in _LATER_TABLES and not await connection.fetchval(
+                "select to_regclass($1)::text", _LATER_TABLES[title]
             ):
                 continue
             if rows := await connection.fetch(query):

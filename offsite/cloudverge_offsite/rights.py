@@ -30,6 +30,8 @@ _COLUMNS: Final = {
     "auth.recovery_codes": ("user_id", "hash"),
     "auth.passkeys": ("user_id", "name", "credential", "public_key", "sign_count"),
     "auth.factors_required": ("one",),
+    "auth.mail_server": ("settings",),
+    "auth.emails": ("user_id", "address", "wants_notices", "device_id"),
     "auth.sso_provider": ("settings",),
     "auth.sso_accounts": ("user_id", "issuer", "subject", "groups", "refresh_token"),
     "auth.member_groups": ("space_id", "name", "role"),

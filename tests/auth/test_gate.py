@@ -22,6 +22,7 @@ EXPECTED_PUBLIC = {
     "/healthz", "/v1/keys", "/v1/ca", "/v1/signup", "/v1/login", "/v1/refresh", "/v1/machine", "/v1/enrol",
     "/docs", "/openapi.json", "/v1/login/methods", "/v1/login/totp", "/v1/login/passkey/begin", "/v1/login/passkey",
     "/v1/login/sso/begin", "/v1/login/sso", "/v1/login/browser/begin", "/v1/login/browser",
+    "/v1/signup/invitation", "/v1/reset/begin", "/v1/reset/look", "/v1/reset", "/v1/machine/uploaded",
 }  # fmt: skip
 
 

@@ -69,6 +69,7 @@ async def test_requests_of_an_administrator_get_the_declared_replies(auth, tmp_p
     ann = await auth.sign_up("ann")
     await auth.make_admin(ann)
     await ann.team()
+    assert not auth.services.web_url, "with a page, PUT /v1/admin/mail would connect to the generated hosts"
     async with served(auth) as url:
         status, said = await schemathesis(tmp_path, url, ann.access, "--exclude-name-regex", OWN_END)
         assert status == 0, said

@@ -24,6 +24,7 @@ BODIES = {
     "/v1/spaces/{space}/groups": {"group": "staff", "role": "reader"},
     "/v1/admin/users/{user}": {"disabled": False},
     "/v1/admin/users/{user}/password": {"new": PASSWORD},
+    "/v1/admin/mail/invites": {"address": "new@example.org", "admin": True},
     "/v1/admin/invites": {"admin": True},
 }
 

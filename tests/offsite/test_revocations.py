@@ -62,6 +62,8 @@ def give_rights(cluster):
         "recovery_codes"
     ]
     cluster.sql(PASSKEY, told.careful.name, b"stolen")
+    cluster.sql("insert into auth.emails (user_id, address) select id, 'old@example.org' from auth.users")
+    cluster.sql("insert into auth.mail_links select min(id), 'reset', '', '', 'infinity' from auth.users")
     told.gone = Sharer(cluster, "gone")
     cluster.sql(LINK, told.gone.name)
     cluster.sql(
@@ -94,6 +96,8 @@ def revoke(told):
     told.cluster.sql(PASSKEY, told.careful.name, b"new")
     told.new_codes = told.careful.ask("POST", "/v1/factors/recovery-codes")["recovery_codes"]
     told.cluster.sql(LINK, told.linked.name)
+    told.cluster.sql("delete from auth.emails where user_id > 2")
+    told.cluster.sql("update auth.emails set address = 'new@example.org' where user_id = 2")
     told.cluster.sql("update auth.users set suspended_at = now() where name = $1", told.gone.name)
     told.cluster.sql("update auth.sso_accounts set groups = $1, refresh_token = 'newer'", ['a "b", c'])
     ann.end(f"/v1/spaces/{told.team}/groups?group=staff")
@@ -123,6 +127,9 @@ def assert_revoked(told):
     assert [signs_in(user) for user in users] == [True, True, False, False, False]
     assert signs_in(told.lowered, NEW_PASSWORD)
     assert not signs_in(told.linked)
+    addresses = dict(cluster.sql("select user_id, address from auth.emails"))
+    assert addresses == {1: "old@example.org", 2: "new@example.org"}
+    assert cluster.sql("select 1 from auth.mail_links") == []
     assert [row[0] for row in cluster.sql("select name from auth.users where suspended_at is not null")] == [
         told.gone.name
     ]

@@ -31,6 +31,7 @@ def sign_up(page: Page, name: str) -> None:
     ).to_be_visible()  # both forms have these fields
     page.get_by_label("User name").fill(name)
     page.get_by_label("Password").fill(PASSWORD)
+    page.get_by_label("Repeat it").fill(PASSWORD)
     page.get_by_role("button", name="Create the account").click()
     expect(page.get_by_text("This folder is empty.")).to_be_visible()
 

@@ -340,7 +340,7 @@ def test_an_invited_user_with_only_a_browser_sorts_shares_and_gets_back_300_phot
     tour = start()
     page = tour.page
     page.goto(invitation)
-    tour.fill(user=f"Grandma-{secrets.token_hex(3)}@example.org", password=PASSWORD)
+    tour.fill(user=f"Grandma-{secrets.token_hex(3)}@example.org", password=PASSWORD, repeated=PASSWORD)
     tour.press("Create the account")
     tour.follow(f"Family ({ann.name})")
     page.locator("#folders").set_input_files(folder)

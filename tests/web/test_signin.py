@@ -124,7 +124,7 @@ def next_code(site, secret):
 
 def sign_up(tour, name):
     tour.page.goto("/sign-up")
-    tour.fill(user=name, password=PASSWORD)
+    tour.fill(user=name, password=PASSWORD, repeated=PASSWORD)
     tour.press("Create the account")
 
 

@@ -42,11 +42,13 @@ from cloudverge_web.pages.editing import make_edit_routes
 from cloudverge_web.pages.entering import Entering, proof_url
 from cloudverge_web.pages.entry import make_entry_routes
 from cloudverge_web.pages.filelinkpage import FileLinkPages, make_received_routes
+from cloudverge_web.pages.forgotten import make_forgotten_routes
 from cloudverge_web.pages.linkdoor import LinkDoor
 from cloudverge_web.pages.linkpage import LinkPages
 from cloudverge_web.pages.linkpreviews import LinkPreviews
 from cloudverge_web.pages.methods import make_method_routes
 from cloudverge_web.pages.moving import make_moving_routes
+from cloudverge_web.pages.notices import make_notice_routes
 from cloudverge_web.pages.past import make_trash_routes
 from cloudverge_web.pages.rendering import PACKAGE, Pages
 from cloudverge_web.pages.search import make_search_routes
@@ -118,6 +120,7 @@ def make_app(
     for router in (
         make_entry_routes(pages, devices, is_secure=is_secure, auth_port=auth_port),
         make_method_routes(entering),
+        make_forgotten_routes(entering),
         make_security_routes(entering),
         *_page_routes(pages, devices, upload_links, thumbnails),
         make_upload_routes(uploads, spaces),
@@ -153,6 +156,7 @@ def _page_routes(
         make_change_routes(browser, upload_links, selections),
         make_edit_routes(pages, texts),
         make_moving_routes(pages, selections),
+        make_notice_routes(pages),
         make_search_routes(pages),
         make_trash_routes(pages),
         make_activity_routes(pages),
@@ -228,7 +232,7 @@ def answer_errors(api: FastAPI, pages: Pages) -> None:
         return answer(request, Refused(Code.INVALID, "this address is not complete"))
 
     async def bug(request: Request, error: Exception) -> Response:
-        path = re.sub("^/(l|s|add)/[^/]+", r"/\1/SECRET", request.url.path)
+        path = re.sub("^/(l|s|add|email/confirm)/[^/]+", r"/\1/SECRET", request.url.path)
         log.error("a request failed", method=request.method, path=path, exc_info=error)
         return answer(
             request,

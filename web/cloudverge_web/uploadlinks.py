@@ -6,6 +6,7 @@ token may change the folder, but the people with the link never get it: this ser
 
 import hashlib
 import secrets
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -14,7 +15,7 @@ import trio
 from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.account.credentials import CLUSTER_ID
 from cloudverge_client.account.identity import MachineIdentity
-from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_web import statefile
 from cloudverge_web.devices import Place
 
@@ -63,6 +64,13 @@ class UploadLinks:
             )
         except FileNotFoundError:
             raise Refused(Code.NOT_FOUND, "this link does not exist, or it has ended") from None
+
+    async def announce(self, link: UploadLink) -> None:
+        """Give its maker a notice of one more file. The file is stored, so no failure here may reach its sender."""
+        with suppress(CloudVergeError):
+            await self._auth.ask(
+                "POST", "/v1/machine/uploaded", dict, body={"token": link.token}, timeout_s=3.0
+            )
 
     def identity(self, link: UploadLink) -> MachineIdentity:
         """The identity with which its space is opened."""

@@ -79,15 +79,17 @@ AUTH: Final = _routes(
         POST /v1/login/passkey/begin  POST /v1/login/passkey
         POST /v1/login/sso/begin  POST /v1/login/sso
         POST /v1/login/browser/begin  POST /v1/login/browser
+        POST /v1/signup/invitation  POST /v1/reset/begin  POST /v1/reset/look  POST /v1/reset  POST /v1/machine/uploaded
     """),
     (Rule(Role.USER), """
         GET /v1/whoami  POST /v1/logout  POST /v1/logout/others  POST /v1/password  POST /v1/claim  POST /v1/proof
         GET /v1/factors  POST /v1/prolong
+        GET,PATCH /v1/email  POST /v1/email/confirm  GET /v1/notices  GET /v1/notices/unread  POST /v1/notices/read
         GET /v1/devices  DELETE /v1/devices/{device}  GET,DELETE /v1/devices/{device}/additions
         GET,POST /v1/spaces  GET /v1/spaces/deleted  POST /v1/tickets
         GET /v1/grants  PATCH,DELETE /v1/grants/{grant}  GET /v1/people
     """),
-    (Rule(Role.USER, recent=True), "POST /v1/sso/link"),
+    (Rule(Role.USER, recent=True), "POST /v1/sso/link  PUT,DELETE /v1/email"),
     (Rule(Role.USER, recent_if="the account has a password; others have no second factors here"), """
         POST /v1/factors/totp/begin  POST,DELETE /v1/factors/totp  POST /v1/factors/recovery-codes
         POST /v1/factors/passkeys/begin  POST /v1/factors/passkeys  DELETE /v1/passkeys/{passkey}
@@ -108,14 +110,15 @@ AUTH: Final = _routes(
         GET,POST /v1/admin/users  GET /v1/admin/users/{user}/deletion  DELETE /v1/admin/users/{user}
         GET /v1/admin/spaces  PATCH /v1/admin/spaces/{space}  GET /v1/admin/log  POST /v1/admin/keys
         GET /v1/admin/invites  DELETE /v1/admin/invites/{invite}  GET,PUT /v1/admin/policy
-        GET /v1/admin/factors  GET /v1/admin/sso  POST /v1/admin/sso/refresh  GET,PUT /v1/admin/directory
+        GET /v1/admin/factors  GET /v1/admin/sso  POST /v1/admin/sso/refresh
+        GET /v1/admin/mail  POST /v1/admin/mail/test  GET,PUT /v1/admin/directory
     """),
     (Rule(Role.ADMIN, recent_if="it lets somebody sign in as an administrator"), """
         PATCH /v1/admin/users/{user}  PUT /v1/admin/users/{user}/password  POST /v1/admin/users/{user}/restore
-        POST /v1/admin/invites
+        POST /v1/admin/mail/invites  POST /v1/admin/invites
     """),
     (Rule(Role.ADMIN, recent=True), """
-        PUT /v1/admin/factors  DELETE /v1/admin/users/{user}/factors  PUT,DELETE /v1/admin/sso
+        PUT /v1/admin/factors  DELETE /v1/admin/users/{user}/factors  PUT,DELETE /v1/admin/sso  PUT,DELETE /v1/admin/mail
     """),
     (Rule(Role.OPERATOR | Role.WEB), "POST /v1/links/open  POST /v1/links/ticket"),
     (Rule(Role.OPERATOR | Role.WEB | Role.OWN_STORAGE | Role.NODE), "GET /v1/metaservers"),
@@ -155,7 +158,7 @@ CHUNKSERVER: Final = _routes(_OF_ALL, (Rule(Role.OPERATOR), "GET /metrics  GET /
 # rows decide about roles in spaces and recent sign-ins.
 WEB: Final = _routes(
     (Rule(ANYONE), """
-        GET /healthz  OPTIONS /  * /static/{path:path}  GET /sign-in-port
+        GET /healthz  OPTIONS /  * /static/{path:path}  GET /sign-in-port  GET,POST /forgot  GET,POST /reset
         GET,POST /sign-up  GET,POST /sign-in  POST /sign-in/code  POST /handover  GET,POST /enter
         GET /sign-in/sso  GET /sign-in/sso/back  POST /sign-in/passkey/begin  POST /sign-in/passkey
         * /l/{path:path}
@@ -164,6 +167,7 @@ WEB: Final = _routes(
     """),
     (Rule(Role.USER), """
         GET /  POST /sign-out  GET,POST /account  GET,POST /security  POST /security/passkey
+        GET /notices  GET /notices/{number}  GET,POST /email  GET /email/confirm/{secret}
         GET,POST /devices  GET,POST /connect  GET,POST /index.php/login/flow  GET,POST /login/v2/flow/{code}
         GET,POST /teams  GET,POST /teams/{space}
         GET,POST /files/{place}  GET,POST /files/{place}/{path:path}  GET /watch/{place}

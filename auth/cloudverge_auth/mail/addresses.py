@@ -41,7 +41,11 @@ async def of_user(pool: asyncpg.Pool, user: UserId) -> Email:
 
 
 async def keep_link(
-    connected: "PoolConnectionProxy", user: UserId, kind: Literal["confirmation", "reset"], address: str, secret: str
+    connected: "PoolConnectionProxy",
+    user: UserId,
+    kind: Literal["confirmation", "reset"],
+    address: str,
+    secret: str,
 ) -> None:
     """Store a link in the place of the user's last one of its kind. The user's row must be locked."""
     life = texts.RESET_LIFE if kind == "reset" else texts.CONFIRMATION_LIFE
@@ -57,7 +61,8 @@ async def propose(mailer: Mailer, caller: Caller, address: str) -> None:
         await mailer.deliver(address, texts.confirmation(mailer.url, caller.user_name, secret))
     except Refused:
         raise Refused(
-            Code.INVALID, f"no message could be sent to {address}: check the address, or tell your administrator"
+            Code.INVALID,
+            f"no message could be sent to {address}: check the address, or tell your administrator",
         ) from None
     async with transaction(mailer.pool) as connected:
         await signins.lock_caller(connected, caller)

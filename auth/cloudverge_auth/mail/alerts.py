@@ -33,7 +33,9 @@ class Alerts:
                 await connected.execute(_FORGET, [key for each in self._looks for key in each.problems])
             due = await connected.fetch(_CLAIM, list(lasting)) if lasting else []
         for user, address, keys in due:
-            if await self._mailer.tell(address, texts.alert(self._mailer.url, [lasting[key] for key in keys])):
+            if await self._mailer.tell(
+                address, texts.alert(self._mailer.url, [lasting[key] for key in keys])
+            ):
                 async with connection(self._mailer.pool) as connected:
                     await connected.execute(_SENT, user, keys)
 

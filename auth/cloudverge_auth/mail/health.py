@@ -26,7 +26,9 @@ def problems_in(told: Mapping[str, Any], metrics: str, now_s: float) -> dict[str
         name, state = server["label"] or server["name"], server["state"]
         is_low = state == "up" and server["free_bytes"] < LOW_SHARE * server["capacity_bytes"]
         if state == "silent":
-            found[f"silent {server['id']}"] = f"The storage server {name} does not answer: start it, or see cv nodes."
+            found[f"silent {server['id']}"] = (
+                f"The storage server {name} does not answer: start it, or see cv nodes."
+            )
         elif (state == "full" or is_low) and not server["bucket"]:
             found[f"{'low' if is_low else 'full'} {server['id']}"] = (
                 f"The disk of {name} is {'almost ' if is_low else ''}full: delete files, or see cv add-disk."
@@ -34,10 +36,14 @@ def problems_in(told: Mapping[str, Any], metrics: str, now_s: float) -> dict[str
     backup = told["backup"]
     age_s = backup["set_up_for_s"] if backup["age_s"] is None else backup["age_s"]
     if backup["is_set_up"] and age_s > TOO_OLD_S:
-        found["backup"] = "There is no complete backup of the last two days: see cv offsite list on the server."
+        found["backup"] = (
+            "There is no complete backup of the last two days: see cv offsite list on the server."
+        )
     daily = re.search(r"^cloudverge_backup_timestamp_seconds (\S+)", metrics, re.MULTILINE)
     if daily and 0 < float(daily[1]) < now_s - TOO_OLD_S:
-        found["metadata"] = "The last backup of the metadata is more than two days old: see cv status on the server."
+        found["metadata"] = (
+            "The last backup of the metadata is more than two days old: see cv status on the server."
+        )
     return found
 
 
@@ -54,7 +60,9 @@ class Probe:
         found: dict[str, str] = {}
         trust = ssl.create_default_context(cadata=self._ca_pem or None)
         headers = {"authorization": f"Bearer {self._join_token}"}
-        async with httpx.AsyncClient(verify=trust, headers=headers, timeout=WITHIN_S, trust_env=False) as http:
+        async with httpx.AsyncClient(
+            verify=trust, headers=headers, timeout=WITHIN_S, trust_env=False
+        ) as http:
             for url in filter(None, self._urls()):
                 with suppress(httpx.HTTPError, ValueError):
                     told = (await http.get(f"{url}/v1/servers")).raise_for_status().json()

@@ -41,7 +41,8 @@ class Mailer:
         """The same, or raises Refused(NOT_SUPPORTED)."""
         if (settings := await self.settings()) is None:
             raise Refused(
-                Code.NOT_SUPPORTED, "this service sends no mail: an administrator can set it up with cv admin mail set"
+                Code.NOT_SUPPORTED,
+                "this service sends no mail: an administrator can set it up with cv admin mail set",
             )
         return settings
 

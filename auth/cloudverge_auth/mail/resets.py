@@ -58,7 +58,9 @@ class Requests:
         async with connection(mailer.pool) as connected:
             found = await connected.fetch(_ACCOUNTS, account)
         for user, name, address in found:
-            await mailer.charge("reset", address)  # first, so that a flood cannot end the last link that was sent
+            await mailer.charge(
+                "reset", address
+            )  # first, so that a flood cannot end the last link that was sent
             secret = secrets.token_urlsafe(32)
             async with transaction(mailer.pool) as connected:
                 await signins.lock_user(connected, user)
@@ -78,7 +80,9 @@ async def _find(connected: "PoolConnectionProxy", secret: str) -> Reset:
     row = await connected.fetchrow(_FIND, hash_of(secret))
     if row is None:
         raise Refused(Code.NOT_FOUND, "this link was used, replaced, or has expired: ask for a new one")
-    return Reset(row["user_id"], row["name"], row["address"], await factors.of_user(connected, row["user_id"]))
+    return Reset(
+        row["user_id"], row["name"], row["address"], await factors.of_user(connected, row["user_id"])
+    )
 
 
 async def finish(mailer: Mailer, passwords: Passwords, secret: str, new: str, code: str) -> None:

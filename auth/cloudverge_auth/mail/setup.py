@@ -21,9 +21,13 @@ from cloudverge_wire.listen import is_loopback
 async def set_server(mailer: Mailer, caller: Caller, settings: Settings, to: str | None) -> None:
     """Use this server, if it takes a test message for the caller. To a new address, that is also the confirmation."""
     if not mailer.url:
-        raise Refused(Code.NOT_SUPPORTED, "messages link to the web page, and this cluster has none: run cv up --web")
+        raise Refused(
+            Code.NOT_SUPPORTED, "messages link to the web page, and this cluster has none: run cv up --web"
+        )
     if settings.password and settings.security == "none" and not is_loopback(settings.host):
-        raise Refused(Code.INVALID, "the password would cross the network unencrypted: use --security starttls or tls")
+        raise Refused(
+            Code.INVALID, "the password would cross the network unencrypted: use --security starttls or tls"
+        )
     confirmed = (await addresses.of_user(mailer.pool, caller.user)).address
     if not (to := to or confirmed):
         raise Refused(Code.INVALID, "the test message needs your own e-mail address: give it with --to")
@@ -43,7 +47,9 @@ async def send_test(mailer: Mailer, caller: Caller) -> None:
     """To the caller's confirmed address. Raises Refused."""
     await mailer.needed()
     if not (to := (await addresses.of_user(mailer.pool, caller.user)).address):
-        raise Refused(Code.NOT_FOUND, f"your account has no confirmed e-mail address: add one at {mailer.url}/email")
+        raise Refused(
+            Code.NOT_FOUND, f"your account has no confirmed e-mail address: add one at {mailer.url}/email"
+        )
     await mailer.send(to, texts.trial(mailer.url, caller.user_name))
 
 
@@ -56,6 +62,9 @@ async def switch_off(mailer: Mailer, caller: Caller) -> None:
 
 
 _SET = """
-insert into mail_server (settings) values ($1) on conflict (one) do update set settings = excluded.settings, trouble = ''
+insert into mail_server (settings) values ($1)
+on conflict (one) do update set settings = excluded.settings, trouble = ''
 """
-_END_ALL = "delete from mail_links; delete from alerts; update notices set mail_at = null where mail_at is not null"
+_END_ALL = (
+    "delete from mail_links; delete from alerts; update notices set mail_at = null where mail_at is not null"
+)

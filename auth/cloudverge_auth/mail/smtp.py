@@ -65,7 +65,9 @@ async def deliver(settings: Settings, to: str, message: Message) -> None:
                 password=settings.password or None,
                 use_tls=settings.security == "tls",
                 start_tls=settings.security == "starttls",  # True fails if the server does not offer it
-                tls_context=None if settings.security == "none" else await asyncio.to_thread(_trust, settings.ca),
+                tls_context=None
+                if settings.security == "none"
+                else await asyncio.to_thread(_trust, settings.ca),
             )
     except (aiosmtplib.SMTPException, OSError, ValueError) as error:
         raise Refused(
@@ -82,12 +84,16 @@ def _explained(error: Exception) -> str:
 
     if isinstance(error, aiosmtplib.SMTPRecipientsRefused):
         error = error.recipients[0]
-    said = f"{error.code} {error.message}" if isinstance(error, aiosmtplib.SMTPResponseException) else str(error)
+    said = (
+        f"{error.code} {error.message}" if isinstance(error, aiosmtplib.SMTPResponseException) else str(error)
+    )
     said = "".join(filter(str.isprintable, _line(said)))[:300] or "no answer in time"
     if isinstance(error, aiosmtplib.SMTPAuthenticationError):
         return f"has refused the login ({said}): check --login and its password"
     if isinstance(error, aiosmtplib.SMTPResponseException):
         return f"has refused the message ({said}): check the addresses, and whether it needs a login"
     if "CERTIFICATE_VERIFY_FAILED" in said:
-        return f"has a certificate that is not trusted ({said}): check its name, or give its authority with --ca"
+        return (
+            f"has a certificate that is not trusted ({said}): check its name, or give its authority with --ca"
+        )
     return f"cannot be used ({said}): check its name, its port and --security"

@@ -69,7 +69,9 @@ def changed(url: str, user: str, what: str) -> Message:
 
 def digest(url: str, user: str, sentences: Sequence[str]) -> Message:
     """One or more notices."""
-    subject = sentences[0].removesuffix(".") if len(sentences) == 1 else f"You have {len(sentences)} new notices"
+    subject = (
+        sentences[0].removesuffix(".") if len(sentences) == 1 else f"You have {len(sentences)} new notices"
+    )
     end = f"This message is for the account {user}. You can turn such messages off at {url}/email"
     return Message("notice", subject, (*sentences, f"{url}/notices", end))
 

@@ -110,7 +110,9 @@ def _add_public(router: APIRouter, services: Services) -> None:
     async def look_at_reset(body: bodies.LinkSecret) -> bodies.ResetOut:
         """The account of a link. The link stays unused."""
         found = await resets.look(services.pool, body.secret.get_secret_value())
-        return bodies.ResetOut(user=found.name, needs_code=found.factors.has_any, has_totp=found.factors.has_totp)
+        return bodies.ResetOut(
+            user=found.name, needs_code=found.factors.has_any, has_totp=found.factors.has_totp
+        )
 
     @router.post("/v1/reset")
     async def finish_reset(body: bodies.ResetFinish) -> Fine:

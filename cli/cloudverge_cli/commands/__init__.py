@@ -6,6 +6,6 @@ Reading order:
 - starting with the machine: systemdunits, unitfolder, autostart, adopt;
 - status: status, verdict (chooses the first line of ``cv status``), localcluster, conflicts, doctor, terminal;
 - what stays on this device: pins; earlier states: past; search; the page in a browser: web, thumbnails;
-- accounts and rights: signin, proving, twofactor, devices, spaces, sharing, explain, admin, adminsignin;
+- accounts and rights: signin, proving, twofactor, devices, spaces, sharing, explain, admin, adminsignin, adminmail;
 - their shared parts: flags, inmount, paths, grantedpaths, prompts, trust, tables.
 """

@@ -8,7 +8,7 @@ from typing import Annotated, Final
 
 import typer
 
-from cloudverge_cli.commands import adminsignin, prompts
+from cloudverge_cli.commands import adminmail, adminsignin, prompts
 from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, Yes, wish_of
 from cloudverge_cli.commands.proving import proved
 from cloudverge_cli.commands.tables import say, show, show_json
@@ -37,6 +37,7 @@ admin.add_typer(quotas, name="quota")
 admin.add_typer(invites, name="invite")
 admin.add_typer(adminsignin.sso, name="sso")
 admin.add_typer(adminsignin.factors, name="2fa")
+admin.add_typer(adminmail.mail, name="mail")
 
 Account = Annotated[str, typer.Argument(metavar="NAME", help="The user's name.", callback=user_of)]
 OwnPassword = Annotated[

@@ -31,23 +31,38 @@ class Security(StrEnum):
 
 PORTS: Final = {Security.STARTTLS: 587, Security.TLS: 465, Security.NONE: 25}
 
-Host = Annotated[str, typer.Argument(metavar="HOST[:PORT]", help="The SMTP server, such as smtp.example.org.")]
+Host = Annotated[
+    str, typer.Argument(metavar="HOST[:PORT]", help="The SMTP server, such as smtp.example.org.")
+]
 Sender = Annotated[str, typer.Option("--from", metavar="ADDRESS", help="The sender of all messages.")]
 To = Annotated[
-    str, typer.Option("--to", metavar="ADDRESS", help="Your own address, if your account has none yet.", show_default=False)
+    str,
+    typer.Option(
+        "--to", metavar="ADDRESS", help="Your own address, if your account has none yet.", show_default=False
+    ),
 ]
 Login = Annotated[
-    str, typer.Option("--login", metavar="NAME", help="The name at the SMTP server (default: the sender).", show_default=False)
+    str,
+    typer.Option(
+        "--login",
+        metavar="NAME",
+        help="The name at the SMTP server (default: the sender).",
+        show_default=False,
+    ),
 ]
 SecretFile = Annotated[
-    Path | None, typer.Option("--secret-file", metavar="FILE", help="File with the password at the SMTP server.")
+    Path | None,
+    typer.Option("--secret-file", metavar="FILE", help="File with the password at the SMTP server."),
 ]
 Encryption = Annotated[
     Security | None,
-    typer.Option("--security", metavar="KIND", help="starttls, tls or none (default: tls on port 465, else starttls)."),
+    typer.Option(
+        "--security", metavar="KIND", help="starttls, tls or none (default: tls on port 465, else starttls)."
+    ),
 ]
 Ca = Annotated[
-    Path | None, typer.Option("--ca", metavar="FILE", help="Verify the SMTP server with this certificate authority.")
+    Path | None,
+    typer.Option("--ca", metavar="FILE", help="Verify the SMTP server with this certificate authority."),
 ]
 
 
@@ -70,7 +85,9 @@ def _authority_in(file: Path) -> str:
         pem = pem_of(file.read_bytes()).decode()
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
     except (OSError, ValueError) as error:
-        raise Refused(Code.INVALID, f"no certificate can be read from {file} ({error}): give a PEM file") from None
+        raise Refused(
+            Code.INVALID, f"no certificate can be read from {file} ({error}): give a PEM file"
+        ) from None
     return pem
 
 
@@ -110,7 +127,11 @@ def set_server(
     """Set the SMTP server. Nothing changes unless it takes a test message for you."""
     if login and not secret_file:
         raise Refused(Code.INVALID, "--login needs its password: give that with --secret-file")
-    body = server_in(host, security) | {"sender": sender, "to": to or None, "ca": _authority_in(ca) if ca else ""}
+    body = server_in(host, security) | {
+        "sender": sender,
+        "to": to or None,
+        "ca": _authority_in(ca) if ca else "",
+    }
     if secret_file:
         body |= {"login": login or sender, "password": prompts.secret_in(secret_file, "SMTP password")}
 
@@ -123,7 +144,9 @@ def set_server(
 
 
 @mail.command("show")
-def show_server(server: Server = "", cluster: Cluster = None, user: User = "", as_json: AsJson = False) -> None:
+def show_server(
+    server: Server = "", cluster: Cluster = None, user: User = "", as_json: AsJson = False
+) -> None:
     """Show the SMTP server, and whether the last message has failed."""
 
     async def as_one_value(people: People) -> None:

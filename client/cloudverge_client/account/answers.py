@@ -345,6 +345,7 @@ class Invite(msgspec.Struct, frozen=True):
     created_at: Moment = None
     state: str = ""
     used_by: str = ""
+    to: str = ""  # the address, if it was mailed
 
 
 class NewInvite(msgspec.Struct, frozen=True):
@@ -374,6 +375,7 @@ class Methods(msgspec.Struct, frozen=True):
 
     sso: str = ""
     passkeys: str = ""
+    can_reset: bool = False  # a forgotten password, by mail
 
 
 class Passkey(msgspec.Struct, frozen=True):

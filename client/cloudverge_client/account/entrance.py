@@ -58,7 +58,9 @@ class Entrance:
         more = {"code": code} if code else {}
         return await self._post("login", Tokens, user=user, password=password, device=device, **more)
 
-    async def sign_up(self, user: str, password: str, device: str, invite: str, display_name: str = "") -> Tokens:
+    async def sign_up(
+        self, user: str, password: str, device: str, invite: str, display_name: str = ""
+    ) -> Tokens:
         """Create an account first."""
         more = {"invite": invite} if invite else {}
         more |= {"display_name": display_name} if display_name else {}

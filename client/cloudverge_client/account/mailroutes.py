@@ -56,7 +56,9 @@ class MailRoutes:
 
     async def _ask(self, method: str, path: str, reply: type[T], /, **body: object) -> T:
         return await self._sign_in.asked(
-            lambda access: self._auth.ask(method, path, reply, body=body or None, token=access, timeout_s=WITHIN_S)
+            lambda access: self._auth.ask(
+                method, path, reply, body=body or None, token=access, timeout_s=WITHIN_S
+            )
         )
 
     async def settings(self) -> MailServer:
@@ -74,7 +76,9 @@ class MailRoutes:
     async def invite(
         self, address: str, *, admin: bool = False, until: int | None = 0, space: int | None = None
     ) -> None:
-        await self._ask("POST", "/v1/admin/mail/invites", Fine, address=address, admin=admin, until=until, space=space)
+        await self._ask(
+            "POST", "/v1/admin/mail/invites", Fine, address=address, admin=admin, until=until, space=space
+        )
 
     async def email(self) -> Email:
         return await self._ask("GET", "/v1/email", Email)

@@ -11,6 +11,7 @@ from cloudverge_client.account import answers as a
 from cloudverge_client.account.authserver import AuthClient, Ticket, Tokens
 from cloudverge_client.account.clusteraddress import Endpoints
 from cloudverge_client.account.entrance import PROVIDER_WITHIN_S
+from cloudverge_client.account.mailroutes import MailRoutes
 from cloudverge_client.account.metaroutes import HEALTH_WITHIN_S as HEALTH_WITHIN_S  # released here
 from cloudverge_client.account.metaroutes import PLACES_AT_ONCE as PLACES_AT_ONCE
 from cloudverge_client.account.metaroutes import MetaRoutes
@@ -40,6 +41,7 @@ class People(MetaRoutes):
         super().__init__(endpoints)
         self._auth = auth
         self.sign_in = sign_in
+        self.mail = MailRoutes(auth, sign_in)
 
     def tls(self) -> ssl.SSLContext | None:
         """The TLS settings for the servers of the cluster."""

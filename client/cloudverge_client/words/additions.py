@@ -28,6 +28,8 @@ def addition_in_words(each: Addition) -> str:
         case "member" | "group":
             before = f", and was {each.before} before" if each.before else ""
             return f"{each.kind}: {each.name} is {each.role} of {each.space_name}{before}"
+        case "email":
+            return f"e-mail address: {each.name} can reset your password"
         case "invitation":
             return f"invitation {each.id}: for a new {each.role or 'user'}"
     role, space = each.role and f" as {each.role}", each.space_name and f" in {each.space_name}"

@@ -1,7 +1,7 @@
 """The web page: HTML made on the server, which also works without scripts.
 
 Reading order: rendering (templates and what all pages show), forms; then one module for each subject: entering, entry
-(signing in and out), methods (passkeys and single sign-on),
+(signing in and out), methods (passkeys and single sign-on), forgotten (passwords), notices with unread,
 browse (folders and files) with listing, previews and tables, editing with textsaving,
 search, changes (what the forms of these pages do) with
 selections, transfers, moving and undoing, past (trash and versions), sharing,

@@ -59,6 +59,8 @@ async def _choosing(
         reset = await entering.entrance(request).look_at_reset(secret)
     except Refused as error:
         return await _asking(entering, request, status_of(error.code), error.message)
-    page = entering.pages.public("forgotten.html", status, step="choose", reset=reset, secret=secret, message=message)
+    page = entering.pages.public(
+        "forgotten.html", status, step="choose", reset=reset, secret=secret, message=message
+    )
     page.headers["cache-control"] = "no-store"
     return page

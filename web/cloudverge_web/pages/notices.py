@@ -33,7 +33,9 @@ def make_notice_routes(pages: Pages) -> APIRouter:
             await mail.mark_read(max(each.id for each in found))
         pages.unread.forget(visit)
         visit.forget_places()  # so that the sidebar agrees with the notices
-        return await pages.page(visit, "notices.html", section="notices", notices=found, email=await mail.email())
+        return await pages.page(
+            visit, "notices.html", section="notices", notices=found, email=await mail.email()
+        )
 
     @router.get("/notices/{number}")
     async def follow(request: Request, number: int) -> Response:
@@ -62,7 +64,12 @@ async def _address_of(visit: Visit, notice: Notice) -> str:
 def _add_email(router: APIRouter, pages: Pages) -> None:
     async def page(request: Request, status: int = 200, **values: str) -> Response:
         visit = visit_of(request)
-        known = {"email": await visit.device.people.mail.email(), "proof": proof_url(EMAIL), "secret": "", "typed": ""}
+        known = {
+            "email": await visit.device.people.mail.email(),
+            "proof": proof_url(EMAIL),
+            "secret": "",
+            "typed": "",
+        }
         return await pages.page(visit, "email.html", status, **(notice_in(request) | known | values))
 
     @router.get(EMAIL)

@@ -18,6 +18,7 @@ from cloudverge_client.pacing import paced
 from cloudverge_client.words.additions import NOT_ENDED
 from cloudverge_protocol.jsontext import readable
 from cloudverge_web.devices import Place
+from cloudverge_web.pages.unread import Unread
 from cloudverge_web.views import may_write
 from cloudverge_web.visits import Visit
 
@@ -121,6 +122,7 @@ class Pages:
     """Renders pages."""
 
     def __init__(self) -> None:
+        self.unread = Unread()
         self._templates = Environment(
             loader=PackageLoader(PACKAGE), autoescape=True, undefined=StrictUndefined, trim_blocks=True,
             lstrip_blocks=True,
@@ -184,6 +186,7 @@ class Pages:
             "is_admin": visit.who.admin,
             "place": place,
             "spaces": spaces,
+            "unread": await self.unread.of(visit),
             "note": NOTES_OF_MANY[note].format(count)
             if count > 1 and note in NOTES_OF_MANY
             else NOTES.get(note, ""),

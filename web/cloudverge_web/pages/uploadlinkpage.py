@@ -23,7 +23,7 @@ def make_upload_link_routes(
         identity = upload_links.identity(link)
         return Target(
             link.owner, lambda: spaces.use(link.owner, link.place, identity, link.payer or link.by), (),
-            f"/add/{request.path_params['code']}", may_replace=False,
+            f"/add/{request.path_params['code']}", may_replace=False, done=lambda: upload_links.announce(link),
         )  # fmt: skip
 
     @router.get("/add/{code}")
@@ -33,7 +33,9 @@ def make_upload_link_routes(
             link = await upload_links.find(code)
             identity = upload_links.identity(link)
             ticket = await identity.ticket()  # it names the present owner, also after a handover
-            async with spaces.use(link.owner, link.place, identity, link.payer or link.by):  # else it has ended
+            async with spaces.use(
+                link.owner, link.place, identity, link.payer or link.by
+            ):  # else it has ended
                 by = sender_of(ticket.by or link.by, ticket.by_name)
                 page = pages.public("uploadlink.html", name=link.name, by=by, upload=f"/add/{code}/upload")
         except CloudVergeError as error:
