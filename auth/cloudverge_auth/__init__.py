@@ -8,7 +8,8 @@ Reading order:
 1. ``schema/*.sql``: every table and column. The view ``working_grants`` defines which grants are valid.
 2. ``keys``, ``tokens``, ``certificates`` (pure)
 3. Sign-in: ``accounts``, ``signins``, ``devices``, ``loginrate``, ``passwords``, ``signingkeys``; ``policy`` and
-   ``invites`` (who may sign up); ``admin``; ``deletion`` and ``namereuse`` (the end of a user)
+   ``invites`` (who may sign up); ``commonpasswords``; ``admin``; ``deletion``, ``handover`` and ``namereuse`` (the
+   end of a user)
 4. Other ways in: ``factors``, ``steps``, ``passkeys``, ``browserlogin``; single sign-on: ``ssosettings``, ``oidc``,
    ``sso``, ``ssorefresh``
 5. Rights: ``spaces``, ``members``, ``groups``, ``userlookup``, ``grants``, ``links``, ``tickets``; their end:

@@ -50,6 +50,7 @@ class Credentials(msgspec.Struct, frozen=True):
     address: str  # where the request came from
     invite: str = ""
     code: str = ""  # of an authenticator app, or a recovery code
+    display_name: str = ""  # of a new user
 
     def __repr__(self) -> str:
         return f"Credentials({self.user!r})"
@@ -73,7 +74,7 @@ class Accounts:
         """Create a user and a first space of the same name; raises Denied(FORBIDDEN), Refused(EXISTS, BUSY)."""
         await loginrate.charge(self._pool, loginrate.sign_up_charges(given.address))
         invite = await policy.check_sign_up(self._pool, self.defaults, given.invite)
-        hashed = await self._passwords.hash(given.password)
+        hashed = await self._passwords.hash_new(given.password, given.user)
         await namereuse.purge_due(self._pool, given.user)  # the sweep may be minutes away
         try:
             made = await self._create(given, hashed, invite)
@@ -85,7 +86,7 @@ class Accounts:
 
     async def create(self, caller: Caller, name: str, password: str) -> None:
         """The same for an administrator, without a sign-in; raises Refused(EXISTS)."""
-        hashed = await self._passwords.hash(password)
+        hashed = await self._passwords.hash_new(password, name)
         await namereuse.purge_due(self._pool, name)
         try:
             async with transaction(self._pool) as connected:
@@ -105,6 +106,7 @@ class Accounts:
     async def _create(self, given: Credentials, hashed: str, invite: str) -> SignIn | None:
         async with transaction(self._pool) as connected:
             user = await self.insert(connected, given.user, hashed)
+            await connected.execute(_SET_NAME, user, given.display_name)
             admin = bool(invite) and await invites.use(connected, invite, user)
             if admin:
                 await connected.execute("update users set admin = true where id = $1", user)
@@ -171,7 +173,7 @@ class Accounts:
         if not await self._passwords.check(known, old):
             raise Denied(Code.FORBIDDEN, "the old password is wrong")
         await loginrate.give_back(self._pool, charges)
-        hashed = await self._passwords.hash(new)
+        hashed = await self._passwords.hash_new(new, caller.user_name)
         async with transaction(self._pool) as connected:
             if await connected.fetchval(_SAME, caller.user, known):
                 await _set_password(connected, caller, caller.user, hashed)
@@ -186,7 +188,7 @@ class Accounts:
         Only the caller's own sign-in continues. Single sign-on ends for the user, with the rights from groups. Raises
         Denied(FORBIDDEN), Refused(NOT_FOUND).
         """
-        hashed = await self._passwords.hash(new)
+        hashed = await self._passwords.hash_new(new, name)
         async with transaction(self._pool) as connected:
             user, _ = await admin.lock(connected, caller, name)
             await admin.guard_administrator(connected, caller, user)
@@ -196,6 +198,17 @@ class Accounts:
                 await members.follow_user(connected, user)
             detail = f"{name}, whose single sign-on ends" if had_sso else name
             await audit.record(connected, caller, ACCOUNTS, "password.reset", detail)
+
+    async def display_name(self, user: UserId) -> str:
+        """The name that the user has chosen for others to see; "": none."""
+        async with connection(self._pool) as connected:
+            return str(await connected.fetchval("select display_name from users where id = $1", user))
+
+    async def set_display_name(self, caller: Caller, name: str) -> None:
+        """It need not be unique, so it never stands for a user in a right."""
+        async with transaction(self._pool) as connected:
+            if await connected.fetchval(_SET_NAME, caller.user, name):
+                await audit.record(connected, caller, ACCOUNTS, "user.name", f"{caller.user_name}: {name}")
 
 
 async def _set_password(connected: "PoolConnectionProxy", caller: Caller, user: UserId, hashed: str) -> None:
@@ -212,6 +225,7 @@ _SAME = """
 select true from users where id = $1 and password_hash = $2 and disabled_at is null for no key update
 """
 _SET_HASH = "update users set password_hash = $2 where id = $1"
+_SET_NAME = "update users set display_name = $2 where id = $1 and display_name <> $2 returning true"
 _UNLINK = """
 with resumed as (update users set suspended_at = null where id = $1)
 delete from sso_accounts where user_id = $1 returning true

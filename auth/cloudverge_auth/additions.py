@@ -216,7 +216,7 @@ select 'account' as kind, at, said || ' ' || detail as name,
     coalesce((select name from spaces where id = space_id and action <> 'space.delete'), '') as space_name
 from audit join (values
     ('user.create', 'created the user'), ('user.restore', 'restored the user'), ('user.change', 'changed'),
-    ('user.delete', 'deleted the user'),
+    ('user.delete', 'deleted the user'), ('user.transfer', 'handed over the files of'),
     ('password.reset', 'set the password of'), ('factor.reset', 'removed the second factors of'),
     ('factor.add', 'added'), ('factor.codes', 'made'), ('sso.set', 'set the sign-in provider'),
     ('policy.sign_up', 'set sign-up to'), ('policy.factor', 'made second factors'),

@@ -40,6 +40,8 @@ class User(msgspec.Struct, frozen=True):
     spaces: int
     restorable_until: datetime | None  # of a deleted user
     suspended: bool = False  # by the sign-in provider
+    display_name: str = ""
+    signed_in_at: datetime | None = None  # or when a device last renewed its sign-in
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -97,14 +99,19 @@ async def user_of(connected: "PoolConnectionProxy", user: UserId) -> User:
 
 
 async def lock(
-    connected: "PoolConnectionProxy", caller: Caller, name: str, *, may_be_deleted: bool = False
+    connected: "PoolConnectionProxy",
+    caller: Caller,
+    name: str,
+    *,
+    may_be_deleted: bool = False,
+    also: str = "",
 ) -> tuple[UserId, bool]:
     """Lock a user for a change by an administrator; also returns whether it is the last administrator.
 
-    All administrators are locked, too, so that two of them cannot remove each other. Raises Denied,
-    Refused(NOT_FOUND, NOT_PERMITTED).
+    All administrators are locked, too, so that two of them cannot remove each other. So is the user ``also``.
+    Raises Denied, Refused(NOT_FOUND, NOT_PERMITTED).
     """
-    locked = await connected.fetch(_LOCK, name)
+    locked = await connected.fetch(_LOCK, name, also)
     if not any(row["id"] == caller.user and row["able"] for row in locked):
         raise Denied(Code.FORBIDDEN, FOR_ADMINISTRATORS)
     target = next((row for row in locked if row["name"] == name), None)
@@ -134,6 +141,12 @@ async def spaces_named(pool: asyncpg.Pool, name: str) -> dict[SpaceId, str]:
         return {row["id"]: row["name"] for row in await connected.fetch(_NAMED, name)}
 
 
+async def all_spaces(pool: asyncpg.Pool) -> list[asyncpg.Record]:
+    """All spaces whose files still exist, sorted by name."""
+    async with connection(pool) as connected:
+        return await connected.fetch(_SPACES)
+
+
 async def change_space(
     pool: asyncpg.Pool, caller: Caller, space: SpaceId, quota_bytes: int | None, quota_inodes: int | None
 ) -> None:
@@ -149,15 +162,16 @@ async def change_space(
 _USERS = """
 select u.name as user, u.id as user_id, u.admin, u.disabled_at is not null as disabled,
     u.quota_bytes, u.quota_inodes, u.created_at, date_of(u.purge_from) as restorable_until,
-    u.suspended_at is not null as suspended,
+    u.suspended_at is not null as suspended, u.display_name, d.signed_in_at,
     (select count(*) from spaces s where s.owner_id = u.id and s.deleted_at is null) as spaces
 from users u
+left join (select user_id, max(seen_at) as signed_in_at from devices group by user_id) d on d.user_id = u.id
 """
 _LISTED = "where u.purge_from is null or u.purge_from > cluster_time() order by u.name"
 _LOCK = """
 select id, name, admin and disabled_at is null as able, deleted_at is not null as is_deleted,
     password_hash <> '' as has_password
-from users where admin or name = $1 order by id for no key update
+from users where admin or name in ($1, $2) order by id for no key update
 """
 _CHANGE = """
 update users set
@@ -175,4 +189,11 @@ where id = $1 and deleted_at is null returning id
 _NAMED = """
 select s.id, u.name from spaces s join users u on u.id = s.owner_id
 where lower(s.name) = lower($1) and s.deleted_at is null order by s.id limit 100
+"""
+_SPACES = """
+select s.id, s.name, s.kind, o.name as owner, s.quota_bytes, s.quota_inodes, date_of(s.purge_from) as restorable_until,
+    (select count(*) from members m join users u on u.id = m.user_id and u.deleted_at is null where m.space_id = s.id)
+        as members
+from spaces s join users o on o.id = s.owner_id
+where s.purge_from is null or s.purge_from > cluster_time() order by lower(s.name), s.id
 """

@@ -2,16 +2,16 @@
 
 A deleted user is a disabled user whose personal space is deleted. Memberships, grants and the name stay for
 KEPT_DAYS, so a restore cannot meet another account. Then the metaserver removes the space like any other, and
-``namereuse`` frees the name.
+``namereuse`` frees the name. With a receiver, ``handover`` first takes the files out of the account.
 """
 
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import asyncpg
 import msgspec
 
-from cloudverge_auth import admin, audit, epochs, members, signins, spaces
+from cloudverge_auth import admin, audit, epochs, handover, members, signins, spaces
 from cloudverge_auth.admin import User
 from cloudverge_auth.audit import ACCOUNTS
 from cloudverge_auth.signins import Caller
@@ -22,6 +22,8 @@ from cloudverge_wire.database import transaction
 if TYPE_CHECKING:
     from asyncpg.pool import PoolConnectionProxy
 
+MAX_NAMED: Final = 100
+
 
 class Handover(msgspec.Struct, frozen=True):
     """A team space that counts for the quota of the owner ``to`` after the deletion."""
@@ -30,6 +32,16 @@ class Handover(msgspec.Struct, frozen=True):
     name: str
     to: str
     to_id: UserId
+
+
+class EndingLink(msgspec.Struct, frozen=True):
+    """A link or a token that stops working."""
+
+    id: int
+    kind: str
+    label: str
+    space_name: str
+    path: str
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -42,27 +54,36 @@ class Plan(msgspec.Struct, frozen=True):
     received: int
     invitations: int
     handovers: list[Handover]
+    links: list[EndingLink]
+    more_links: int
+    transfer: handover.Transfer | None
 
 
-async def preview(pool: asyncpg.Pool, caller: Caller, name: str) -> Plan:
+async def preview(pool: asyncpg.Pool, caller: Caller, name: str, to: str = "") -> Plan:
     """What ``delete`` would do; raises the same errors."""
     async with transaction(pool) as connected:
-        return await _plan(connected, await _lock_deletable(connected, caller, name), name)
+        return await _plan(connected, await _lock_deletable(connected, caller, name, to), name, to)
 
 
-async def delete(pool: asyncpg.Pool, caller: Caller, name: str) -> User:
-    """End all access of a user at once; raises Refused(NOT_FOUND, NOT_PERMITTED)."""
+async def delete(pool: asyncpg.Pool, caller: Caller, name: str, to: str = "") -> User:
+    """End all access of a user at once. ``to`` receives the files. Raises Refused(NOT_FOUND, NOT_PERMITTED)."""
     await spaces.update_clock(pool)
     async with transaction(pool) as connected:
-        user = await _lock_deletable(connected, caller, name)
+        user = await _lock_deletable(connected, caller, name, to)
         await epochs.raise_spaces_of(connected, user)  # locks them, so that no other owner leaves meanwhile
-        plan = await _plan(connected, user, name)
+        plan = await _plan(connected, user, name, to)
+        personal = plan.space
+        if plan.transfer:
+            await admin.guard_administrator(connected, caller, user)
+            personal = await handover.carry_out(connected, caller, user, name, plan.space, plan.transfer)
         until: datetime = await connected.fetchval(_DELETE, user, timedelta(days=spaces.KEPT_DAYS))
         await signins.end_others(connected, user, 0, "deleted")
-        await spaces.mark_deleted(connected, caller, plan.space, name, until)
+        await spaces.mark_deleted(connected, caller, personal, name, until)
         for each in plan.handovers:
             await connected.execute(_HAND_OVER, each.space, each.to_id)
             await audit.record(connected, caller, each.space, "space.owner", f"counts for {each.to} now")
+        if plan.transfer:
+            await audit.record(connected, caller, ACCOUNTS, "user.transfer", f"{name} to {to}")
         await audit.record(connected, caller, ACCOUNTS, "user.delete", name)
         return await admin.user_of(connected, user)
 
@@ -88,8 +109,8 @@ async def restore(pool: asyncpg.Pool, caller: Caller, name: str) -> User:
         return await admin.user_of(connected, user)
 
 
-async def _lock_deletable(connected: "PoolConnectionProxy", caller: Caller, name: str) -> UserId:
-    user, is_last = await admin.lock(connected, caller, name)
+async def _lock_deletable(connected: "PoolConnectionProxy", caller: Caller, name: str, to: str) -> UserId:
+    user, is_last = await admin.lock(connected, caller, name, also=to)
     if is_last:
         raise Refused(
             Code.NOT_PERMITTED,
@@ -104,25 +125,39 @@ async def _lock_deletable(connected: "PoolConnectionProxy", caller: Caller, name
     return user
 
 
-async def _plan(connected: "PoolConnectionProxy", user: UserId, name: str) -> Plan:
+async def _plan(connected: "PoolConnectionProxy", user: UserId, name: str, to: str) -> Plan:
     """Raises Refused(NOT_PERMITTED) if a team space would be left without an owner who can sign in."""
-    handovers, orphans = [], []
+    handovers, orphans = [], {}
     for team in await connected.fetch(_OWNED_TEAMS, user):
         heir = await members.heir_of(connected, team["id"], user)
         if heir is None:
-            orphans.append(f"{team['name']} (space {team['id']})")
+            orphans[team["id"]] = team["name"]
         elif team["owner_id"] == user:
             handovers.append(Handover(team["id"], team["name"], heir["name"], heir["id"]))
-    if orphans:
+    if orphans and not to:
+        named = ", ".join(f"{team} (space {number})" for number, team in orphans.items())
         raise Refused(
             Code.NOT_PERMITTED,
-            f"{name} is the only owner of {', '.join(orphans)}: first {name} must delete it with cv space delete, or "
-            "make another member an owner, who must accept with cv member accept and must not be disabled",
+            f"{name} is the only owner of {named}: first {name} must delete it with cv space delete, or "
+            "make another member an owner, who must accept with cv member accept and must not be disabled. "
+            "Or hand the files over to another user (--transfer-to USER)",
         )
     space = await connected.fetchval(_PERSONAL, user)
-    counts = await connected.fetchrow(_COUNTS, user, space)
+    transfer = await handover.plan(connected, user, name, to, space, list(orphans)) if to else None
+    if transfer:
+        handovers += [Handover(number, team, to, transfer.to_id) for number, team in orphans.items()]
+    kept = transfer.grants if transfer else []
+    links = await connected.fetch(_LINKS, user, space, kept, MAX_NAMED)
+    counts = await connected.fetchrow(_COUNTS, user, space, kept)
     assert counts is not None
-    return Plan(space, handovers=handovers, **dict(counts))
+    return Plan(
+        space,
+        handovers=handovers,
+        links=[msgspec.convert(dict(row), EndingLink) for row in links],
+        more_links=links[0]["total"] - len(links) if links else 0,
+        transfer=transfer,
+        **dict(counts),
+    )
 
 
 _PERSONAL = "select id from spaces where owner_id = $1 and kind = 'personal'"
@@ -135,9 +170,16 @@ with live as (select * from grants where ended_at is null and (until is null or 
 select (select count(*) from members where space_id = $2 and user_id <> $1) as guests,
     (select count(*) from members m join spaces s on s.id = m.space_id
      where m.user_id = $1 and s.id <> $2 and s.deleted_at is null) as teams,
-    (select count(*) from live where given_by = $1 or space_id = $2) as given,
+    (select count(*) from live where (given_by = $1 or space_id = $2) and id <> all($3)) as given,
     (select count(*) from live where to_user = $1) as received,
     (select count(*) from open_invites join invites i using (id) where i.made_by = $1) as invitations
+"""
+_LINKS = """
+select g.id, g.kind, g.label, s.name as space_name, g.path, count(*) over () as total
+from grants g join spaces s on s.id = g.space_id
+where g.kind in ('link', 'token') and (g.given_by = $1 or g.space_id = $2) and g.id <> all($3)
+    and g.ended_at is null and (g.until is null or g.until > clock_timestamp())
+order by g.space_id = $2, g.id desc limit $4
 """
 _DELETE = """
 update users set deleted_at = t, disabled_at = coalesce(disabled_at, t),

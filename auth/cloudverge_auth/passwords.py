@@ -16,7 +16,8 @@ from typing import TypeVar
 
 import argon2
 
-from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_auth.commonpasswords import is_common, read_list
+from cloudverge_protocol.errors import Code, Refused, Unavailable
 
 MAX_WAITING = 64
 T = TypeVar("T")
@@ -51,6 +52,15 @@ class Passwords:
     async def hash(self, password: str) -> str:
         """A new hash of ``password``; raises Unavailable if too many are waiting."""
         return await self._run(lambda: self._hasher.hash(password))
+
+    async def hash_new(self, password: str, user_name: str = "") -> str:
+        """The same for a password that somebody has just chosen; raises Refused(INVALID) if it is a common one."""
+        if await self._run(lambda: is_common(password, user_name, read_list())):
+            raise Refused(
+                Code.INVALID,
+                "this password is too common, and easy to guess: choose another one, such as three unrelated words",
+            )
+        return await self.hash(password)
 
     async def check(self, known: str | None, password: str) -> bool:
         """Whether ``password`` matches the hash ``known``. With None (unknown user), returns False after the same

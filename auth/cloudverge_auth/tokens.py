@@ -91,6 +91,7 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     until: int = 0  # Unix seconds at which the right itself ends; 0: never
     exp: int = 0
     since: float = 0.0  # Unix seconds at which a user got the grant; 0: no such grant
+    admin: bool = False  # it shows the use of all spaces
 
     @property
     def user(self) -> UserId:

@@ -10,8 +10,8 @@ Reading order:
    ``checking``, ``choosing``, ``daily``
 5. Getting files back: ``contents``, ``chunkfiles``, ``bucketcontents``, ``filling``, ``restoring``, ``trees``,
    ``exporting``
-6. Rights after a restore: ``rights``, ``revocations`` and ``waysin`` (pure), ``counters``, ``witnesses``,
-   ``reapplying``
+6. Rights after a restore: ``rights``, ``revocations`` and ``waysin`` (pure), ``handovers`` (pure), ``counters``,
+   ``witnesses``, ``reapplying``
 7. ``flags``, ``commands`` (``cv offsite``), ``recoverycommands`` (``cv restore-backup``, ``cv export``)
 """
 

@@ -15,6 +15,7 @@ from cloudverge_embedded.backup.make import connected
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import write_atomically
 from cloudverge_offsite.counters import note_counters
+from cloudverge_offsite.handovers import handover_steps
 from cloudverge_offsite.revocations import Revocations, Step
 from cloudverge_offsite.rights import Rights, rights_in
 from cloudverge_offsite.vault import Vault
@@ -94,7 +95,8 @@ class Reapplying:
             search.read_only_counters(restored, dsn)
         if search.counters:
             asyncio.run(_note(dsn, search.counters))
-        steps = [*Revocations(restored, search.found), *steps_for(restored, search.found)]
+        steps = list(handover_steps(restored, search.found))
+        steps += [*Revocations(restored, search.found), *steps_for(restored, search.found)]
         told = [*search.faults, *_in_words([step for step in steps if step.words], search)]
         if asyncio.run(_apply(dsn, steps)):
             write_atomically(self._folder.admin_invitation, secrets.token_hex(32).encode())

@@ -58,6 +58,11 @@ class Witness:
             for name in ("users", "devices", "families", "spaces", "grants", "invites")
         }
         self.members = {(row["space_id"], row["user_id"]): row for row in rights.tables["auth.members"]}
+        self.leavers = {  # the users whose files were handed over since
+            row["owner_id"]
+            for row in restored.tables["auth.spaces"]
+            if row["kind"] == "personal" and self.rows["spaces"].get(row["id"], row)["kind"] == "team"
+        }
         heads = {row["space_id"]: row for row in restored.tables["auth.audit_heads"]}
         self._lacked, self._told = set(heads), set[tuple[str, str, str]]()
         for line in rights.tables["auth.audit"]:
@@ -132,6 +137,8 @@ class Revocations:
         later, name, number = self._later_user(user), user["name"], int(user["id"])
         if later["disabled_at"] and not user["disabled_at"]:
             why = f", who was deleted since. The files stay until cv admin user delete {name}"
+            if any(user["id"] in each.leavers for each in self._witnesses):
+                why = ""  # that command would delete them; ``handovers`` names the right one
             yield Step(
                 f"disabled the user {name}{why if later['deleted_at'] else ''}",
                 [("update users set disabled_at = now() where id = $1", number), (_END_SIGN_INS, number)],
@@ -202,6 +209,8 @@ class Revocations:
             )
         roles = {user: self._later_role(space, row) for user, row in members.items()}
         payer = space["owner_id"]
+        if space["kind"] == "personal":
+            roles.pop(payer, None)  # also after a handover: no user can have two personal spaces
         if roles.get(payer, "owner") != "owner":
             heir = self._heir(
                 space,

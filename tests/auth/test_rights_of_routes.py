@@ -23,6 +23,7 @@ BODIES = {
     "/v1/spaces/{space}/members/{user}": {"role": "owner"},
     "/v1/spaces/{space}/groups": {"group": "staff", "role": "reader"},
     "/v1/admin/users/{user}": {"disabled": False},
+    "/v1/admin/users/{user}/transfer": {"to": "reader"},
     "/v1/admin/users/{user}/password": {"new": PASSWORD},
     "/v1/admin/invites": {"admin": True},
 }

@@ -78,7 +78,10 @@ def address_of(path):
     ("server", "table"), [("metaserver-1", "METASERVER"), ("chunkserver-1", "CHUNKSERVER")]
 )
 def test_a_route_serves_just_the_roles_of_its_row(site, age, server, table):
+    boss = sign_up(site, "boss")
+    site.sql("update auth.users set admin = true where name = $1", boss.name)
     tokens = tickets_in(settle(site, "ann"), age) | {
+        Role.ADMIN: boss.post("/v1/admin/ticket", {}).json()["ticket"],
         Role.STRANGER: "none",
         Role.USER: sign_up(site, "user").access_token,
         Role.OPERATOR: secret(site, "join"),

@@ -141,7 +141,7 @@ async def serve(settings: WebSettings) -> None:
         found = remote(settings.auth_url, ticket.metaserver or None, settings.tls_ca)
         return replace(found, metaserver_url=ticket.metaserver_url)
 
-    async with AuthClient(base.auth_url, base.tls()) as auth, trio.open_nursery() as nursery:
+    async with AuthClient(base.auth_url, base.tls(), web_token=proof) as auth, trio.open_nursery() as nursery:
         cluster = (await STARTING.call(auth.keys)).cluster
         devices = Devices(settings.data_dir / "devices", auth, base, cluster, proof)
         cutoffs = Cutoffs(settings.data_dir / "tags", was_used=(settings.data_dir / "devices").exists())

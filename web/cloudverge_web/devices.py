@@ -90,6 +90,10 @@ class Device:
         assert self._who is not None
         return self._who
 
+    def forget_who(self) -> None:
+        """The next call of ``who`` asks auth."""
+        self._confirmed_s -= CONFIRM_S
+
     def belongs_to(self, key: str) -> bool:
         """Whether auth has confirmed that the user is the one with this ``Who.key``."""
         return self._who is not None and self._who.key == key

@@ -81,7 +81,8 @@ AUTH: Final = _routes(
         POST /v1/login/browser/begin  POST /v1/login/browser
     """),
     (Rule(Role.USER), """
-        GET /v1/whoami  POST /v1/logout  POST /v1/logout/others  POST /v1/password  POST /v1/claim  POST /v1/proof
+        GET,PATCH /v1/whoami
+        POST /v1/logout  POST /v1/logout/others  POST /v1/password  POST /v1/claim  POST /v1/proof
         GET /v1/factors  POST /v1/prolong
         GET /v1/devices  DELETE /v1/devices/{device}  GET,DELETE /v1/devices/{device}/additions
         GET,POST /v1/spaces  GET /v1/spaces/deleted  POST /v1/tickets
@@ -105,6 +106,7 @@ AUTH: Final = _routes(
         POST /v1/spaces/{space}/members  PATCH /v1/spaces/{space}/members/{user}  PUT,DELETE /v1/spaces/{space}/groups
     """),
     (Rule(Role.ADMIN), """
+        GET /v1/admin/all-spaces  POST /v1/admin/ticket
         GET,POST /v1/admin/users  GET /v1/admin/users/{user}/deletion  DELETE /v1/admin/users/{user}
         GET /v1/admin/spaces  PATCH /v1/admin/spaces/{space}  GET /v1/admin/log  POST /v1/admin/keys
         GET /v1/admin/invites  DELETE /v1/admin/invites/{invite}  GET,PUT /v1/admin/policy
@@ -114,6 +116,7 @@ AUTH: Final = _routes(
         PATCH /v1/admin/users/{user}  PUT /v1/admin/users/{user}/password  POST /v1/admin/users/{user}/restore
         POST /v1/admin/invites
     """),
+    (Rule(Role.ADMIN, recent_if="the files are those of an administrator"), "POST /v1/admin/users/{user}/transfer"),
     (Rule(Role.ADMIN, recent=True), """
         PUT /v1/admin/factors  DELETE /v1/admin/users/{user}/factors  PUT,DELETE /v1/admin/sso
     """),
@@ -139,6 +142,7 @@ METASERVER: Final = _routes(
     (Rule(Role.OPERATOR | Role.OWN_STORAGE), "POST /v1/servers/{server}/keep"),
     (Rule(Role.OPERATOR | Role.NODE), "POST /v1/servers/metaservers/secrets"),  # with a code of cv add-node
     (Rule(Role.OPERATOR | Role.WEB), "GET /v1/servers/addresses"),
+    (Rule(Role.ADMIN), "GET /v1/usage"),
     (Rule(Role.OPERATOR), """
         GET /metrics  GET /v1/mounts  GET /v1/repairs  GET,POST /v1/check
         POST /v1/servers/{server}/remove  POST /v1/servers/{server}/drain
@@ -171,7 +175,7 @@ WEB: Final = _routes(
         POST,OPTIONS /upload/{place}  POST,OPTIONS /upload/{place}/{path:path}  DELETE,HEAD,PATCH /uploads/{key}
         GET /search  GET /search/{place}  GET,POST /trash/{place}  GET /log/{place}  GET /log/{place}/{path:path}
     """),
-    (Rule(Role.ADMIN), "GET,POST /admin"),
+    (Rule(Role.ADMIN), "GET,POST /admin  GET,POST /admin/{tab}"),
     (Rule(Role.USER | Role.APP), """
         * /dav/{path:path}  * /remote.php/webdav/{path:path}
         *,REPORT /remote.php/dav/files/{user}/{path:path}  * /remote.php/dav/uploads/{user}/{path:path}

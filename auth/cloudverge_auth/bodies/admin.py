@@ -13,6 +13,7 @@ class UserOut(BaseModel):
     """A user. Quotas of 0 mean no limit. ``spaces``: the number of spaces that count for this user.
 
     ``restorable_until``: null unless the user is deleted. Deleted users are disabled, too.
+    ``signed_in_at``: when a device last signed in or renewed its sign-in; null: never.
     """
 
     user: str
@@ -25,6 +26,46 @@ class UserOut(BaseModel):
     spaces: int
     restorable_until: datetime | None
     suspended: bool = False
+    display_name: str = ""
+    signed_in_at: datetime | None = None
+
+
+class AnySpace(BaseModel):
+    """A space, which counts for the quota of ``owner``. ``restorable_until``: null unless it is deleted."""
+
+    id: int
+    name: str
+    kind: str
+    owner: str
+    members: int
+    quota_bytes: int
+    quota_inodes: int
+    restorable_until: datetime | None
+
+
+class Receiver(Body):
+    """The user who receives the files of a deleted one."""
+
+    to: UserName
+
+
+class TransferOut(BaseModel):
+    """What ``to`` receives: the personal space as a team ``name``, the ``teams`` without another owner, and grants."""
+
+    to: str
+    name: str
+    teams: list[int]
+    grants: list[int]
+
+
+class EndingLinkOut(BaseModel):
+    """A link or a token that stops working. ``path``: where it led when it was made."""
+
+    id: int
+    kind: str
+    label: str
+    space_name: str
+    path: str
 
 
 class HandoverOut(BaseModel):
@@ -48,6 +89,9 @@ class DeletionOut(BaseModel):
     invitations: int
     handovers: list[HandoverOut]
     days: int
+    links: list[EndingLinkOut]
+    more_links: int
+    transfer: TransferOut | None
 
 
 class UserChange(Body):
@@ -111,6 +155,7 @@ class InviteOut(BaseModel):
     until: int
     state: Literal["open", "used", "revoked", "expired"]
     used_by: str
+    to: str = ""
 
 
 class Policy(Body):

@@ -1,12 +1,22 @@
 """Bodies for accounts: sign-in, devices, passwords."""
 
+import re
 from datetime import datetime
 from typing import Annotated
 
-from pydantic import BaseModel, Field, SecretStr
+from pydantic import AfterValidator, BaseModel, Field, SecretStr
 
 from cloudverge_auth.bodies.fields import Body, Label, Password, Secret, UserName
 from cloudverge_auth.signins import MAX_REFRESH_CHARS, REFRESH_CHARS
+
+_DIRECTIONS = re.compile("[\u202a-\u202e\u2066-\u2069]")  # these could reverse the user name beside it
+
+
+def _tidy(name: str) -> str:
+    return " ".join(_DIRECTIONS.sub("", name).split())
+
+
+DisplayName = Annotated[Label, AfterValidator(_tidy)]
 
 
 class LogIn(Body):
@@ -27,6 +37,13 @@ class SignUp(LogIn):
     """The same, with an invitation if the cluster needs one."""
 
     invite: Secret = SecretStr("")
+    display_name: DisplayName = ""
+
+
+class OwnChange(Body):
+    """The name that others see beside the user name; "": none."""
+
+    display_name: DisplayName
 
 
 class NewDevice(Body):
@@ -100,6 +117,7 @@ class Who(BaseModel):
     cluster: str
     admin: bool
     account: str
+    display_name: str = ""
 
 
 class DeviceOut(BaseModel):

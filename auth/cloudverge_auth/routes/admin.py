@@ -8,14 +8,16 @@ from typing import Annotated
 import msgspec
 from fastapi import APIRouter, Query, Request
 
-from cloudverge_auth import admin, audit, deletion, invites, policy
+from cloudverge_auth import admin, audit, deletion, invites, policy, tickets
 from cloudverge_auth.admin import Change, User
 from cloudverge_auth.bodies import admin as bodies
-from cloudverge_auth.bodies.fields import Before, Fine, Limit, PathId, PathUser, SpaceName
+from cloudverge_auth.bodies.fields import Before, Fine, Limit, PathId, PathUser, SpaceName, UserName
+from cloudverge_auth.bodies.rights import Ticket
 from cloudverge_auth.bodies.spaces import LogOut
 from cloudverge_auth.expiry import moment_of, seconds_of
 from cloudverge_auth.invites import Invite
 from cloudverge_auth.routes.requests import caller_of_request, refusals
+from cloudverge_auth.routes.rights import signed_ticket
 from cloudverge_auth.routes.spaces import ENTRIES, shown_log
 from cloudverge_auth.services import Services
 from cloudverge_auth.spaces import KEPT_DAYS
@@ -35,6 +37,8 @@ def _user(user: User) -> bodies.UserOut:
         spaces=user.spaces,
         restorable_until=user.restorable_until,
         suspended=user.suspended,
+        display_name=user.display_name,
+        signed_in_at=user.signed_in_at,
     )
 
 
@@ -57,7 +61,22 @@ def make_admin_routes(services: Services) -> APIRouter:
     _add_deletion(router, services)
     _add_invites(router, services)
     _add_keys(router, services)
+    _add_usage(router, services)
     return router
+
+
+def _add_usage(router: APIRouter, services: Services) -> None:
+    @router.get("/all-spaces")
+    async def list_spaces() -> list[bodies.AnySpace]:
+        """The spaces of all users, also deleted ones that can still be restored."""
+        return [bodies.AnySpace(**row) for row in await admin.all_spaces(services.pool)]
+
+    @router.post("/ticket", responses=refusals(404))
+    async def usage_ticket(request: Request) -> Ticket:
+        """A ticket for the metaserver's ``/v1/usage``. It opens no space of another user."""
+        right = await tickets.for_member(services.pool, caller_of_request(request), "")
+        identity = msgspec.structs.replace(right.identity, admin=True)
+        return signed_ticket(services, msgspec.structs.replace(right, identity=identity))
 
 
 def _add_keys(router: APIRouter, services: Services) -> None:
@@ -122,15 +141,23 @@ def _add_users(router: APIRouter, services: Services) -> None:
 
 def _add_deletion(router: APIRouter, services: Services) -> None:
     @router.get("/users/{user}/deletion", responses=refusals(404, 409))
-    async def preview_deletion(request: Request, user: PathUser) -> bodies.DeletionOut:
+    async def preview_deletion(
+        request: Request, user: PathUser, to: Annotated[UserName | None, Query()] = None
+    ) -> bodies.DeletionOut:
         """What deleting a user would take away, or why it would be refused. Changes nothing."""
-        plan = await deletion.preview(services.pool, caller_of_request(request), user)
+        plan = await deletion.preview(services.pool, caller_of_request(request), user, to or "")
         return bodies.DeletionOut(**msgspec.to_builtins(plan), days=KEPT_DAYS)
 
     @router.delete("/users/{user}", responses=refusals(404, 409))
     async def delete_user(request: Request, user: PathUser) -> bodies.UserOut:
         """Delete another user with the personal space. Access ends at once; the name stays taken for 7 days."""
         return _user(await deletion.delete(services.pool, caller_of_request(request), user))
+
+    # Not a parameter of DELETE: an earlier server would ignore it, and delete the files.
+    @router.post("/users/{user}/transfer", responses=refusals(404, 409))
+    async def transfer_user(request: Request, user: PathUser, body: bodies.Receiver) -> bodies.UserOut:
+        """Delete another user, and hand the files, shares and links over. A restore does not take them back."""
+        return _user(await deletion.delete(services.pool, caller_of_request(request), user, body.to))
 
     @router.post("/users/{user}/restore", responses=refusals(404, 409))
     async def restore_user(request: Request, user: PathUser) -> bodies.UserOut:

@@ -2,7 +2,7 @@
 
 from fastapi import APIRouter, Request
 
-from cloudverge_auth import signins, tickets
+from cloudverge_auth import handover, signins, tickets
 from cloudverge_auth.accounts import Credentials
 from cloudverge_auth.bodies import people as bodies
 from cloudverge_auth.bodies.fields import Fine
@@ -12,6 +12,7 @@ from cloudverge_auth.routes.rights import signed_ticket
 from cloudverge_auth.services import Services
 from cloudverge_auth.signins import SignIn
 from cloudverge_auth.tokens import ACCESS_LIFE_S, Access, sign_access
+from cloudverge_wire.jointoken import is_of_web
 
 
 def credentials_of(services: Services, request: Request, body: bodies.LogIn) -> Credentials:
@@ -24,6 +25,7 @@ def credentials_of(services: Services, request: Request, body: bodies.LogIn) -> 
         address_of(services, request),
         invite,
         body.code.get_secret_value() if isinstance(body, bodies.LogInWithCode) else "",
+        body.display_name if isinstance(body, bodies.SignUp) else "",
     )
 
 
@@ -48,6 +50,7 @@ def signed_in(services: Services, sign_in: SignIn) -> bodies.SignedIn:
 def make_entry_routes(services: Services) -> APIRouter:
     """The routes for all callers."""
     router = APIRouter(responses=refusals())
+    _add_machines(router, services)
 
     @router.get("/healthz")
     async def healthz() -> Fine:
@@ -88,9 +91,14 @@ def make_entry_routes(services: Services) -> APIRouter:
         renewed = await signins.refresh(services.pool, body.refresh_token, body.next_token, explain=explain)
         return signed_in(services, renewed)
 
-    @router.post("/v1/machine", responses=refusals(401))
-    async def machine(body: Machine) -> Ticket:
-        """An identity ticket for a machine's token."""
-        return signed_ticket(services, await tickets.for_machine(services.pool, body.token))
-
     return router
+
+
+def _add_machines(router: APIRouter, services: Services) -> None:
+    @router.post("/v1/machine", responses=refusals(401))
+    async def machine(request: Request, body: Machine) -> Ticket:
+        """An identity ticket for a machine's token."""
+        right = await tickets.for_machine(services.pool, body.token)
+        if not is_of_web(request.headers.get("x-join-token", ""), services.join_token):
+            await handover.refuse_inherited(services.pool, right.identity.grant)
+        return signed_ticket(services, right)

@@ -1,4 +1,4 @@
-"""Routes for signed-in users about themselves: sign-ins and password."""
+"""Routes for signed-in users about themselves: sign-ins, display name and password."""
 
 from fastapi import APIRouter, Request
 
@@ -28,7 +28,14 @@ def make_people_routes(services: Services) -> APIRouter:
             cluster=services.ids.cluster,
             admin=caller.admin,
             account=caller.account,
+            display_name=await services.accounts.display_name(caller.user),
         )
+
+    @router.patch("/v1/whoami", responses=refusals(429))
+    async def set_display_name(request: Request, body: bodies.OwnChange) -> Fine:
+        """Set your display name."""
+        await services.accounts.set_display_name(caller_of_request(request), body.display_name)
+        return Fine()
 
     @router.post("/v1/password", responses=refusals(403, 429))
     async def change_password(request: Request, body: bodies.PasswordChange) -> Fine:

@@ -16,6 +16,8 @@ from cloudverge_cli.commands.terminal import clean
 from cloudverge_client.account.answers import Deletion, Invite, UserAccount
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import Body, People
+from cloudverge_client.account.usage import measured_spaces, with_usage
+from cloudverge_client.words.leaving import consequences, quota_warning
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.units import parse_count, parse_size, parse_when, quota_in_words, show_when
 from cloudverge_protocol.errors import Code, Refused
@@ -167,17 +169,21 @@ def accounts_log(
 def list_users(
     server: Server = "", cluster: Cluster = None, user: User = "", as_json: AsJson = False
 ) -> None:
-    """List all accounts, also deleted ones that can still be restored."""
+    """List all accounts with their usage, also deleted ones that can still be restored."""
 
     async def ask(people: People) -> None:
         columns = {
             "USER": lambda each: each.user,
+            "NAME": lambda each: each.display_name,
             "": _standing_of,
+            "USED": lambda each: "unknown" if each.used_bytes is None else size_in_words(each.used_bytes),
             "QUOTA": lambda each: quota_in_words(each.quota_bytes, each.quota_inodes),
             "SPACES": lambda each: each.spaces,
             "SINCE": lambda each: show_when(each.created_at),
+            "LAST SIGN-IN": lambda each: show_when(each.signed_in_at, "-"),
         }
-        show(await people.users(), columns, as_json=as_json, none="there are no accounts")
+        accounts = with_usage(await people.users(), await measured_spaces(people))
+        show(accounts, columns, as_json=as_json, none="there are no accounts")
 
     run(wish_of(server, cluster, user), ask)
 
@@ -227,45 +233,53 @@ def enable(
 
 @users.command("delete")
 def delete_user(
-    name: Account, yes: Yes = False, server: Server = "", cluster: Cluster = None, user: User = ""
+    name: Account,
+    yes: Yes = False,
+    server: Server = "",
+    cluster: Cluster = None,
+    user: User = "",
+    transfer_to: Annotated[
+        str | None,
+        typer.Option("--transfer-to", metavar="USER", help="Hand the files, shares and links to this user."),
+    ] = None,
+    password_stdin: OwnPassword = False,
 ) -> None:
     """Delete a user with the personal space and all its files. All access ends at once.
 
     cv admin user restore undoes this for 7 days. Then the files are removed, and the name is free for a new account,
-    which inherits nothing. The only owner of a team space cannot be deleted.
+    which inherits nothing. The only owner of a team space can only be deleted with --transfer-to.
+
+    With --transfer-to, the personal space becomes a team space of that user, and stays so after a restore.
     """
+    if transfer_to is not None and not transfer_to.strip():  # such as a variable that a script has not set
+        raise Refused(Code.INVALID, "--transfer-to is empty: name the user who receives the files")
 
     async def ask(people: People) -> None:
-        consequence = _consequence_of(name, await people.deletion_of(name))
+        plan = await people.deletion_of(name, transfer_to or "")
+        consequence = await _consequence_of(people, name, plan)
         if yes:
             for line in consequence.splitlines():
                 say(line)
         prompts.approve(consequence, yes=yes)
+        if transfer := plan.transfer:
+            await proved(people, lambda: people.transfer_user(name, transfer.to), from_stdin=password_stdin)
+            typer.echo(f'{name} is deleted, and {transfer.to} has the files in the space "{transfer.name}"')
+            return
         until = show_when((await people.delete_user(name)).restorable_until)
         typer.echo(f"{name} is deleted: cv admin user restore {name} undoes this until {until}")
 
     run(wish_of(server, cluster, user), ask)
 
 
-def _consequence_of(name: str, plan: Deletion) -> str:
-    counts = {
-        "other members of that space": plan.guests,
-        "memberships in other spaces, whose files stay": plan.teams,
-        f"grants, tokens and links made by {name} or in that space": plan.given,
-        f"grants to {name}": plan.received,
-        "open invitations": plan.invitations,
-    }
-    lines = [
-        f"Deleting {name} signs out all devices and apps of this user, and takes away:",
-        f"  the personal space (number {plan.space}) with all its files and their history",
-        *(f"  {what}: {count}" for what, count in counts.items() if count),
-        *(
-            f"{each.name} (space {each.space}) will count for the quota of {each.to}."
-            for each in plan.handovers
-        ),
-        f"This can be undone for {plan.days} days. Then the files are removed for good.",
-    ]
-    return "\n".join(lines)
+async def _consequence_of(people: People, name: str, plan: Deletion) -> str:
+    lines = []
+    for text, points in consequences(name, plan):
+        lines += [text, *(f"  {each}" for each in points)]
+    if not plan.transfer:
+        lines.append("--transfer-to USER would keep the files and links, and hand them to that user.")
+    elif warning := quota_warning(plan, await people.users(), await measured_spaces(people)):
+        lines.append(warning)
+    return "\n".join(map(clean, lines))
 
 
 @users.command("restore")

@@ -3,6 +3,6 @@
 Reading order:
 
 - for a mount or a program: credentials, clusteraddress, authserver, identity, target;
-- for commands: choice, profiles, keyring, jsonhttp, oneaddress, tokens, client, serverapi, metaservers,
+- for commands: choice, profiles, keyring, jsonhttp, oneaddress, tokens, client, serverapi, usage, metaservers,
   metaroutes, answers, everywhere, entrance.
 """

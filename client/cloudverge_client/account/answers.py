@@ -25,6 +25,7 @@ class Who(msgspec.Struct, frozen=True):
     cluster: str
     admin: bool = False
     account: str = ""
+    display_name: str = ""
 
     @property
     def key(self) -> str:
@@ -293,6 +294,63 @@ class UserAccount(msgspec.Struct, frozen=True):
     spaces: object = None
     restorable_until: Moment = None  # of a deleted user
     suspended: bool = False  # by the sign-in provider
+    display_name: str = ""
+    signed_in_at: Moment = None
+    used_bytes: int | None = None  # see ``usage``; None: not known
+    used_inodes: int | None = None
+
+
+class AnySpace(Space, frozen=True):
+    """A space of any user, as an administrator sees it."""
+
+    role: str = ""
+    members: int = 0
+    restorable_until: Moment = None  # of a deleted space
+    used_bytes: int | None = None  # see ``usage``; None: not known
+    used_inodes: int | None = None
+
+
+class SpaceUse(msgspec.Struct, frozen=True):
+    """What a space counts for quotas."""
+
+    space: int
+    used_bytes: int
+    used_inodes: int
+
+
+class Disk(msgspec.Struct, frozen=True):
+    """A disk, and the storage servers that share it."""
+
+    host: str
+    servers: list[str]
+    size_bytes: int
+    free_bytes: int
+    stored_bytes: int
+
+
+class Usage(msgspec.Struct, frozen=True):
+    """The use of all spaces and disks."""
+
+    spaces: list[SpaceUse]
+    disks: list[Disk]
+
+
+class Transfer(msgspec.Struct, frozen=True):
+    """What ``to`` receives of a deleted user: the personal space as a team ``name``, other teams, and grants."""
+
+    to: str
+    name: str
+    teams: list[int]
+    grants: list[int]
+
+
+class EndingLink(msgspec.Struct, frozen=True):
+    """A link or a token that stops working when a user is deleted."""
+
+    kind: str
+    label: str
+    space_name: str
+    path: str
 
 
 class Handover(msgspec.Struct, frozen=True):
@@ -314,6 +372,9 @@ class Deletion(msgspec.Struct, frozen=True):
     invitations: int
     handovers: list[Handover]
     days: int
+    links: list[EndingLink] = []
+    more_links: int = 0
+    transfer: Transfer | None = None
 
 
 class Invite(msgspec.Struct, frozen=True):

@@ -116,9 +116,14 @@ class AuthClient(JsonHttp):
     """The routes of one auth server that a mount uses."""
 
     def __init__(
-        self, url: str, tls: ssl.SSLContext | None = None, transport: httpx.AsyncBaseTransport | None = None
+        self,
+        url: str,
+        tls: ssl.SSLContext | None = None,
+        transport: httpx.AsyncBaseTransport | None = None,
+        web_token: str = "",
     ) -> None:
         super().__init__("auth server", url, tls, transport)
+        self._proof = {"x-join-token": web_token} if web_token else None  # for upload links after a handover
 
     async def keys(self) -> Keys:
         """The cluster of this server."""
@@ -157,7 +162,9 @@ class AuthClient(JsonHttp):
 
     async def machine_ticket(self, machine_token: str) -> Ticket:
         """An identity ticket for a machine."""
-        return await self.ask("POST", "/v1/machine", Ticket, body={"token": machine_token})
+        return await self.ask(
+            "POST", "/v1/machine", Ticket, body={"token": machine_token}, headers=self._proof
+        )
 
     async def spaces(self, access_token: str) -> list[SpaceInfo]:
         """The spaces that the user may mount."""

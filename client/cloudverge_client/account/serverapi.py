@@ -69,6 +69,9 @@ class People(MetaRoutes):
     async def whoami(self) -> a.Who:
         return await self._ask("GET", "/v1/whoami", a.Who)
 
+    async def set_display_name(self, name: str) -> None:
+        await self._ask("PATCH", "/v1/whoami", a.Fine, {"display_name": name})
+
     async def log_out(self, *, leave: bool = False) -> None:
         """``leave``: the device ends, too."""
         await self._ask("POST", "/v1/logout", a.Fine, leave=leave or None)
@@ -250,8 +253,22 @@ class People(MetaRoutes):
     async def change_user(self, user: str, changes: Body) -> None:
         await self._ask("PATCH", f"/v1/admin/users/{_in_path(user)}", object, changes)
 
-    async def deletion_of(self, user: str) -> a.Deletion:
-        return await self._ask("GET", f"/v1/admin/users/{_in_path(user)}/deletion", a.Deletion)
+    async def deletion_of(self, user: str, to: str = "") -> a.Deletion:
+        path = f"/v1/admin/users/{_in_path(user)}/deletion"
+        plan = await self._ask("GET", path, a.Deletion, to=user_of(to) if to else None)
+        if to and plan.transfer is None:
+            raise Refused(Code.NOT_SUPPORTED, "this server cannot hand files over: upgrade it first")
+        return plan
+
+    async def transfer_user(self, user: str, to: str) -> None:
+        await self._ask("POST", f"/v1/admin/users/{_in_path(user)}/transfer", object, {"to": user_of(to)})
+
+    async def all_spaces(self) -> list[a.AnySpace]:
+        return await self._ask("GET", "/v1/admin/all-spaces", list[a.AnySpace])
+
+    async def usage(self) -> a.Usage:
+        ticket = await self._ask("POST", "/v1/admin/ticket", Ticket)
+        return await self._ask_meta(ticket, "/v1/usage", a.Usage, {})
 
     async def delete_user(self, user: str) -> a.UserAccount:
         return await self._ask("DELETE", f"/v1/admin/users/{_in_path(user)}", a.UserAccount)
@@ -308,8 +325,8 @@ class People(MetaRoutes):
     async def refresh_sso(self, user: str | None) -> list[a.Linked]:
         return await self._ask_patiently("POST", "/v1/admin/sso/refresh", list[a.Linked], {"user": user})
 
-    async def accounts_log(self, limit: int) -> a.Log:
-        return await self._ask("GET", "/v1/admin/log", a.Log, limit=limit)
+    async def accounts_log(self, limit: int, before: int | None = None) -> a.Log:
+        return await self._ask("GET", "/v1/admin/log", a.Log, limit=limit, before=before)
 
     # --- tickets for the metaserver ----------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
 """Texts that the commands and the page have in common. No I/O.
 
-Reading order: pendingwork, units, limits, placenames, reach, loglines, protection, utf8names, additions.
+Reading order: pendingwork, units, limits, placenames, reach, loglines, protection, utf8names, additions, leaving.
 """

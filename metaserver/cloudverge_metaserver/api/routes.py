@@ -23,6 +23,7 @@ from cloudverge_metaserver.api.peopleroutes import make_finding_routes, make_peo
 from cloudverge_metaserver.api.publicroutes import LINK, LINK_FILE, make_public_routes
 from cloudverge_metaserver.api.serverroutes import JOINED, StorageNode, make_server_routes
 from cloudverge_metaserver.api.toleader import ToLeader
+from cloudverge_metaserver.api.usageroutes import make_usage_routes
 from cloudverge_metaserver.audit.reader import AuditLog
 from cloudverge_metaserver.namespace.finding import Finding
 from cloudverge_metaserver.namespace.paths import Paths
@@ -62,7 +63,7 @@ class ForPeople:
 
 def _role_of(claims: object) -> Role:
     if isinstance(claims, Identity):
-        return role_of(claims)
+        return Role.ADMIN if claims.admin else role_of(claims)
     if isinstance(claims, OwnServer):
         return Role.WEB if claims.kind == WEB else Role.OWN_STORAGE
     if isinstance(claims, StorageNode):
@@ -145,6 +146,7 @@ def make_api(cluster: Cluster, people: ForPeople, peers: Peers | None = None) ->
     answer_errors(api)
     api.include_router(make_public_routes(cluster, people.gateway))
     api.include_router(make_server_routes(cluster))
+    api.include_router(make_usage_routes(cluster))
     api.include_router(make_metaserver_routes(cluster.database, cluster.join_token, peers))
     api.include_router(make_operator_routes(cluster))
     api.include_router(make_people_routes(cluster, people.paths, people.log, people.health))

@@ -4,5 +4,5 @@ Reading order: rendering (templates and what all pages show), forms; then one mo
 (signing in and out), methods (passkeys and single sign-on),
 browse (folders and files) with listing and previews, search, changes (what the forms of these pages do) with
 selections, moving and undoing, past (trash and versions), sharing, linkpage and uploadlinkpage (visitors without
-an account), devices, account, security, admin.
+an account), devices, account, security, admin with overview.
 """

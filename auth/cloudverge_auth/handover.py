@@ -1,0 +1,125 @@
+"""Hands the files, shares and links of a user who is being deleted to another user. No file is copied.
+
+The personal space becomes a team space of the receiver, and the leaver gets an empty one. So deleting, restoring and
+purging the leaver never touch the files again.
+"""
+
+from collections.abc import Container
+from itertools import count
+from typing import TYPE_CHECKING, Final
+
+import asyncpg
+import msgspec
+
+from cloudverge_auth import audit
+from cloudverge_auth.signins import Caller
+from cloudverge_auth.tokens import INVALID_MESSAGE
+from cloudverge_protocol.errors import Code, Denied, Refused
+from cloudverge_protocol.ids import GrantId, SpaceId, UserId
+from cloudverge_wire.database import connection
+
+if TYPE_CHECKING:
+    from asyncpg.pool import PoolConnectionProxy
+
+UPLOADS: Final = "link for uploads"  # the label that the web server gives the token behind such a link
+
+
+class Transfer(msgspec.Struct, frozen=True):
+    """``name``: the new one of the personal space. ``teams``: those without another owner.
+
+    ``grants``: the shares and links that go on working.
+    """
+
+    to: str
+    to_id: UserId
+    name: str
+    teams: list[SpaceId]
+    grants: list[GrantId]
+
+
+def name_for(leaver: str, taken: Container[str]) -> str:
+    """A name for the files of a user. ``taken``: in lower case."""
+    names = (f"Files of {leaver[:48]}" + (f" {number}" if number > 1 else "") for number in count(1))
+    return next(name for name in names if name.lower() not in taken)
+
+
+async def plan(
+    connected: "PoolConnectionProxy", user: UserId, name: str, to: str, space: SpaceId, teams: list[SpaceId]
+) -> Transfer:
+    """Both users must be locked. Raises Refused(NOT_FOUND, NOT_PERMITTED)."""
+    receiver = await connected.fetchrow(_RECEIVER, to)
+    if receiver is None:
+        raise Refused(Code.NOT_FOUND, f"there is no user {to}: choose another one to receive the files")
+    if receiver["id"] == user or not receiver["is_able"]:
+        why = "is being deleted" if receiver["id"] == user else "cannot sign in"
+        raise Refused(Code.NOT_PERMITTED, f"{to} {why}: choose another user to receive the files")
+    taken = {row[0].lower() for row in await connected.fetch(_NAMES, receiver["id"])}
+    kept = await connected.fetch(_KEPT, user, receiver["id"], [space, *teams], UPLOADS)
+    return Transfer(to, receiver["id"], name_for(name, taken), teams, [row["id"] for row in kept])
+
+
+async def carry_out(
+    connected: "PoolConnectionProxy",
+    caller: Caller,
+    user: UserId,
+    name: str,
+    space: SpaceId,
+    transfer: Transfer,
+) -> SpaceId:
+    """The epochs of the leaver's spaces must have been raised. Returns the new, empty personal space."""
+    detail = f"{name} to {transfer.to}"
+    empty: SpaceId = await connected.fetchval(_EMPTY_SPACE, space)
+    await connected.execute(_MAKE_TEAM, space, transfer.to_id, transfer.name)
+    await connected.execute("delete from members where space_id = $1 and user_id = $2", space, user)
+    for each in (space, *transfer.teams):
+        await connected.execute(_MAKE_OWNER, each, transfer.to_id)
+        await audit.record(connected, caller, each, "space.transfer", detail)
+    moved = await connected.fetch(_MOVE_GRANTS, user, transfer.to_id, transfer.grants)
+    await connected.execute(_END_REST, space, user)
+    for each in sorted({row["space_id"] for row in moved}):
+        await audit.record(connected, caller, each, "grant.transfer", detail)
+    return empty
+
+
+async def refuse_inherited(pool: asyncpg.Pool, token: GrantId) -> None:
+    """For callers other than the web server. Raises Denied(UNAUTHORIZED) if the token was handed over.
+
+    Anybody can give a token the label of a link for uploads, so the leaver may know its secret.
+    """
+    async with connection(pool) as connected:
+        if await connected.fetchval("select is_inherited from grants where id = $1", token):
+            raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
+
+
+_RECEIVER = "select id, disabled_at is null and suspended_at is null as is_able from users where name = $1"
+_NAMES = "select s.name from members m join spaces s on s.id = m.space_id where m.user_id = $1"
+# Nobody gives more than their own rights, so the leaver's grants pass only where the receiver could make them.
+# $3 begins with the personal space, where the grants of other members stay, too.
+_KEPT = """
+select id from grants g
+where ended_at is null and (until is null or until > clock_timestamp()) and (
+    given_by <> $1 and space_id = ($3::bigint[])[1] and to_user is distinct from $1
+    or given_by = $1 and (kind <> 'token' or label = $4) and (space_id = any($3) or exists (
+        select from members m where m.space_id = g.space_id and m.user_id = $2 and m.role in ('owner', 'editor')
+    ))
+)
+"""
+_EMPTY_SPACE = """
+with made as (
+    insert into spaces (owner_id, name, quota_bytes, quota_inodes)
+    select owner_id, name, quota_bytes, quota_inodes from spaces where id = $1 returning id, owner_id
+)
+insert into members (space_id, user_id, role) select id, owner_id, 'owner' from made returning space_id
+"""
+_MAKE_TEAM = "update spaces set kind = 'team', owner_id = $2, name = $3 where id = $1"
+_MAKE_OWNER = """
+insert into members (space_id, user_id, role) values ($1, $2, 'owner')
+on conflict (space_id, user_id) do update set role = 'owner', accepted = true, by_group = ''
+"""
+_MOVE_GRANTS = """
+update grants set given_by = $2, is_inherited = true where given_by = $1 and id = any($3) returning space_id
+"""
+_END_REST = """
+update grants set ended_at = clock_timestamp(), end_reason = 'membership'
+where space_id = $1 and $2 in (given_by, to_user) and ended_at is null
+"""

@@ -1,0 +1,72 @@
+"""The HTTP route for administrators: what each space uses, and how full each disk is."""
+
+from collections.abc import Sequence
+
+import pydantic
+from fastapi import APIRouter
+
+from cloudverge_metaserver.api.cluster import Cluster
+from cloudverge_metaserver.chunks.servers import ServerRow
+from cloudverge_wire.openapi import problems
+
+
+class DiskOut(pydantic.BaseModel):
+    """A disk, with the chunkservers on it."""
+
+    host: str
+    servers: list[str]
+    size_bytes: int = pydantic.Field(description="without what the file system keeps for root")
+    free_bytes: int
+    stored_bytes: int = pydantic.Field(description="by these servers")
+
+
+class SpaceUseOut(pydantic.BaseModel):
+    """What a space counts for quotas."""
+
+    space: int
+    used_bytes: int
+    used_inodes: int
+
+
+class UsageOut(pydantic.BaseModel):
+    """Spaces that were never opened are left out."""
+
+    spaces: list[SpaceUseOut]
+    disks: list[DiskOut]
+
+
+def disks_of(rows: Sequence[ServerRow]) -> list[DiskOut]:
+    """Each disk once. Servers without a recent heartbeat are left out, because a reboot renames their disks."""
+    sharing: dict[str, list[ServerRow]] = {}
+    for row in rows:
+        if row.is_known and not row.state.silent and row.state.disk:
+            sharing.setdefault(row.state.disk, []).append(row)
+    return [_disk(each) for each in sharing.values()]
+
+
+def _disk(rows: list[ServerRow]) -> DiskOut:
+    """Each server has a share of the free space. Its size is that of the whole disk, unless it has a limit."""
+    free, stored = sum(row.state.free_bytes for row in rows), sum(max(0, row.stored_bytes) for row in rows)
+    return DiskOut(
+        host=rows[0].state.host,
+        servers=[row.folder or row.label for row in rows],
+        size_bytes=max(free + stored, *(row.capacity_bytes for row in rows)),
+        free_bytes=free,
+        stored_bytes=stored,
+    )
+
+
+def make_usage_routes(cluster: Cluster) -> APIRouter:
+    """The caller has a ticket of auth's ``/v1/admin/ticket``."""
+    router = APIRouter(tags=["people"], responses=problems(401, 500, 503, 504))
+
+    @router.get("/v1/usage")
+    async def usage() -> UsageOut:
+        """The use of all spaces and disks, for administrators."""
+        async with cluster.database.connection() as connection:
+            rows = await connection.fetch("select space, used_bytes, used_inodes from meta.spaces")
+        return UsageOut(
+            spaces=[SpaceUseOut(**row) for row in rows], disks=disks_of(await cluster.servers.all())
+        )
+
+    return router

@@ -1,0 +1,137 @@
+"""The files, shares and links of a deleted user pass to another one, and nothing destroys them later."""
+
+import asyncio
+
+import pytest
+
+from cloudverge_auth import handover
+from cloudverge_auth.services import sweep
+from cloudverge_client.words.reach import UPLOADS
+from cloudverge_offsite.handovers import handover_steps
+from cloudverge_offsite.revocations import Revocations, Witness
+from cloudverge_offsite.rights import rights_in
+
+pytestmark = pytest.mark.anyio
+BOB = "/v1/admin/users/bob"
+
+
+@pytest.fixture
+async def people(auth):
+    made = [await auth.sign_up(name) for name in ("boss", "ann", "bob")]
+    await auth.make_admin(made[0])
+    return made
+
+
+async def link(user, space, path):
+    return (await user.do("POST", "/v1/links", space=space, ino=7, path=path))["url"].rpartition("/")[2]
+
+
+async def opens(auth, secret):
+    return (await auth.as_server("POST", "/v1/links/open", secret=secret, address="10.0.0.1")).is_success
+
+
+async def let_the_days_pass(auth):
+    for table in ("users", "spaces"):
+        await auth.sql(f"update {table} set purge_from = cluster_time() where purge_from is not null")
+    await sweep(auth.services.pool)
+
+
+async def test_files_shares_and_links_outlast_the_purge_of_the_leaver(auth, people):
+    boss, ann, bob = people
+    own, space, alone = await ann.space(), await bob.space(), await bob.team("alone")
+    await ann.team("files of BOB")
+    await bob.do("POST", f"/v1/spaces/{space}/members", user="ann", role="reader")
+    common, foreign = [await boss.team(role, bob="editor", ann=role) for role in ("editor", "reader")]
+    links = [await link(bob, each, "/offer") for each in (space, alone, common, foreign)]
+    share = await bob.do("POST", "/v1/grants", space=space, root=5, path="/a", to="boss")
+    plan, epoch = await boss.get(f"{BOB}/deletion?to=ann"), await auth.epoch(space)
+    assert [(each["space_name"], each["path"]) for each in plan["links"]] == [("reader", "/offer")]
+
+    await boss.do("POST", f"{BOB}/transfer", to="ann")
+    assert not await bob.is_in()
+    assert await auth.epoch(space) > epoch
+    await let_the_days_pass(auth)
+    assert {space, alone}.isdisjoint((await auth.revocations())["deleted"])
+    assert [await opens(auth, each) for each in links] == [True, True, True, False]
+    assert (await auth.claims(boss, grant=share["id"])).space == space
+    assert (await auth.claims(ann)).space == own
+    for name, number in (("Files of bob 2", space), ("alone", alone)):
+        claims = await auth.claims(ann, space=name)
+        assert (claims.space, claims.role, claims.owner) == (number, "owner", ann.id)
+
+
+async def test_a_restored_leaver_has_an_empty_space_and_can_be_deleted_without_harm(auth, people):
+    boss, ann, bob = people
+    space = await bob.space()
+    await boss.do("POST", f"{BOB}/transfer", to="ann")
+    await boss.do("POST", f"{BOB}/restore")
+    (empty,) = await (await auth.log_in("bob")).get("/v1/spaces")
+    assert (empty["name"], empty["kind"]) == ("bob", "personal")
+    await boss.do("DELETE", BOB)
+    await let_the_days_pass(auth)
+    assert (await auth.revocations())["deleted"] == [empty["id"]]
+    assert await ann.space("Files of bob") == space
+
+
+async def test_no_token_serves_the_leaver_but_those_of_upload_links_serve_the_web_server(auth, people):
+    boss, _, bob = people
+    assert handover.UPLOADS == UPLOADS
+    place = {"space": await bob.space(), "root": 1, "path": "/", "rw": True}
+    made = {label: await bob.do("POST", "/v1/grants", **place, label=label) for label in ("laptop", UPLOADS)}
+    await boss.do("POST", f"{BOB}/transfer", to="ann")
+    for label, each in made.items():
+        assert (await auth.post("/v1/machine", token=each["token"])).status_code == 401
+        answer = await auth.http.post(
+            "/v1/machine", json={"token": each["token"]}, headers={"x-join-token": auth.join_token}
+        )
+        assert answer.is_success == (label == UPLOADS)
+
+
+async def test_the_receiver_must_be_another_user_who_can_sign_in(people):
+    boss, _, bob = people
+    await boss.do("PATCH", "/v1/admin/users/ann", disabled=True)
+    for to, status in (("bob", 409), ("ann", 409), ("nobody", 404), ("", 400)):
+        assert (await boss.ask("POST", f"{BOB}/transfer", to=to)).status_code == status
+    assert await bob.is_in()
+
+
+async def test_the_receiver_cannot_be_deleted_at_the_same_time(people):
+    boss = people[0]
+    answers = await asyncio.gather(
+        boss.ask("POST", f"{BOB}/transfer", to="ann"), boss.ask("DELETE", "/v1/admin/users/ann")
+    )
+    assert sorted(each.status_code for each in answers) == [200, 409]
+
+
+@pytest.mark.parametrize("was_deleted", [False, True])
+async def test_an_older_backup_keeps_the_files_and_names_the_command_that_hands_them_over(
+    auth, people, was_deleted
+):
+    boss, _, bob = people
+    space, pool = await bob.space(), auth.services.pool
+    secret = await link(bob, space, "/offer")
+    if was_deleted:
+        await boss.do("DELETE", BOB)
+    backup, tables = await rights_in(pool, "backup"), ("users", "spaces", "members", "grants")
+    for table in tables:
+        await auth.sql(f"create table old_{table} as table {table}")
+    if was_deleted:
+        await boss.do("POST", f"{BOB}/restore")
+    await boss.do("POST", f"{BOB}/transfer", to="ann")
+    await let_the_days_pass(auth)
+    witnesses = [Witness(await rights_in(pool, "later"), backup)]
+    await auth.sql("truncate users cascade")
+    for table in tables:
+        await auth.sql(f"insert into {table} overriding system value table old_{table}")
+
+    steps = [*handover_steps(backup, witnesses), *Revocations(backup, witnesses)]
+    for statement in (each for step in steps for each in step.statements):
+        await auth.sql(*statement)
+    (advice,) = [step.words for step in steps if "user delete" in step.words]
+    assert advice.endswith("cv admin user delete bob --transfer-to ann")
+    await let_the_days_pass(auth)
+    assert (await auth.revocations())["deleted"] == []
+    assert await auth.sql("select disabled_at from users where name = 'bob'")
+    await (await auth.log_in("boss")).do("POST", f"{BOB}/transfer", to="ann")
+    assert await (await auth.log_in("ann")).space("Files of bob") == space
+    assert await opens(auth, secret)
