@@ -20,7 +20,7 @@ from cloudverge_auth.signins import Caller
 from cloudverge_auth.spaces import Entered
 from cloudverge_auth.tickets import MACHINE_PREFIX
 from cloudverge_auth.tokens import Role
-from cloudverge_protocol.errors import Code, NoRoom, Refused
+from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
 from cloudverge_protocol.ids import GrantId, InodeId, SpaceId, UserId
 from cloudverge_protocol.typed import user_of
 from cloudverge_wire.database import connection, transaction
@@ -247,6 +247,11 @@ async def end(pool: asyncpg.Pool, caller: Caller, grant: GrantId) -> None:
         space = await connected.fetchval("select space_id from grants where id = $1", grant)
         await connected.execute("select 1 from spaces where id = $1 for no key update", space)
         row = await connected.fetchrow(_END, grant, caller.user)
+        if row is None and await connected.fetchval(_IS_RECEIVED, grant, caller.user):
+            raise Denied(
+                Code.FORBIDDEN,
+                "this folder is shared with your whole team: ask the user who shared it to end that",
+            )
         if row is None:
             raise Refused(Code.NOT_FOUND, "you have no grant, token or link with this number")
         await epochs.raise_space(connected, SpaceId(space))
@@ -257,6 +262,7 @@ async def end(pool: asyncpg.Pool, caller: Caller, grant: GrantId) -> None:
 
 _NOUN: Final = {"user": "grant", "team": "grant", "file": "grant", "token": "token", "link": "link"}
 _LOCK_BOTH = "select 1 from spaces where id in ($1, $2) order by id for no key update"
+_IS_RECEIVED = "select true from received_grants where id = $1 and user_id = $2"
 _IS_USER = "select true from users where name = $1 and deleted_at is null"
 _OWN = """
 select kind, space_id, given_by = $2 as is_own from working_grants g
@@ -281,8 +287,10 @@ _INSERT = """
 insert into grants (kind, space_id, given_by, to_user, label, secret_hash, root, path, rw, until, to_team)
 values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) returning id
 """
+# Who has received a file does not learn the names of its folders.
 _SHOWN = """
-select g.id, g.kind, s.id as space, s.name as space_name, g.root, g.path, g.rw,
+select g.id, g.kind, s.id as space, s.name as space_name, g.root, g.rw,
+    case when g.kind = 'file' and g.to_user = $1 then substring(g.path from '[^/]*$') else g.path end as path,
     coalesce(t.name, 'team:' || team.name, '') as to, coalesce(g.to_team, 0) as team,
     coalesce(t.display_name, '') as to_name, b.display_name as by_name,
     b.name as by, g.label, g.until, g.created_at, g.downloads, g.max_downloads, g.is_folder,

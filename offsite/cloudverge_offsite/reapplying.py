@@ -64,9 +64,11 @@ _ACCESS: Final = {
     """,
     "grants, tokens and links (the author or an owner ends one with cv revoke ID)": """
         select format('%s  %s to %s %s:%s, by %s', g.id,
-            case g.kind when 'user' then 'grant for ' || t.name when 'token' then 'token ' || g.label else g.kind end,
+            case g.kind when 'link' then g.kind when 'token' then 'token ' || g.label
+                else 'grant for ' || coalesce(t.name, 'the team ' || team.name) end,
             case when g.rw then 'change' else 'read' end, s.name, g.path, u.name)
         from working_grants g join spaces s on s.id = g.space_id join users u on u.id = g.given_by
+        left join spaces team on team.id = (to_jsonb(g) ->> 'to_team')::bigint  -- older backups lack the column
         left join users t on t.id = g.to_user where t.disabled_at is null order by g.id
     """,
     "invitations (an administrator ends one with cv admin invite revoke ID)": """

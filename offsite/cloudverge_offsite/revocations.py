@@ -108,6 +108,7 @@ class Revocations:
             yield from self._of_space(space, members.get(space["id"], {}))
         for invite in self._restored.tables["auth.invites"]:
             yield from self._of_invite(invite)
+        yield from self._of_directory()
 
     def _states(self, table: str, row: Row) -> list[Row]:
         return [each.rows[table][row["id"]] for each in self._witnesses if row["id"] in each.rows[table]]
@@ -184,8 +185,9 @@ class Revocations:
         which = f"{noun} {number} for {space['name']}:{grant['path']}"
         states = self._states("grants", grant)
         # The end of a space can be undone, and ends its grants only so long.
-        if any(each["ended_at"] and each["end_reason"] != "space" for each in states) or (
-            space["kind"] == "team" and self._is_deleted_since(space)
+        if any(each["ended_at"] and each["end_reason"] != "space" for each in states) or any(
+            each["kind"] == "team" and self._is_deleted_since(each)
+            for each in (space, self._spaces.get(grant["to_team"], space))
         ):
             line = (space["id"], f"{noun}.end", f"{number}: {grant['path']}")
             yield Step(f"ended {which}", [(_END_GRANT, int(number))], line)
@@ -253,6 +255,18 @@ class Revocations:
                 break
         able = [user for user in owners if not self._later_user(self._users[user])["disabled_at"]]
         return next(iter(able or owners), "")
+
+    def _of_directory(self) -> Iterator[Step]:
+        table = "auth.open_directory"
+        counting = (
+            each
+            for each in self._witnesses
+            if each.continues(ACCOUNTS) or each.tells_of(ACCOUNTS, "policy", "closed")
+        )
+        later = next((each.rights for each in counting), self._restored)
+        if self._restored.tables[table] and not later.tables[table]:
+            line = (ACCOUNTS, "policy.directory", "closed")
+            yield Step("closed the list of users", [("delete from open_directory",)], line)
 
     def _of_invite(self, invite: Row) -> Iterator[Step]:
         if invite["used_at"] or invite["revoked_at"]:

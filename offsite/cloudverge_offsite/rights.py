@@ -23,8 +23,9 @@ _COLUMNS: Final = {
     "auth.members": ("space_id", "user_id", "role", "accepted"),
     "auth.grants": (
         "id", "kind", "space_id", "given_by", "path", "rw", "until", "password_hash", "downloads", "max_downloads",
-        "ended_at", "end_reason", "created_at",
+        "ended_at", "end_reason", "created_at", "to_team",
     ),
+    "auth.open_directory": ("one",),
     "auth.invites": ("id", "admin", "made_by", "used_at", "revoked_at", "created_at"),
     "auth.totp": ("user_id", "secret"),
     "auth.recovery_codes": ("user_id", "hash"),

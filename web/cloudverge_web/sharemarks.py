@@ -20,7 +20,7 @@ class Mark(NamedTuple):
 
 
 async def marks_in(visit: Visit, place: Place) -> dict[int, Mark]:
-    """By inode number. A guest sees none, and an editor only those of his or her own shares."""
+    """By inode number. A guest sees none, and an editor only those of their own shares."""
     await visit.places()
     found = defaultdict[int, list[Grant]](list)
     for each in visit.device.given:
@@ -36,4 +36,4 @@ def mark_of(grants: Sequence[Grant]) -> Mark:
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
     ways = [f"with {', '.join(names[:NAMED_MAX])}{more}"] if names else []
     ways += ["by a link"] if len(named) < len(grants) else []
-    return Mark("users" if names else "link", f"Shared {' and '.join(ways)}")
+    return Mark("team" if names else "link", f"Shared {' and '.join(ways)}")

@@ -100,7 +100,7 @@ def make_right_routes(services: Services) -> APIRouter:
         found = await grants.list_grants(services.pool, caller_of_request(request), with_files=files)
         return [_shown(grant) for grant in found]
 
-    @router.delete("/v1/grants/{grant}", responses=refusals(404))
+    @router.delete("/v1/grants/{grant}", responses=refusals(403, 404))
     async def end(request: Request, grant: PathId) -> Fine:
         """Revoke a grant, token or link."""
         await grants.end(services.pool, caller_of_request(request), GrantId(grant))

@@ -71,7 +71,12 @@ def why(
     async def ask(people: People) -> None:
         found = await find(people, located)
         members, grants, complete = await _rules(people, found)
-        verdict = why_reaches(whom, members, grants, found.chain, time.time())
+        own = {each.id for each in await people.spaces()}
+        teams = {
+            team: whom in [each.user for each in await people.members(team)]
+            for team in own & {each.team for each in grants}
+        }
+        verdict = why_reaches(whom, members, grants, found.chain, time.time(), teams)
         if as_json:
             show_json(asdict(verdict) | {"may_read": verdict.may, "may_write": verdict.may_write})
         else:

@@ -20,19 +20,19 @@ async def placed(people: People, grants: Sequence[Grant]) -> list[Grant]:
     for each in grants:
         if each.direction == "given" and each.root != ROOT_INODE:
             given.setdefault(each.space, []).append(each)
-    found: dict[int, Grant] = {}
+    found: dict[Grant, Grant] = {}  # an owner can see a grant to a team both as given and as received
     limit = trio.CapacityLimiter(AT_ONCE)
     async with trio.open_nursery() as nursery:
         for space, some in given.items():
             nursery.start_soon(_place_given, people, space, some, found, limit)
         for each in grants:
-            if each.direction == "received" and each.root != ROOT_INODE:
+            if each.direction == "received" and each.kind != "file" and each.root != ROOT_INODE:
                 nursery.start_soon(_place_received, people, each, found, limit)
-    return [found.get(each.id, each) for each in grants]
+    return [found.get(each, each) for each in grants]
 
 
 async def _place_given(
-    people: People, space: int, grants: list[Grant], found: dict[int, Grant], limit: trio.CapacityLimiter
+    people: People, space: int, grants: list[Grant], found: dict[Grant, Grant], limit: trio.CapacityLimiter
 ) -> None:
     try:
         async with limit:
@@ -41,11 +41,11 @@ async def _place_given(
         return
     for each in grants:
         path = paths.get(each.root)
-        found[each.id] = replace(each, deleted=True) if path is None else replace(each, path=path)
+        found[each] = replace(each, deleted=True) if path is None else replace(each, path=path)
 
 
 async def _place_received(
-    people: People, grant: Grant, found: dict[int, Grant], limit: trio.CapacityLimiter
+    people: People, grant: Grant, found: dict[Grant, Grant], limit: trio.CapacityLimiter
 ) -> None:
     """Check only whether the folder exists: its current path is hidden from the receiver of the grant."""
     try:
@@ -54,4 +54,4 @@ async def _place_received(
     except CloudVergeError:
         return
     if not exists:
-        found[grant.id] = replace(grant, deleted=True)
+        found[grant] = replace(grant, deleted=True)

@@ -14,20 +14,50 @@ from cloudverge_cli.commands.grantedpaths import placed
 from cloudverge_cli.commands.paths import Found, find, locate_here, refuse_in_grant, wish_for
 from cloudverge_cli.commands.tables import say, show, show_json
 from cloudverge_cli.commands.terminal import clean
-from cloudverge_client.account.answers import Grant
+from cloudverge_client.account.answers import Grant, NewGrant, NewLink
 from cloudverge_client.account.client import run
+from cloudverge_client.account.receivers import receiver_of
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.words.loglines import shared_path
-from cloudverge_client.words.reach import UPLOADS
+from cloudverge_client.words.reach import UPLOADS, holder_of
 from cloudverge_client.words.units import parse_when, show_when
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
-from cloudverge_protocol.typed import one_user_of
 
 PathText = Annotated[str, typer.Argument(metavar="PATH", help="A path in a mount, or SPACE:PATH.")]
 
 
+SharedPath = Annotated[
+    str | None, typer.Argument(metavar="PATH", help="A path in a mount, or SPACE:PATH.", show_default=False)
+]
 Receiver = Annotated[
-    str, typer.Option("--to", metavar="USER", help="The user who gets access.", show_default=False)
+    str,
+    typer.Option(
+        "--to",
+        metavar="NAME",
+        help="The user or team that gets access. If both have the name: user:NAME or team:NAME.",
+        show_default=False,
+    ),
+]
+Restricted = Annotated[
+    str | None,
+    typer.Option(
+        "--to",
+        metavar="NAME",
+        help="Only this user or team can open it, after signing in. It is a grant then.",
+    ),
+]
+Changed = Annotated[
+    int | None,
+    typer.Option(
+        "--change",
+        metavar="ID",
+        min=1,
+        help="Change the one with this number, without PATH. --until never removes its end.",
+    ),
+]
+MaxDownloads = Annotated[
+    int | None,
+    typer.Option("--max-downloads", metavar="N", min=1, help="End the link after this number of downloads."),
 ]
 TokenLabel = Annotated[
     str,
@@ -38,7 +68,10 @@ TokenLabel = Annotated[
         show_default=False,
     ),
 ]
-Writable = Annotated[bool, typer.Option("--rw/--ro", help="Allow changes, or only reading.")]
+Writable = Annotated[
+    bool | None,
+    typer.Option("--rw/--ro", help="Allow changes, or only reading. The default for a new grant is --ro."),
+]
 TokenFile = Annotated[
     Path | None,
     typer.Option(
@@ -48,43 +81,43 @@ TokenFile = Annotated[
 
 
 def grant(
-    path: PathText,
+    path: SharedPath = None,
     to: Receiver = "",
     token: TokenLabel = "",
-    rw: Writable = False,
+    rw: Writable = None,
     until: Until = "",
     token_file: TokenFile = None,
     server: Server = "",
     cluster: Cluster = None,
     user: User = "",
     as_json: AsJson = False,
+    change: Changed = None,
 ) -> None:
-    """Share a folder with a user, or with a machine that has a token."""
+    """Share a folder with a user, a team, or a machine that has a token. Or share a file with a user, for reading."""
+    wish, end = wish_of(server, cluster, user), _end_of(until)
+    if change:
+        _refuse_beside("--change", {"PATH": path, "--to": to, "--token": token, "--token-file": token_file})
+        changes: Body = {**end} if rw is None else {**end, "rw": rw}
+        return run(wish, lambda people: _change(people, change, changes, "--rw, --ro", as_json=as_json))
+    path = _required(path)
     if bool(to) == bool(token):
-        raise Refused(Code.INVALID, "name who gets access: --to USER, or --token LABEL for a machine")
+        raise Refused(
+            Code.INVALID, "name who gets access: --to USER, --to TEAM, or --token LABEL for a machine"
+        )
     if token_file is not None and not token:
         raise Refused(Code.INVALID, "--token-file can only be used with --token")
-    receiver, end = one_user_of(to), _end_of(until)
-    located = locate_here(path)
-    refuse_in_grant(located)
+    refuse_in_grant(located := locate_here(path))
 
     async def give(people: People) -> None:
         found = await find(people, located)
-        if found.thing.kind != "folder":
-            raise Refused(Code.NOT_DIR, f"{found.path} is not a folder: to share a single file, use cv link")
-        body: Body = {
-            "space": found.space,
-            "root": found.thing.ino,
-            "path": shared_path(found.path),
-            "rw": rw,
-            **end,
-        }
-        with _SecretFile(token_file) as file:
-            made = await people.grant(body | ({"to": to} if to else {"label": token}))
-            file.write(made.token or "")
-        what = (
-            f"grant {made.id}: {receiver or token} may {'change' if rw else 'read'} {found.path}{_until(end)}"
-        )
+        if to:
+            made, who = await _give_to(people, found, to, end, rw=bool(rw))
+        else:
+            made, who = (
+                await _make_token(people, found, {**end, "rw": bool(rw), "label": token}, token_file),
+                token,
+            )
+        what = f"grant {made.id}: {who} may {'change' if rw else 'read'} {found.path}{_until(end)}"
         if as_json:
             show_json({"id": made.id} | ({"token": made.token} if token and token_file is None else {}))
         elif token and token_file is None:
@@ -92,58 +125,158 @@ def grant(
             typer.echo(made.token)
         else:
             typer.echo(clean(what))
-        await _tell_of_earlier(people, made.id, (receiver, found.space, found.thing.ino))
+            if found.thing.kind == "file":
+                say(f"{who} finds it on the web page, under Shared with me")
 
-    run(wish_for(located, wish_of(server, cluster, user)), give)
+    return run(wish_for(located, wish), give)
 
 
-async def _tell_of_earlier(people: People, made: int, wanted: tuple[str, int, int]) -> None:
-    """Grants add up, so a new one with fewer rights takes nothing away."""
-    for each in await people.grants() if wanted[0] else ():
-        if each.id != made and (each.to, each.space, each.root) == wanted:
-            say(f"grant {each.id} to {each.to} for this folder still holds: end it with cv revoke {each.id}")
+def _required(path: str | None) -> str:
+    if path is None:
+        raise typer.BadParameter("name a file or folder, or use --change ID", param_hint="PATH")
+    return path
+
+
+def _refuse_beside(flag: str, others: dict[str, object]) -> None:
+    if given := [name for name, value in others.items() if value]:
+        raise Refused(Code.INVALID, f"{flag} cannot be used with {' or '.join(given)}")
+
+
+def _refuse_special(found: Found) -> None:
+    if found.thing.kind not in ("file", "folder"):
+        raise Refused(Code.INVALID, f"{found.path} is a {found.thing.kind}: name a file or a folder")
+
+
+def _grant_body(found: Found) -> Body:
+    return {"space": found.space, "root": found.thing.ino, "path": shared_path(found.path)}
+
+
+async def _make_token(people: People, found: Found, body: Body, token_file: Path | None) -> NewGrant:
+    if found.thing.kind != "folder":
+        raise Refused(
+            Code.NOT_DIR, f"{found.path} is not a folder: to give a machine a single file, use cv link"
+        )
+    with _SecretFile(token_file) as file:
+        made = await people.grant(_grant_body(found) | body)
+        file.write(made.token or "")
+    return made
+
+
+async def _give_to(
+    people: People, found: Found, to: str, end: dict[str, int], *, rw: bool
+) -> tuple[NewGrant, str]:
+    """Returns the grant, and its receiver in words."""
+    _refuse_special(found)
+    receiver, kind = receiver_of(to, await people.spaces()), found.thing.kind
+    fields = receiver.fields(is_file=kind == "file", rw=rw)
+    if kind == "file" and not await people.web_url():
+        raise Refused(
+            Code.NOT_DIR,
+            f"{found.path} is not a folder, and a shared file needs the web page, which this cluster lacks: "
+            "share its folder, or use cv link for a public link",
+        )
+    made = await people.grant({**_grant_body(found), **fields, **end})
+    # Grants add up, so a new one with fewer rights takes nothing away.
+    for each in await people.grants():
+        is_same = each.direction == "given" and (each.space, each.root) == (found.space, found.thing.ino)
+        if is_same and each.id != made.id and receiver.has(each):
+            say(f"grant {each.id} to {receiver} for this {kind} still holds: end it with cv revoke {each.id}")
+    return made, str(receiver)
+
+
+async def _change(people: People, number: int, changes: Body, flags: str, *, as_json: bool) -> None:
+    if not changes:
+        raise Refused(Code.INVALID, f"say what to change: {flags} or --until WHEN")
+    await people.change_grant(number, changes)
+    if as_json:
+        show_json({"id": number})
+    elif now := next((each for each in await people.grants() if each.id == number), None):
+        told = [
+            "read and write" if now.rw else "read only",
+            f"until {show_when(now.until)}" if now.until else "no end",
+        ]
+        told += ["with a password"] if now.has_password else []
+        typer.echo(clean(f"{_described(now)} is changed: {', '.join(told)}"))
 
 
 def link(
-    path: PathText,
+    path: SharedPath = None,
     until: Until = "",
     password: Annotated[bool, typer.Option("--password", help="Protect the link with a password.")] = False,
     password_stdin: PasswordStdin = False,
-    max_downloads: Annotated[
-        int | None,
-        typer.Option(
-            "--max-downloads", metavar="N", min=1, help="End the link after this number of downloads."
-        ),
-    ] = None,
+    max_downloads: MaxDownloads = None,
     server: Server = "",
     cluster: Cluster = None,
     user: User = "",
     as_json: AsJson = False,
+    to: Restricted = None,
+    change: Changed = None,
+    no_password: Annotated[
+        bool, typer.Option("--no-password", help="With --change: remove the password.")
+    ] = False,
 ) -> None:
-    """Make a public link to a file or folder. Everybody who has the link can download it."""
-    end = _end_of(until)
-    located = locate_here(path)
-    refuse_in_grant(located)
-    secret = ""
-    if password or password_stdin:
-        secret = prompts.password("password of the link", from_stdin=password_stdin, twice=True)
+    """Make a link to a file or folder. Without --to, it is public: everybody who has the link can download it."""
+    wish, end, has_password = wish_of(server, cluster, user), _end_of(until), password or password_stdin
+    if has_password:
+        _refuse_beside("a password", {"--to": to is not None, "--no-password": no_password})
+
+    def ask_password() -> str:
+        return (
+            prompts.password("password of the link", from_stdin=password_stdin, twice=True)
+            if has_password
+            else ""
+        )
+
+    if change:
+        _refuse_beside("--change", {"PATH": path, "--to": to, "--max-downloads": max_downloads})
+        changes: Body = {**end, "password": ask_password()} if has_password or no_password else {**end}
+        return run(
+            wish,
+            lambda people: _change(people, change, changes, "--password, --no-password", as_json=as_json),
+        )
+    refuse_in_grant(located := locate_here(_required(path)))
+    secret = ask_password()
 
     async def make(people: People) -> None:
         found = await find(people, located)
-        if found.thing.kind not in ("file", "folder"):
-            raise Refused(Code.INVALID, f"{found.path} is a {found.thing.kind}: name a file or a folder")
-        if found.thing.kind == "folder" and not await people.web_url():
-            raise Refused(
-                Code.IS_DIR, "a link to a folder needs the web page, which this cluster lacks: use cv grant"
-            )
-        made = await people.link(_link_body(found, end, secret, max_downloads))
+        if to is None:  # an empty name, as from an unset variable, must not make it public
+            made, what = await _public_link(people, found, end, secret, max_downloads)
+        else:
+            _refuse_beside("--to", {"--max-downloads": max_downloads})
+            made, what = await _restricted_link(people, found, to, end)
         if as_json:
             show_json(made)
         else:
-            say(f"link {made.id} to {found.path}{_until(end)}; the address is shown only now")
+            say(what)
             typer.echo(made.url)
 
-    run(wish_for(located, wish_of(server, cluster, user)), make)
+    return run(wish_for(located, wish), make)
+
+
+async def _public_link(
+    people: People, found: Found, end: dict[str, int], secret: str, max_downloads: int | None
+) -> tuple[NewLink, str]:
+    _refuse_special(found)
+    if found.thing.kind == "folder" and not await people.web_url():
+        raise Refused(
+            Code.IS_DIR, "a link to a folder needs the web page, which this cluster lacks: use cv grant"
+        )
+    made = await people.link(_link_body(found, end, secret, max_downloads))
+    return made, f"link {made.id} to {found.path}{_until(end)}; the address is shown only now"
+
+
+async def _restricted_link(people: People, found: Found, to: str, end: dict[str, int]) -> tuple[NewLink, str]:
+    """It is a grant, with the address at which its receivers find it."""
+    if not (page := await people.web_url()):
+        raise Refused(
+            Code.INVALID,
+            "a link with --to needs the web page, which this cluster lacks: share a folder with cv grant",
+        )
+    made, who = await _give_to(people, found, to, end, rw=False)
+    url = f"{page}/file/{made.id}" if found.thing.kind == "file" else f"{page}/files/g{made.id}"
+    return NewLink(
+        made.id, url
+    ), f"grant {made.id}: {who} may read {found.path}{_until(end)}, after signing in"
 
 
 def _link_body(found: Found, end: dict[str, int], secret: str, max_downloads: int | None) -> Body:
@@ -158,7 +291,7 @@ def _link_body(found: Found, end: dict[str, int], secret: str, max_downloads: in
 
 
 def grants(server: Server = "", cluster: Cluster = None, user: User = "", as_json: AsJson = False) -> None:
-    """List the folders that you shared, and those that others share with you."""
+    """List the folders and files that you shared, and those that others share with you."""
 
     async def ask(people: People) -> None:
         columns = {
@@ -170,14 +303,19 @@ def grants(server: Server = "", cluster: Cluster = None, user: User = "", as_jso
             "BY": lambda each: each.by,
             "UNTIL": _end_in_words,
         }
-        found = await placed(people, [each for each in await people.grants() if each.kind != "link"])
+        found = await placed(
+            people, [each for each in await people.grants(files=True) if each.kind != "link"]
+        )
         show(
             found,
             columns,
             as_json=as_json,
             none="there are no grants; cv grant PATH --to USER shares a folder",
         )
-        if not as_json and any(each.direction == "received" for each in found):
+        received = {each.kind for each in found if each.direction == "received" and not as_json}
+        if "file" in received:
+            say("files that you received are on the web page, under Shared with me")
+        if received - {"file"}:
             say(
                 "folders that you received are in Shared in your mount; cvmount --grant ID DIR mounts one alone"
             )
@@ -215,7 +353,7 @@ def revoke(
     async def ask(people: People) -> None:
         found = None
         with contextlib.suppress(CloudVergeError):  # the wording must not prevent a revocation
-            found = next((each for each in await people.grants() if each.id == number), None)
+            found = next((each for each in await people.grants(files=True) if each.id == number), None)
         await people.revoke(number)
         typer.echo(clean(f"{_described(found) if found else f'grant, token or link {number}'} is revoked"))
 
@@ -226,7 +364,7 @@ def _described(found: Grant) -> str:
     if found.kind == "link":
         return f"link {found.id} to {_path_of(found)}"
     if found.to:
-        return f"grant {found.id} of {_path_of(found)} to {found.to}"
+        return f"grant {found.id} of {_path_of(found)} to {holder_of(found)}"
     if found.label == UPLOADS:
         return f"link {found.id} for uploads to {_path_of(found)}"
     return f"token {found.id} ({found.label}) for {_path_of(found)}"
@@ -241,11 +379,13 @@ def _end_in_words(found: Grant) -> str:
 
 
 def _end_of(until: str) -> dict[str, int]:
+    if until.strip().lower() == "never":
+        return {"until": 0}
     return {"until": parse_when(until, time.time())} if until else {}
 
 
 def _until(end: dict[str, int]) -> str:
-    return f" until {show_when(end['until'])}" if end else ""
+    return f" until {show_when(end['until'])}" if end.get("until") else ""
 
 
 class _SecretFile:

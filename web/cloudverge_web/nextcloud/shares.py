@@ -1,6 +1,6 @@
-"""Sharing in apps: public links, and folders that are shared with users.
+"""Sharing in apps: public links, and shares with users and teams. Apps call a team a group.
 
-auth lets nobody list users, so the search for them offers the name that was typed.
+auth suggests only some users, so the search also offers the name that was typed. Sharing tells whether it exists.
 """
 
 import os
@@ -12,17 +12,19 @@ from fastapi import APIRouter, Request
 from starlette.responses import Response
 
 from cloudverge_client.account.answers import Grant
-from cloudverge_client.account.serverapi import Body
+from cloudverge_client.account.receivers import TEAM, Receiver, receiver_of, text_for_team
+from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.api.files import Path, names_in, unless_gone
 from cloudverge_client.words.units import seconds_of
 from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.errors import Code, Refused
-from cloudverge_protocol.typed import is_user, user_of
+from cloudverge_protocol.typed import USER_NAME_CHARS, folded, is_user, user_of
 from cloudverge_web.dav.facts import SHARE_TYPES, number_of
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.devices import Place
 from cloudverge_web.download import type_of
 from cloudverge_web.nextcloud.ocs import answered, fields_of
+from cloudverge_web.pages.sharerows import person
 from cloudverge_web.pages.sharing import end_of, make_link, path_for_auth
 from cloudverge_web.thumbnails import has_thumbnail
 from cloudverge_web.visits import visit_of
@@ -37,7 +39,7 @@ CAPABILITIES: Final = {
     "api_enabled": True,
     "resharing": False,
     "default_permissions": READ,
-    "group_sharing": False,
+    "group_sharing": True,
     "public": {
         "enabled": True,
         "password": {"enforced": False, "askForOptionalPassword": False},
@@ -80,16 +82,32 @@ def make_share_routes() -> APIRouter:
 
     @router.get(f"{API}/sharees")
     async def receivers(request: Request, version: str, search: str = "") -> Response:
-        """The user whose name was typed. Sharing tells whether there is one."""
-        name, none = user_of(search), {kind: [] for kind in KINDS_OF_RECEIVERS}  # type: ignore[var-annotated]
-        exact = [{"label": name, "value": {"shareType": 0, "shareWith": name}}] if is_user(name) else []
+        """The users and teams whom a text may mean."""
 
         async def work() -> object:
-            return {"exact": none | {"users": exact}, **none, "lookup": [], "lookupEnabled": False}
+            return await _receivers(visit_of(request).device.people, search)
 
         return await answered(request, version, work)
 
     return router
+
+
+async def _receivers(people: People, search: str) -> dict[str, Any]:
+    def offer(label: str, kind: str, text: str) -> dict[str, Any]:
+        return {"label": label, "value": {"shareType": SHARE_TYPES[kind], "shareWith": text}}
+
+    name, spaces = user_of(search), await people.spaces()
+    known = await people.suggested(search.strip()[:USER_NAME_CHARS])
+    users = {each.user: offer(person(each.user, each.display_name), "user", each.user) for each in known}
+    exact = [users.pop(name, offer(name, "user", name))] if is_user(name) else []
+    teams = [
+        offer(f"{each.name} ({each.owner})", "team", text_for_team(each, spaces))
+        for each in spaces
+        if each.kind == "team" and name in folded(each.name)
+    ]
+    none: dict[str, Any] = {kind: [] for kind in KINDS_OF_RECEIVERS}
+    found = none | {"users": list(users.values()), "groups": teams}
+    return {"exact": none | {"users": exact}, **found, "lookup": [], "lookupEnabled": False}
 
 
 async def _grant(tree: Tree, number: int) -> Grant:
@@ -162,14 +180,14 @@ def _share(grant: Grant, url: str) -> dict[str, Any]:
         "uid_file_owner": grant.by,
         "displayname_file_owner": grant.by,
         "share_with": grant.to or hidden,  # for a link, it tells the desktop client that there is a password
-        "share_with_displayname": grant.to or "",
+        "share_with_displayname": person((grant.to or "").removeprefix(TEAM), grant.to_name),
         "password": hidden,
         "stime": int(seconds_of(grant.created_at) or 0),
         "expiration": time.strftime("%Y-%m-%d 00:00:00", time.gmtime(until_s - 1)) if until_s else None,
         "token": url.rpartition("/")[2],
         "url": url,
         "can_edit": grant.direction == "given",
-        "can_delete": True,
+        "can_delete": grant.direction == "given" or not grant.team,
         "hide_download": 0,
         "mail_send": 0,
         "label": "",
@@ -198,17 +216,24 @@ async def _make(request: Request, tree: Tree, fields: Mapping[str, str]) -> int:
     files, inner = await tree.locate(await tree.stored(names_in(fields.get("path", ""))))
     inode, place, kind = await files.find(inner), tree.visit.opened[files], fields.get("shareType")
     _refuse_others(fields, is_link=kind == "3")
-    if place.grant or kind not in ("0", "3") or not fields.get("path"):
+    if place.grant or kind not in ("0", "1", "3") or not fields.get("path"):
         raise Refused(
-            Code.NOT_PERMITTED, "only members of a space can share its files, with a user or by a link"
+            Code.NOT_PERMITTED,
+            "only members of a space can share its files, with a user, a team or by a link",
         )
     body: Body = {"space": place.space, "path": path_for_auth(inner), **end_of(fields.get("expireDate", ""))}
     if kind == "3":
         return (await make_link(request, inode, body, fields.get("password", "")))[0]
-    if not inode.is_dir:
-        raise Refused(Code.NOT_PERMITTED, "only folders can be shared with a user: make a link to this file")
-    body |= {"root": inode.ino, "rw": _may_change(fields), "to": fields.get("shareWith", "")}
-    return (await tree.visit.device.people.grant(body)).id
+    people, named = tree.visit.device.people, fields.get("shareWith", "")
+    if not (inode.is_dir or inode.is_file):
+        raise Refused(Code.INVALID, "only files and folders can be shared")
+    receiver = (
+        receiver_of(TEAM + named.removeprefix(TEAM), await people.spaces())
+        if kind == "1"
+        else Receiver(named)
+    )
+    body |= {"root": inode.ino} | receiver.fields(is_file=inode.is_file, rw=_may_change(fields))
+    return (await people.grant(body)).id
 
 
 async def _change(tree: Tree, number: int, fields: Mapping[str, str]) -> int:

@@ -1,76 +1,80 @@
-"""Sharing a file or folder: who can use it and why, shares with users, public links, and the log of changes."""
+"""The share dialog: who can use a file or folder and why, shares with users and teams, and links."""
 
 import time
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from fastapi import APIRouter, Request
-from msgspec.structs import replace
-from starlette.responses import Response
+from fastapi import Request
 
 from cloudverge_client.account.answers import Grant
+from cloudverge_client.account.receivers import receiver_of
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.api.files import Files, Path
-from cloudverge_client.words.loglines import merged, shared_path
-from cloudverge_client.words.reach import UPLOADS, who_reaches, why_not
-from cloudverge_client.words.units import seconds_of
+from cloudverge_client.words.loglines import shared_path
+from cloudverge_client.words.reach import UPLOADS, why_not
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
-from cloudverge_protocol.typed import parse_count, user_of
+from cloudverge_protocol.typed import parse_count
 from cloudverge_web.devices import Place
 from cloudverge_web.pages.forms import Form
-from cloudverge_web.pages.rendering import Pages
+from cloudverge_web.pages.sharerows import MAY, person, share_row, suggestions
 from cloudverge_web.uploadlinks import UploadLink, UploadLinks
-from cloudverge_web.views import crumbs, shown, time_of, where
+from cloudverge_web.views import shown
 from cloudverge_web.visits import Visit, own_address, visit_of
 
-LINES: Final = 200
-SHARING: Final = ("share", "link", "upload-link")  # what the forms of the dialog do
+SHARING: Final = ("share", "change-share", "link", "upload-link")  # what the forms of the dialog do
 OFFSET_MAX: Final = 24 * 60
-MAY: Final = {"owner": "owns it", "editor": "may change it", "reader": "may read it"}
 
 
-async def sharing_of(visit: Visit, place: Place, files: Files, path: Path) -> dict[str, Any]:
-    """Who can use a file or folder. Empty if the user may not know it, or if it belongs to a granted folder."""
+async def sharing_of(
+    visit: Visit, place: Place, files: Files, path: Path, *, is_open: bool = True
+) -> dict[str, Any]:
+    """Who can use a file or folder. Empty if the user may not know it, or if it belongs to a granted folder.
+
+    ``is_open``: the dialog is, and needs suggestions.
+    """
     if place.grant:
         return {}
-    people = visit.device.people
+    people, user = visit.device.people, visit.who.user
     try:
         members, grants = await people.members(place.space), await given_in(people, place)
+        known, spaces = (await people.suggested(), await people.spaces()) if is_open else ([], [])
     except CloudVergeError:
         return {}
-    chain, now_s = [each.ino for each in await files.chain(path)], time.time()
-    urls = (await visit.remembered.of(visit.who.key)).links
-    rows: list[dict[str, Any]] = [
-        {
-            "who": each.user,
-            "may": MAY.get(each.role, each.role),
-            "how": "member",
-            "until": "",
-            "id": 0,
-            "url": "",
-        }
-        for each in members
-    ]
-    for each in grants:
+    inodes, urls = await files.chain(path), (await visit.remembered.of(visit.who.key)).links
+    chain, now_s, rows = [each.ino for each in inodes], time.time(), []
+    for each in reversed(grants):
         is_own, reason = each.root == chain[-1], why_not(each, members, chain, now_s)
         if is_own or not reason:
-            (reach,) = who_reaches((), [replace(each, max_downloads=0, until=0)], chain, now_s)
-            rows.append(
-                {
-                    "who": reach.who,
-                    "may": "may add files" if each.label == UPLOADS else MAY[reach.role],
-                    "how": reason or _how(each, is_own),
-                    "until": time_of(seconds_of(each.until) or 0) if each.until else "",
-                    "id": each.id if is_own else 0,
-                    "end": _end_in_words(each),
-                    "url": urls.get(each.id, "") if is_own and not reason else "",
-                }
-            )
+            rows.append(_row(each, user, reason, urls.get(each.id, ""), is_own=is_own))
+    names, how = {each.user: each.display_name for each in known}, f"member of {await visit.name_of(place)}"
+    teams = [each for each in spaces if each.kind == "team" and each.id != place.space and inodes[-1].is_dir]
     return {
+        "members": [
+            {
+                "who": person(each.user, names.get(each.user, "")),
+                "may": MAY.get(each.role, each.role),
+                "how": "you" if each.user == user else how,
+            }
+            for each in members
+        ],
         "rows": rows,
-        "is_complete": any(each.user == visit.who.user and each.role == "owner" for each in members),
+        "suggestions": suggestions(known, teams, spaces),
+        "is_complete": any(each.user == user and each.role == "owner" for each in members),
+    }
+
+
+def _row(grant: Grant, user: str, reason: str, url: str, *, is_own: bool) -> dict[str, Any]:
+    """``is_own``: it is for this item, not for a folder above. ``reason``: why it gives no access."""
+    row, by = share_row(grant), "you" if grant.by == user else grant.by
+    origin = f"shared by {by}" + ("" if is_own else f" with the folder {grant.path}")
+    return {
+        "share": row._replace(may="no access") if reason else row,
+        "how": reason or ", ".join([origin, *row.limits]),
+        "is_own": is_own,
+        "may_change": not reason and (grant.by == user or bool(grant.to)),
+        "url": "" if reason else url,
     }
 
 
@@ -79,27 +83,8 @@ async def given_in(people: People, place: Place) -> Sequence[Grant]:
     return [each for each in await people.grants() if each.space == place.space and each.direction == "given"]
 
 
-def _how(grant: Grant, is_own: bool) -> str:
-    told = [f"shared by {grant.by}" + ("" if is_own else f" with the folder {grant.path}")]
-    told += ["with a password"] if grant.has_password else []
-    if grant.kind == "link":
-        told.append(
-            f"{grant.downloads or 0}{f' of {grant.max_downloads}' if grant.max_downloads else ''} downloads"
-        )
-    return ", ".join(told)
-
-
-def _end_in_words(grant: Grant) -> str:
-    """The text of the button that ends a share."""
-    if grant.kind == "link":
-        return "Delete the public link"
-    if grant.label == UPLOADS:
-        return "Delete the link for uploads"
-    return f"Stop sharing with {grant.to or grant.label}"
-
-
 async def share(request: Request, upload_links: UploadLinks, place: Place, path: Path, form: Form) -> str:
-    """Share a folder with a user, make a link, or end one of both. Returns the address of a new link."""
+    """Make, change or end a share or a link. Returns the address of a new link."""
     visit, do = visit_of(request), form.text("do")
     people, inode = visit.device.people, await (await visit.files(place)).find(path)
     if place.grant:
@@ -107,6 +92,10 @@ async def share(request: Request, upload_links: UploadLinks, place: Place, path:
             Code.NOT_PERMITTED, "only the members of its space can share this: ask the user who shared it"
         )
     visit.forget_places()
+    if do == "change-share":
+        if changes := _changes_in(form):
+            await people.change_grant(form.number("grant"), changes)
+        return ""
     if form.has("grant"):
         await people.revoke(form.number("grant"))
         return ""
@@ -115,15 +104,14 @@ async def share(request: Request, upload_links: UploadLinks, place: Place, path:
         "path": path_for_auth(path),
         **end_of(form.text("until"), form.text("offset")),
     }
+    # Without a name, it is the released form for a file's public link.
+    if do == "share" and (inode.is_dir or form.has("to")):
+        await _share_with(visit, place, inode, body, form)
+        return ""
     if do == "link" or not inode.is_dir:
         if count := form.text("max_downloads"):
             body["max_downloads"] = parse_count(count)
         return (await make_link(request, inode, body, form.text("password")))[1]
-    if do == "share":
-        await _share_with(
-            visit, place, user_of(form.text("to")), body | {"root": inode.ino, "rw": bool(form.text("rw"))}
-        )
-        return ""
     made = await people.grant(body | {"root": inode.ino, "rw": True, "label": UPLOADS})
     name = shown(path[-1]) if path else await visit.name_of(place)
     code = await upload_links.add(UploadLink(made.id, made.token or "", name, visit.who.user, visit.who.key))
@@ -131,14 +119,32 @@ async def share(request: Request, upload_links: UploadLinks, place: Place, path:
     return url
 
 
-async def _share_with(visit: Visit, place: Place, user: str, body: Body) -> None:
+async def _share_with(visit: Visit, place: Place, inode: Inode, body: Body, form: Form) -> None:
     """Sharing again changes the share. Beside a second one, the first would still give its rights."""
-    people, wanted = visit.device.people, (user, visit.who.user, body["root"])
-    earlier = [each for each in await given_in(people, place) if (each.to, each.by, each.root) == wanted]
+    if not (inode.is_dir or inode.is_file):
+        raise Refused(Code.INVALID, "only files and folders can be shared")
+    people, wanted = visit.device.people, (visit.who.user, inode.ino)
+    receiver = receiver_of(form.text("to"), await people.spaces())
+    body = body | {"root": inode.ino} | receiver.fields(is_file=inode.is_file, rw=bool(form.text("rw")))
+    earlier = [
+        each
+        for each in await given_in(people, place)
+        if receiver.has(each) and (each.by, each.root) == wanted
+    ]
     for each in earlier:
         await people.change_grant(each.id, {"rw": body["rw"], "until": body.get("until", 0)})
     if not earlier:
-        await people.grant(body | {"to": user})
+        await people.grant(body)
+
+
+def _changes_in(form: Form) -> Body:
+    """An end stays as it is unless its day was changed, because it need not be at midnight."""
+    changes: Body = {"rw": bool(form.text("rw"))} if form.has("rw") else {}
+    if form.text("until") != form.text("shown"):
+        changes["until"] = end_of(form.text("until"), form.text("offset")).get("until", 0)
+    if form.text("password") or form.has("no_password"):
+        changes["password"] = form.text("password")
+    return changes
 
 
 async def make_link(request: Request, inode: Inode, body: Body, password: str) -> tuple[int, str]:
@@ -168,30 +174,3 @@ def end_of(day: str, offset: str = "") -> dict[str, int]:
         return {"until": int((last + timedelta(days=1) + behind).timestamp())}
     except (ValueError, OverflowError):
         raise Refused(Code.INVALID, f"{day} is not a date") from None
-
-
-def make_log_routes(pages: Pages) -> APIRouter:
-    """The log of changes."""
-    router = APIRouter()
-
-    @router.get("/log/{place}")
-    @router.get("/log/{place}/{path:path}")
-    async def log(request: Request) -> Response:
-        """Who has changed a file or folder, or the rights to it."""
-        visit, (place, path) = visit_of(request), where(request.scope["raw_path"])
-        files, people = await visit.files(place), visit.device.people
-        chain, text = [each.ino for each in await files.chain(path)], path_for_auth(path)
-        ticket = await people.ticket(place.space)
-        changes = await people.files_log(ticket, chain[-1], below=True, limit=LINES)
-        members, grants = await people.members(place.space), await given_in(people, place)
-        reaching = [each for each in grants if not why_not(each, members, chain, time.time())]
-        lines = merged(changes, await people.rights_log(place.space, limit=LINES), text, reaching, LINES)
-        return await pages.page(
-            visit, "log.html", place=place, crumbs=crumbs(place, await visit.name_of(place), path), lines=[
-                {"time": time_of(each.at or 0), "who": each.user, "device": each.device, "action": each.action,
-                 "what": " ".join(part for part in (each.path, each.detail) if part)}
-                for each in lines
-            ],
-        )  # fmt: skip
-
-    return router

@@ -1,0 +1,113 @@
+"""The pages "Shared by me" and "Shared with me"."""
+
+import stat
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from fastapi import APIRouter, Request
+from starlette.responses import RedirectResponse, Response
+
+from cloudverge_client.account.answers import Grant
+from cloudverge_client.api.files import Path, names_in, unless_gone
+from cloudverge_client.words.units import seconds_of
+from cloudverge_protocol.errors import Refused
+from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.inodes import Inode
+from cloudverge_web.devices import Place
+from cloudverge_web.pages.forms import form_of
+from cloudverge_web.pages.rendering import Pages, notice_in, notice_url
+from cloudverge_web.pages.sharerows import person, share_row
+from cloudverge_web.views import PAGE_ROWS, kind_of, name_of, shown, time_of, url_of
+from cloudverge_web.visits import Visit, visit_of
+
+_A_FILE: Final = Inode(InodeId(0), stat.S_IFREG, 0, 0, 1, 0, 0, 0, 0, 0)
+
+
+def make_share_list_routes(pages: Pages) -> APIRouter:
+    """Both lists, newest first. ``before``: the number of the last share on the page before."""
+    router = APIRouter()
+
+    @router.get("/shared/by-me")
+    async def by_me(request: Request, before: int = 0) -> Response:
+        """The shares and links that the user has made."""
+        visit = visit_of(request)
+        own = [each for each in await visit.device.people.grants() if each.by == visit.who.user]
+        grants, older = _page_of(own, before)
+        paths, names = await _paths_of(visit, grants), await visit.named_places()
+        rows = [
+            _given(each, paths.get(each.id), names.get(Place(each.space), each.space_name)) for each in grants
+        ]
+        return await pages.page(
+            visit, "sharedbyme.html", section="by-me", rows=rows, older=older, **notice_in(request)
+        )
+
+    @router.get("/shared/with-me")
+    async def with_me(request: Request, before: int = 0) -> Response:
+        """The folders and files that the user has received."""
+        visit = visit_of(request)
+        visit.forget_places()  # so that the sidebar agrees with the list
+        found = await visit.device.people.grants(files=True)
+        grants, older = _page_of([each for each in found if each.direction == "received"], before)
+        rows = [_received(each) for each in grants]
+        return await pages.page(
+            visit, "sharedwithme.html", section="with-me", rows=rows, older=older, **notice_in(request)
+        )
+
+    @router.post("/shared/by-me")
+    @router.post("/shared/with-me")
+    async def end(request: Request) -> Response:
+        """End a share or a link."""
+        visit = visit_of(request)
+        await visit.device.people.revoke((await form_of(request)).number("grant"))
+        visit.forget_places()
+        return RedirectResponse(notice_url(request.url.path, "share-end"), 303)
+
+    return router
+
+
+def _page_of(grants: Sequence[Grant], before: int) -> tuple[list[Grant], int]:
+    """The grants of one page, and ``before`` for the next one, or 0."""
+    rest = [each for each in grants if not before or each.id < before]
+    return rest[:PAGE_ROWS], rest[PAGE_ROWS - 1].id if len(rest) > PAGE_ROWS else 0
+
+
+async def _paths_of(visit: Visit, grants: Sequence[Grant]) -> dict[int, Path]:
+    """Where the items are now, by grant, without deleted ones. auth knows only where they were."""
+    found = {}
+    for space in {each.space for each in grants}:
+        some, texts = [each for each in grants if each.space == space], dict[int, str]()
+        with suppress(Refused):  # the user has just left that space
+            ticket = await visit.ticket(Place(space))
+            texts = await visit.device.people.places(ticket, [each.root for each in some])
+        for each in (each for each in some if each.root in texts):
+            found[each.id] = names_in(texts[each.root])
+            if "\\x" in texts[each.root]:  # it may stand for a byte that is not UTF-8
+                with unless_gone():
+                    async with visit.briefly(Place(space)) as files:
+                        found[each.id] = await files.find_shown(each.root, found[each.id])
+    return found
+
+
+def _item(grant: Grant, name: str, url: str) -> dict[str, Any]:
+    is_file = grant.kind in ("link", "file") and not grant.is_folder
+    return {
+        "share": share_row(grant),
+        "name": name,
+        "url": url,
+        "kind": kind_of(name.encode(), _A_FILE) if is_file else "folder",
+        "since": time_of(seconds_of(grant.created_at) or 0),
+    }
+
+
+def _given(grant: Grant, path: Path | None, space_name: str) -> dict[str, Any]:
+    if path is None:
+        return _item(grant, name_of(grant), "") | {"folder": f"deleted from {space_name}"}
+    *above, name = space_name, *map(shown, path)
+    folder = f"in {' / '.join(above)}" if above else "all files"
+    return _item(grant, name, url_of("files", Place(grant.space), path)) | {"folder": folder}
+
+
+def _received(grant: Grant) -> dict[str, Any]:
+    url = f"/file/{grant.id}" if grant.kind == "file" else url_of("files", Place.of(grant))
+    return _item(grant, name_of(grant), url) | {"by": person(grant.by, grant.by_name)}

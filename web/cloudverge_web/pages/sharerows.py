@@ -1,0 +1,73 @@
+"""Members, shares and links as the share dialog and the lists show them. Pure."""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from cloudverge_client.account.answers import Grant, Person, Space
+from cloudverge_client.account.receivers import text_for_team, texts_for_users
+from cloudverge_client.words.reach import UPLOADS, holder_of
+from cloudverge_client.words.units import seconds_of
+from cloudverge_protocol.plurals import count_in_words
+from cloudverge_web.views import time_of
+
+MAY: Final = {"owner": "owns it", "editor": "may change it", "reader": "may read it"}
+_ICONS: Final = {"team": "team", "link": "link", "token": "server"}
+
+
+class ShareRow(NamedTuple):
+    """``icon`` is empty for a person. ``end``: the text of the button that ends it."""
+
+    grant: Grant
+    who: str
+    icon: str
+    may: str
+    limits: list[str]
+    until: str  # ISO
+    last_day: str  # in UTC
+    end: str
+    has_choice: bool  # between reading and changing
+
+
+def person(user: str, display_name: str) -> str:
+    """Anybody can choose any display name, so the user name stands beside it."""
+    return f"{display_name} ({user})" if display_name else user
+
+
+def share_row(grant: Grant) -> ShareRow:
+    """For a grant, a token or a link."""
+    until_s, is_for_uploads = seconds_of(grant.until), grant.label == UPLOADS
+    return ShareRow(
+        grant,
+        who=person(holder_of(grant), grant.to_name),
+        icon="upload" if is_for_uploads else _ICONS.get(grant.kind, ""),
+        may="may add files" if is_for_uploads else MAY["editor" if grant.rw else "reader"],
+        limits=_limits_of(grant),
+        until=time_of(until_s) if until_s else "",
+        last_day=time_of(until_s - 1)[:10] if until_s else "",
+        end=_end_in_words(grant),
+        has_choice=grant.kind not in ("link", "file") and not is_for_uploads,
+    )
+
+
+def _limits_of(grant: Grant) -> list[str]:
+    told, count = ["with a password"] if grant.has_password else [], grant.downloads or 0
+    if grant.max_downloads:
+        told.append(f"{count} of {count_in_words(grant.max_downloads, 'download')}")
+    elif grant.kind == "link":
+        told.append(count_in_words(count, "download"))
+    return told
+
+
+def _end_in_words(grant: Grant) -> str:
+    if grant.kind == "link":
+        return "Delete the public link"
+    if grant.label == UPLOADS:
+        return "Delete the link for uploads"
+    return f"Stop sharing with {grant.label or holder_of(grant)}"
+
+
+def suggestions(people: Sequence[Person], teams: Sequence[Space], spaces: Sequence[Space]) -> dict[str, str]:
+    """Labels, by the text that each puts into the field. ``spaces``: all of the user."""
+    texts = texts_for_users([each.user for each in people], spaces)
+    found = {text_for_team(each, spaces): f"{each.name}, a team of {each.owner}" for each in teams}
+    return found | {text: each.display_name for text, each in zip(texts, people, strict=True)}
