@@ -122,7 +122,7 @@ class Group(msgspec.Struct, frozen=True):
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """A right to a part of a space, for a user, a machine (token), or all who have a link."""
+    """A right to a part of a space, for a user, a team, a machine (token), or all who have a link."""
 
     id: int
     kind: str
@@ -142,6 +142,22 @@ class Grant(msgspec.Struct, frozen=True):
     deleted: bool = False  # the shared file or folder does not exist any more
     is_folder: bool = False  # of a link
     has_password: bool = False
+    team: int = 0  # then ``to`` is team:NAME
+    to_name: str = ""  # display names
+    by_name: str = ""
+
+
+class Person(msgspec.Struct, frozen=True):
+    """A user who is suggested for sharing."""
+
+    user: str
+    display_name: str = ""
+
+
+class Directory(msgspec.Struct, frozen=True):
+    """Whether all users are suggested."""
+
+    is_open: bool
 
 
 class ShareName(msgspec.Struct, frozen=True):
@@ -185,6 +201,8 @@ class LogEntry(msgspec.Struct, frozen=True):
     detail: object = ""
     hash: str = ""
     path_hex: str = ""  # the bytes of a path that is not UTF-8
+    ino: int = 0
+    is_cut: bool = False  # older changes that were made together with it may be missing
 
 
 class Log(msgspec.Struct, frozen=True):
@@ -273,6 +291,7 @@ class Listed(msgspec.Struct, frozen=True):
 
     files: list[ListedFile]
     is_complete: bool = True
+    times: dict[int, float] = {}  # of recent files: when each was added or changed
 
 
 class Sizes(msgspec.Struct, frozen=True):

@@ -223,8 +223,18 @@ class People(MetaRoutes):
 
     # --- grants and links --------------------------------------------------------------------------------
 
-    async def grants(self) -> list[a.Grant]:
-        return await self._ask("GET", "/v1/grants", list[a.Grant])
+    async def grants(self, *, files: bool = False) -> list[a.Grant]:
+        """``files``: also the single files that the user has received."""
+        return await self._ask("GET", "/v1/grants", list[a.Grant], files=files or None)
+
+    async def suggested(self, search: str = "") -> list[a.Person]:
+        return await self._ask("GET", "/v1/people", list[a.Person], search=search or None)
+
+    async def is_directory_open(self) -> bool:
+        return (await self._ask("GET", "/v1/admin/directory", a.Directory)).is_open
+
+    async def open_directory(self, is_open: bool) -> None:
+        await self._ask("PUT", "/v1/admin/directory", a.Fine, {"is_open": is_open})
 
     async def grant(self, body: Body) -> a.NewGrant:
         to = {"to": user_of(str(body["to"]))} if body.get("to") else {}
@@ -239,8 +249,8 @@ class People(MetaRoutes):
     async def revoke(self, grant: int) -> None:
         await self._ask("DELETE", f"/v1/grants/{grant}", a.Fine)
 
-    async def rights_log(self, space: int, limit: int) -> a.Log:
-        return await self._ask("GET", f"/v1/spaces/{space}/log", a.Log, limit=limit)
+    async def rights_log(self, space: int, limit: int, before: int | None = None) -> a.Log:
+        return await self._ask("GET", f"/v1/spaces/{space}/log", a.Log, limit=limit, before=before)
 
     # --- administrators ----------------------------------------------------------------------------------
 
