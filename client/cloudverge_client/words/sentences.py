@@ -3,7 +3,7 @@
 import re
 from collections import defaultdict
 from collections.abc import Sequence
-from os.path import commonprefix
+from os.path import commonpath
 from typing import Final, NamedTuple
 
 from cloudverge_client.account.answers import LogEntry
@@ -11,6 +11,7 @@ from cloudverge_client.words.filesteps import TOGETHER_S, Step, steps_of
 from cloudverge_client.words.reach import UPLOADS
 from cloudverge_client.words.rightsentences import sentence_of, subjects_in
 from cloudverge_client.words.units import seconds_of
+from cloudverge_protocol.ids import ID_MAX
 
 _TOKEN: Final = re.compile(r"(\S+) \(token: (.*)\)", re.DOTALL)
 _ALTERNATING: Final = {"added", "changed", "adjusted"}  # as in a copy over an older one
@@ -52,13 +53,14 @@ def sentences_of(files: Sequence[LogEntry], rights: Sequence[LogEntry]) -> list[
     devices = defaultdict[tuple[str, str], list[LogEntry]](list)
     for entry in reversed(files):
         devices[entry.user, entry.device].append(entry)
-    found = []
+    found, turns = [], _turns(files)
     for entries in devices.values():
         cuts = [each.seq for each in entries if each.is_cut]
         steps = steps_of(entries)
         after_cuts = {next((each.entry.seq for each in steps if each.entry.seq >= cut), 0) for cut in cuts}
         found += [
-            _of_group(group, any(each.entry.seq in after_cuts for each in group)) for group in _grouped(steps)
+            _of_group(group, any(each.entry.seq in after_cuts for each in group))
+            for group in _grouped(steps, turns)
         ]
     subjects = subjects_in(rights)
     found += [
@@ -72,10 +74,23 @@ def _kind(step: Step) -> str:
     return "added" if step.verb == "saved" else step.verb
 
 
-def _grouped(steps: Sequence[Step]) -> list[list[Step]]:
+def _turns(files: Sequence[LogEntry]) -> dict[int, int]:
+    """For each entry, the next one of another device with the same path. A sentence across it hides who was last."""
+    found, newer = dict[int, int](), dict[str, LogEntry]()
+    for entry in files:
+        other = newer.get(entry.path, entry)
+        is_own = (other.user, other.device) == (entry.user, entry.device)
+        found[entry.seq], newer[entry.path] = found.get(other.seq, ID_MAX) if is_own else other.seq, entry
+    return found
+
+
+def _grouped(steps: Sequence[Step], turns: dict[int, int]) -> list[list[Step]]:
     groups, growing = list[list[Step]](), dict[str, list[Step]]()
+    end = ID_MAX
     for step in steps:
-        kind = _kind(step)
+        if step.entry.seq > end:
+            growing, end = {}, ID_MAX
+        kind, end = _kind(step), min(end, turns[step.entry.seq])
         growing = {key: each for key, each in growing.items() if key == kind or {key, kind} <= _ALTERNATING}
         if kind not in growing or not _continues(growing[kind][-1], step):
             growing[kind] = []
@@ -94,7 +109,7 @@ def _continues(last: Step, step: Step) -> bool:
 
 def _folder(steps: Sequence[Step]) -> str:
     """The deepest folder that contains all."""
-    return "/".join(commonprefix([each.path.split("/")[:-1] for each in steps]))
+    return commonpath([each.path.strip("/").rpartition("/")[0] for each in steps])
 
 
 def _of_group(group: Sequence[Step], is_cut: bool) -> Sentence:

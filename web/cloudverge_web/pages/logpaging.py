@@ -38,11 +38,10 @@ def page_of(logs: Mapping[str, Log]) -> tuple[dict[str, list[LogEntry]], dict[st
         taken.append((at_s, key, entry))
         # What this log has not sent yet can be newer than the rest of the others.
         if len(taken) == ENTRIES or (logs[key].next is not None and entry is logs[key].entries[-1]):
-            pauses = [at for at in range(1, len(taken)) if taken[at - 1][0] - taken[at][0] > SAVE_S]
-            taken, is_cut = (
-                taken[: max(pauses, default=len(taken))],
-                not pauses,
-            )  # the lines of a save stay together
+            # Ending at a pause keeps the lines of one save together.
+            late = range(len(taken) // 2 + 1, len(taken))
+            pauses = [at for at in late if taken[at - 1][0] - taken[at][0] > SAVE_S]
+            taken, is_cut = taken[: max(pauses, default=len(taken))], not pauses
             break
     shown: dict[str, list[LogEntry]] = {key: [] for key in logs}
     for _, key, entry in taken:

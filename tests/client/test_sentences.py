@@ -1,0 +1,82 @@
+"""The logs become one sentence for each thing that a person did."""
+
+import ast
+import re
+from pathlib import Path
+
+import pytest
+
+import cloudverge_auth
+from cloudverge_client.account.answers import LogEntry
+from cloudverge_client.words import rightsentences
+from cloudverge_client.words.sentences import sentences_of
+from cloudverge_protocol.moments import at_moment
+
+
+def entries(lines, apart_s=0.1):
+    """Each line is action|path|detail, the oldest first."""
+    return [
+        LogEntry(n, n * apart_s, "ann", "pc", *line.split("|")) for n, line in enumerate(lines.split("; "))
+    ][::-1]
+
+
+DEEDS = {
+    "created|a|without a name; wrote|a|size 9; linked|a": "added a",
+    "created|(inode 9)|without a name; wrote|a|cloned from inode 9; wrote|(inode 9)": "changed a",
+    "created|new; renamed|a|from new; replaced|a": "changed a",
+    "created|.a.swp; created|4913; removed|4913; renamed|a~|from a; created|a; removed|a~": "changed a",
+    "created|~$a; created|1.tmp; renamed|2.tmp|from a; renamed|a|from 1.tmp; removed|2.tmp": "changed a",
+    "created|db-journal; wrote|db; removed|db-journal": "changed db",
+    "created|a.part; wrote|a.part; renamed|a|from a.part": "saved a",
+    "created|.cv-restore-1|restored; renamed|a|from .cv-restore-1; replaced|a": "restored a",
+    f"wrote|a|size 1, cloned from inode {at_moment(9, 1)}": "restored a",
+    "removed|a; created|a|restored; wrote|a": "deleted a; restored a; changed a",
+    "created|a; renamed|b|from a; renamed|d/b|from b; removed|d/b": "added a; renamed a to b; moved b to d; deleted d/b",
+    "renamed|b|from a; replaced|b": "replaced b with a",
+    "renamed|~$a|from a": "renamed a to ~$a",
+    "created|d|folder; created|d/a; created|d/b; changed|d|mode 0755": "added the folder d with 2 files",
+    "removed|d/a; removed|d/e|folder": "deleted 1 file and 1 folder from d",
+    "renamed|d/a|from a; renamed|d/b|from b; renamed|c|from d/c": "moved 2 items to d; moved d/c to the top folder",
+    "changed|a|mode 0600": "changed the properties of a",
+}
+
+
+@pytest.mark.parametrize("lines", DEEDS)
+def test_the_operations_of_programs_become_the_deeds_of_people(lines):
+    said = [each.text for each in reversed(sentences_of(entries(lines), ()))]
+    assert said == [f"ann {each}." for each in DEEDS[lines].split("; ")]
+
+
+def test_a_sentence_has_the_time_of_its_first_change_and_ends_at_a_pause():
+    assert [each.at for each in sentences_of(entries("wrote|a; wrote|b", 10), ())] == [0]
+    assert [each.at for each in sentences_of(entries("wrote|a; wrote|b", 600), ())] == [600, 0]
+
+
+def test_people_who_take_turns_at_a_file_stay_in_order():
+    users = ["ann", "bob", "ann"]
+    log = [LogEntry(9 - n, 9 - n, user, "pc", "wrote", "a") for n, user in enumerate(users)]
+    assert [each.text for each in sentences_of(log, ())] == [f"{user} changed a." for user in users]
+
+
+def test_changes_of_rights_name_the_share_instead_of_its_number():
+    said = {
+        "grant.give||7: How to {0} to the team A, read only": "shared How to {0} with the team A (read only)",
+        "grant.end||7: How to {0}": "ended the share of How to {0} with the team A",
+        "link.make||8: /, read only, with a password": "made a public link to the whole space, with a password",
+        "link.end||3: a": "ended a public link to a",
+        "user.change||bob: disabled true, quota_bytes 0": "disabled the account bob and removed the quota of bob",
+        "of.tomorrow||x": "made a change (of.tomorrow): x",
+    }
+    found = sentences_of((), entries("; ".join(said)))
+    assert [each.text for each in reversed(found)] == [f"ann {each}." for each in said.values()]
+
+
+def test_each_action_that_auth_records_has_words():
+    actions = {
+        action
+        for path in Path(cloudverge_auth.__file__).parent.rglob("*.py")
+        for call in ast.walk(ast.parse(path.read_text()))
+        if isinstance(call, ast.Call) and ast.unparse(call.func) == "audit.record"
+        for action in re.findall(r"'([a-z]+\.[a-z_-]+)'", ast.unparse(call.args[3]))
+    }
+    assert actions - rightsentences._FORMS.keys() == {"user.change", "space.quota"}

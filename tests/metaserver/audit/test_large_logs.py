@@ -1,0 +1,53 @@
+"""Recent files and the log stay useful when other changes lie in the way."""
+
+import pytest
+
+from cloudverge_metaserver.audit import folderindex, reader, recent
+from cloudverge_protocol.errors import Denied
+from cloudverge_protocol.operations import Truncate, Unlink
+from tests.metaserver.audit.conftest import moved
+from tests.metaserver.conftest import NOW_NS
+
+pytestmark = pytest.mark.anyio
+
+
+async def recent_paths(told, who):
+    return [bytes.fromhex(each.path_hex) for each in (await told.log.recent(who, 10)).files]
+
+
+async def test_a_guest_finds_old_changes_without_reading_those_of_other_folders(
+    told, mount, tree, make_identity, monkeypatch
+):
+    guest = make_identity(user=2, role="editor", grant=9, root=tree["a"], since=1.0)
+    await told.tell()
+    await mount.do(Truncate(tree["x"], 1, NOW_NS), moved(mount, 1, b"z", tree["b"], b"in", tree["z"]))
+    await mount.do(*(mount.create(1, b"%d" % n) for n in range(50)))
+    whole = await told.lines(guest)
+    monkeypatch.setattr(folderindex, "STEP", 4)
+    for module in (reader, recent):
+        monkeypatch.setattr(module, "PAGE", 3)
+        monkeypatch.setattr(module, "SCANNED_MAX", 12)
+    assert await told.lines(guest) == []
+    await told.auditor.run()
+    assert await told.lines(guest) == whole
+    assert await recent_paths(told, guest) == [b"b/in", b"b/x", b"y"]
+    await mount.do(moved(mount, tree["a"], b"b", 1, b"secret", tree["b"]), Truncate(tree["x"], 2, NOW_NS))
+    assert await recent_paths(told, guest) == [b"y"]
+    assert {line[1] for line in await told.lines(guest)} == {"b", "y"}
+
+
+async def test_recent_files_are_neither_deleted_nor_hidden_and_need_a_valid_ticket(told, world, mount, tree):
+    await mount.do(mount.create(1, b".hidden"), Unlink(1, b"z", tree["z"], False, NOW_NS))
+    assert await recent_paths(told, mount.who) == [b"a/y", b"a/b/x"]
+    await world.sql("update meta.spaces set membership_epoch = 5 returning 1")
+    with pytest.raises(Denied):
+        await recent_paths(told, mount.who)
+
+
+async def test_a_brief_page_goes_on_before_a_large_copy(told, mount, tree, monkeypatch):
+    monkeypatch.setattr(reader, "RUN_MAX", 2)
+    await mount.do(
+        Unlink(1, b"z", tree["z"], False, NOW_NS), *(mount.create(1, b"%d" % n) for n in range(20))
+    )
+    page = await told.log.page(mount.who, reader.Asked(1, True, 0, 3, is_brief=True))
+    assert [(each.path, each.is_cut) for each in page.entries] == [("19", False), ("18", True), ("z", False)]
