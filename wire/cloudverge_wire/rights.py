@@ -82,7 +82,8 @@ AUTH: Final = _routes(
         POST /v1/signup/invitation  POST /v1/reset/begin  POST /v1/reset/look  POST /v1/reset  POST /v1/machine/uploaded
     """),
     (Rule(Role.USER), """
-        GET /v1/whoami  POST /v1/logout  POST /v1/logout/others  POST /v1/password  POST /v1/claim  POST /v1/proof
+        GET,PATCH /v1/whoami
+        POST /v1/logout  POST /v1/logout/others  POST /v1/password  POST /v1/claim  POST /v1/proof
         GET /v1/factors  POST /v1/prolong
         GET,PATCH /v1/email  POST /v1/email/confirm  GET /v1/notices  GET /v1/notices/unread  POST /v1/notices/read
         GET /v1/devices  DELETE /v1/devices/{device}  GET,DELETE /v1/devices/{device}/additions
@@ -107,6 +108,7 @@ AUTH: Final = _routes(
         POST /v1/spaces/{space}/members  PATCH /v1/spaces/{space}/members/{user}  PUT,DELETE /v1/spaces/{space}/groups
     """),
     (Rule(Role.ADMIN), """
+        GET /v1/admin/all-spaces  POST /v1/admin/ticket
         GET,POST /v1/admin/users  GET /v1/admin/users/{user}/deletion  DELETE /v1/admin/users/{user}
         GET /v1/admin/spaces  PATCH /v1/admin/spaces/{space}  GET /v1/admin/log  POST /v1/admin/keys
         GET /v1/admin/invites  DELETE /v1/admin/invites/{invite}  GET,PUT /v1/admin/policy
@@ -117,6 +119,7 @@ AUTH: Final = _routes(
         PATCH /v1/admin/users/{user}  PUT /v1/admin/users/{user}/password  POST /v1/admin/users/{user}/restore
         POST /v1/admin/mail/invites  POST /v1/admin/invites
     """),
+    (Rule(Role.ADMIN, recent_if="the files are those of an administrator"), "POST /v1/admin/users/{user}/transfer"),
     (Rule(Role.ADMIN, recent=True), """
         PUT /v1/admin/factors  DELETE /v1/admin/users/{user}/factors  PUT,DELETE /v1/admin/sso  PUT,DELETE /v1/admin/mail
     """),
@@ -143,6 +146,7 @@ METASERVER: Final = _routes(
     (Rule(Role.OPERATOR | Role.OWN_STORAGE), "POST /v1/servers/{server}/keep"),
     (Rule(Role.OPERATOR | Role.NODE), "POST /v1/servers/metaservers/secrets"),  # with a code of cv add-node
     (Rule(Role.OPERATOR | Role.WEB), "GET /v1/servers/addresses"),
+    (Rule(Role.ADMIN), "GET /v1/usage"),
     (Rule(Role.OPERATOR), """
         GET /metrics  GET /v1/mounts  GET /v1/repairs  GET,POST /v1/check
         POST /v1/servers/{server}/remove  POST /v1/servers/{server}/drain
@@ -180,7 +184,7 @@ WEB: Final = _routes(
         GET /search  GET /search/{place}  GET,POST /trash/{place}  GET /log/{place}  GET /log/{place}/{path:path}
         GET /activity  GET /recent  GET /favourites  POST /favourite/{place}/{path:path}
     """),
-    (Rule(Role.ADMIN), "GET,POST /admin"),
+    (Rule(Role.ADMIN), "GET,POST /admin  GET,POST /admin/{tab}"),
     (Rule(Role.USER | Role.APP), """
         * /dav/{path:path}  * /remote.php/webdav/{path:path}
         *,REPORT /remote.php/dav/files/{user}/{path:path}  * /remote.php/dav/uploads/{user}/{path:path}
