@@ -73,6 +73,15 @@
     if (button) copy(button);
   });
 
+  // A tap beside the drawer or a small dialog only closes it. The browser would also click what is under the finger.
+  let isBeside = false;
+  document.addEventListener("pointerdown", ({target}) => { isBeside = find("[popover='']:popover-open")?.contains(target) === false; }, true);
+  addEventListener("click", (event) => {
+    if (!isBeside || !event.detail) return;
+    event.preventDefault();
+    event.stopPropagation();
+  }, true);
+
   async function copy(button) {
     try {
       await navigator.clipboard.writeText(button.dataset.copy);

@@ -194,7 +194,7 @@
       start(waiting.shift());
     }
     if (!running) {
-      if (page()?.dataset.watch) show();  // others may show a new link or password, which would vanish
+      if (page()?.dataset.watch) show(() => find(":popover-open"));  // others may show a new link or password, which would vanish
       if (!failed) setTimeout(() => { if (isIdle() && !failed) find("#uploads").hidden = true; }, 3000);
     }
   }
