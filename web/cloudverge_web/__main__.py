@@ -137,7 +137,7 @@ async def serve(settings: WebSettings) -> None:
         return replace(found, metaserver_url=ticket.metaserver_url)
 
     async with (
-        AuthClient(base.auth_url, base.tls()) as auth,
+        AuthClient(base.auth_url, base.tls(), web_token=proof) as auth,
         reach_metaservers(auth, base.tls(), settings.metaserver_url, proof) as (directory, file_links),
         trio.open_nursery() as nursery,
     ):

@@ -6,6 +6,6 @@ browse (folders and files) with listing, previews and tables, editing with texts
 search, changes (what the forms of these pages do) with
 selections, transfers, moving and undoing, past (trash and versions), sharing,
 linkdoor, linkpreviews, linkpage, filelinkpage and uploadlinkpage (visitors without
-an account), devices, account, security, admin,
+an account), devices, account, security, admin with overview,
 shortlists (Recent and Favourites), activity with logpaging.
 """
