@@ -25,6 +25,7 @@ BODIES = {
     "/v1/admin/users/{user}": {"disabled": False},
     "/v1/admin/users/{user}/transfer": {"to": "reader"},
     "/v1/admin/users/{user}/password": {"new": PASSWORD},
+    "/v1/admin/mail/invites": {"address": "new@example.org", "admin": True},
     "/v1/admin/invites": {"admin": True},
 }
 
