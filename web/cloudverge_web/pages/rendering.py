@@ -186,6 +186,7 @@ class Pages:
         note, count = values.get("note", ""), values.get("noted", 0)
         values |= {
             "user": visit.who.user,
+            "own_name": visit.who.display_name,
             "is_admin": visit.who.admin,
             "place": place,
             "spaces": spaces,
