@@ -29,6 +29,7 @@ async def test_sign_up_creates_a_user_with_a_space_and_signs_in(auth):
     assert who == {
         "user_id": body["user_id"],
         "account": "ann",
+        "display_name": "",
         "user": "ann",
         "device_id": body["device_id"],
         "device": "laptop",

@@ -108,9 +108,13 @@ async def test_all_access_of_a_deleted_user_and_all_that_the_user_gave_ends_at_o
 
 async def test_the_preview_says_what_goes_and_changes_nothing(auth, ann, bob, cat, rights):
     team = await co_owned(bob, cat)
-    assert await ann.get(f"{BOB}/deletion") == {
+    plan = await ann.get(f"{BOB}/deletion")
+    assert [(each["space_name"], each["kind"]) for each in plan.pop("links")] == [
+        (space, kind) for space in ("crew", "bob") for kind in ("link", "token")
+    ]
+    assert plan == {
         "space": await bob.space(), "guests": 1, "teams": 2, "given": 6, "received": 1, "invitations": 1,
-        "handovers": [{"space": team, "name": "crew", "to": "cat"}], "days": 7,
+        "handovers": [{"space": team, "name": "crew", "to": "cat"}], "days": 7, "more_links": 0, "transfer": None,
     }  # fmt: skip
     assert await rights() == {True}
 
@@ -127,7 +131,9 @@ async def test_a_restored_user_has_everything_again_but_must_sign_in(auth, ann, 
     await pass_time(auth, days=30)
     await sweep(auth.services.pool)
     again = await auth.log_in("bob")
-    assert [await again.get(path) for path in paths] == before
+    after = [await again.get(path) for path in paths]
+    assert after[-1][1].pop("signed_in_at") != before[-1][1].pop("signed_in_at")
+    assert after == before
     assert await rights() == {True}
     assert (await auth.revocations())["deleted"] == []
 

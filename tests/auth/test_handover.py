@@ -27,7 +27,9 @@ async def link(user, space, path):
 
 
 async def opens(auth, secret):
-    return (await auth.as_server("POST", "/v1/links/open", secret=secret, address="10.0.0.1")).is_success
+    return (
+        await auth.as_server("POST", "/v1/links/open", secret=secret, address="10.0.0.1", count=False)
+    ).is_success
 
 
 async def let_the_days_pass(auth):

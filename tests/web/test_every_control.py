@@ -237,35 +237,41 @@ def use_administration(tour, ann, cluster):
     cluster.sql(PROVED, ann.name)  # the tour may have taken more than five minutes
     tour.open(ann.name)
     tour.follow("Administration")
+    tour.follow("Accounts")
+    tour.open("New user")
     tour.fill(user=name, password=PASSWORD)
     tour.press("Create the user")
-    row = page.locator("li", has_text=name)
+    row = page.locator("tr", has_text=name)
     for button, fields, shown in (
         ("Set the quota", {"size": "1,5 GB"}, "1.5 GiB"), ("Set the password", {"password": "another one"}, "GiB"),
-        ("Disable", {}, "disabled"), ("Enable", {}, "Change"), ("Make an administrator", {}, "administrator;"),
+        ("Disable", {}, "disabled"), ("Enable", {}, "Change"), ("Make an administrator", {}, "Remove administrator"),
         ("Remove administrator rights", {}, "Change"),
     ):  # fmt: skip
         tour.open("Change", row)
         tour.fill(row, **fields)
         tour.press(button, within=row)
         expect(row).to_contain_text(shown)
-    with Visitor(page.url.removesuffix("/admin"), name) as new:
+    with Visitor(page.url.removesuffix("/admin/accounts"), name) as new:
         assert new.post("/sign-in", data={"user": name, "password": "another one"}).status_code == 200
     cluster.sql(
         "insert into auth.totp (user_id, secret) select id, 'AAAA' from auth.users where name = $1", name
     )
-    tour.press("Set the rule")
+    tour.follow("Settings")
+    for setting in ("who may sign up", "the rule for second factors", "who is suggested"):
+        tour.press(f"Save {setting}")
+    tour.follow("Accounts")
     tour.open("Change", row)
     tour.press("Reset second factors", within=row)
     tour.says("The user has no second factor now.")
     tour.open("Change", row)
     tour.check("administration")
     tour.press("Delete…", within=row)
+    tour.press("Continue")
     tour.check("delete-user")
     tour.press(f"Delete {name}")
     tour.press(f"Restore {name}")
     expect(row).to_contain_text("1.5 GiB")
-    tour.press("Save")
+    tour.follow("Invitations")
     tour.press("Create an invitation")
     tour.press("Copy the invitation")
     invitation = page.evaluate("navigator.clipboard.readText()").rpartition("=")[2]
@@ -293,7 +299,7 @@ def use_account(tour, ann):
         "the app is signed out",
     )
     tour.open(ann.name)
-    tour.follow("Password")
+    tour.follow("Account")
     tour.fill(old=PASSWORD, new="a new password", again="a new password")
     page.get_by_label("Show what I type").check()
     expect(page.locator("[name=new]")).to_have_attribute("type", "text")

@@ -51,8 +51,8 @@ def test_only_administrators_see_the_accounts(ann, bob, cluster):
     assert ann.get("/admin").status_code == 403
     cluster.sql("update auth.users set admin = true where name = $1", ann.name)
     wait_until(lambda: ann.get("/admin").status_code == 200, what="the web server asks auth again")
-    assert bob.name in ann.get("/admin").text
+    assert bob.name in ann.get("/admin/accounts").text
     assert "Set the quota" in ann.post("/admin", data={"do": "quota", "user": bob.name, "size": "5G"}).text
-    assert "5.0 GiB" in ann.get("/admin").text
+    assert "5.0 GiB" in ann.get("/admin/accounts").text
     invitation = ann.post("/admin", data={"do": "invite"}).text
     assert "The new invitation is" in invitation

@@ -51,6 +51,7 @@ def _invite(invite: Invite) -> bodies.InviteOut:
         until=seconds_of(invite.until),
         state=invite.state,
         used_by=invite.used_by,
+        to=invite.to,
     )
 
 

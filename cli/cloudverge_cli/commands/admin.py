@@ -65,6 +65,13 @@ class SignUp(enum.StrEnum):
     closed = "closed"
 
 
+class Directory(enum.StrEnum):
+    """Whether the list of people is open."""
+
+    open = "open"
+    closed = "closed"
+
+
 @admin.command("claim")
 def claim(
     invite_file: Annotated[
@@ -107,6 +114,33 @@ def policy(
             show_json(told)
         else:
             typer.echo(f"sign-up: {told.sign_up}")
+
+    run(wish_of(server, cluster, user), ask)
+
+
+@admin.command("directory")
+def directory(
+    state: Annotated[
+        Directory | None,
+        typer.Argument(
+            metavar="[open|closed]", help="All users, or those with a team or a folder in common."
+        ),
+    ] = None,
+    server: Server = "",
+    cluster: Cluster = None,
+    user: User = "",
+    as_json: AsJson = False,
+) -> None:
+    """Show, or set, whose names are suggested when a user shares something."""
+
+    async def ask(people: People) -> None:
+        if state is not None:
+            await people.open_directory(state is Directory.open)
+        is_open = await people.is_directory_open()
+        if as_json:
+            show_json({"is_open": is_open})
+        else:
+            typer.echo(f"the list of people is {'open' if is_open else 'closed'}")
 
     run(wish_of(server, cluster, user), ask)
 
@@ -457,10 +491,24 @@ def create_invite(
     user: User = "",
     as_json: AsJson = False,
     password_stdin: OwnPassword = False,
+    address: Annotated[
+        str, typer.Option("--mail", metavar="ADDRESS", help="Send it by mail instead of showing it.")
+    ] = "",
 ) -> None:
     """Make a one-time invitation; it is shown once."""
     end_s = parse_when(until, time.time()) if until else 0
     body: Body = {"admin": for_admin} | ({"until": end_s} if end_s else {})
+
+    async def send(people: People) -> None:
+        await proved(
+            people,
+            lambda: people.mail.invite(address, admin=for_admin, until=end_s),
+            from_stdin=password_stdin,
+        )
+        if as_json:
+            show_json({"to": address})
+        else:
+            typer.echo(f"the invitation is sent to {clean(address)}")
 
     async def ask(people: People) -> None:
         made = await proved(people, lambda: people.invite(body), from_stdin=password_stdin)
@@ -473,7 +521,7 @@ def create_invite(
                 say(f"for a browser: {page}/sign-up?invite={made.invite}")
             typer.echo(made.invite)
 
-    run(wish_of(server, cluster, user), ask)
+    run(wish_of(server, cluster, user), send if address else ask)
 
 
 @invites.command("list")
@@ -490,6 +538,7 @@ def list_invites(
             "BY": lambda each: each.by or "the operator",
             "MADE": lambda each: show_when(each.created_at),
             "UNTIL": lambda each: show_when(each.until or None, "no end"),
+            "SENT TO": lambda each: each.to,
         }
         show(await people.invites(), columns, as_json=as_json, none="there are no invitations")
 

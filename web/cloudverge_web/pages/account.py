@@ -1,4 +1,4 @@
-"""The user's own account: the password, and the spaces with their members."""
+"""The user's own account: the display name, the password, and the spaces with their members."""
 
 from typing import Any
 
@@ -21,24 +21,32 @@ def make_account_routes(pages: Pages) -> APIRouter:
     router = APIRouter()
     _add_teams(router, pages)
 
+    async def page(request: Request, message: str = "", status: int = 200) -> Response:
+        visit = visit_of(request)
+        return await pages.page(
+            visit, "account.html", status, has_sso=(await visit.device.people.factors()).has_sso,
+            display_name=visit.who.display_name, message=message, **notice_in(request),
+        )  # fmt: skip
+
     @router.get("/account")
     async def account(request: Request) -> Response:
-        """The form for the password."""
-        has_sso = (await visit_of(request).device.people.factors()).has_sso
-        return await pages.page(visit_of(request), "account.html", has_sso=has_sso, **notice_in(request))
+        """The forms for the display name and the password."""
+        return await page(request)
 
     @router.post("/account")
-    async def change_password(request: Request) -> Response:
-        """Set a new password."""
+    async def change(request: Request) -> Response:
+        """Set the display name, or a new password."""
         visit, form = visit_of(request), await form_of(request)
         try:
+            if form.has("display_name"):
+                await visit.device.people.set_display_name(form.text("display_name"))
+                visit.device.forget_who()
+                return RedirectResponse(notice_url("/account", "saved"), 303)
             if form.text("new") != form.text("again"):
                 raise Refused(Code.INVALID, "the two new passwords differ: type them again")
             await visit.device.people.change_password(form.text("old"), form.text("new"))
         except CloudVergeError as error:
-            return await pages.page(
-                visit, "account.html", status_for(error), has_sso=False, message=error.message
-            )
+            return await page(request, error.message, status_for(error))
         return RedirectResponse(notice_url("/account", "password"), 303)
 
     return router

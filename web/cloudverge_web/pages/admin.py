@@ -1,18 +1,23 @@
-"""The page for administrators: accounts and quotas, invitations, the backup, and the servers with their disks."""
+"""The pages for administrators: health and disks, accounts, teams, invitations, settings, and the account log."""
 
+import time
 from typing import Any, Final
 
 from fastapi import APIRouter, Request
 from starlette.responses import Response
 
-from cloudverge_client.account.answers import NewInvite, UserAccount
+from cloudverge_client.account.answers import Moment, NewInvite
 from cloudverge_client.account.serverapi import People
+from cloudverge_client.account.usage import measured_spaces, with_usage
+from cloudverge_client.words.leaving import consequences, quota_warning
 from cloudverge_client.words.pendingwork import size_in_words
-from cloudverge_client.words.protection import backup_state, disk_warning
+from cloudverge_client.words.protection import DAY_S
+from cloudverge_client.words.rightsentences import sentence_of
 from cloudverge_client.words.units import parse_size, quota_in_words, seconds_of
-from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_web.pages.forms import Form, form_of, outdated
+from cloudverge_web.pages.overview import overview_of
 from cloudverge_web.pages.rendering import Pages, note_for
 from cloudverge_web.views import time_of
 from cloudverge_web.visits import Visit, own_address, visit_of
@@ -23,52 +28,114 @@ CHANGES: Final[dict[str, dict[str, object]]] = {
     "promote": {"admin": True},
     "demote": {"admin": False},
 }
+LOG_LINES: Final = 100
+_TAB_AFTER: Final = {  # all other forms are about accounts
+    **dict.fromkeys(("invite", "revoke"), "invitations"),
+    **dict.fromkeys(("sign-up", "factors", "directory"), "settings"),
+}
 
 
 def make_admin_routes(pages: Pages) -> APIRouter:
     """Routes for administrators. auth refuses the requests of others, too."""
     router = APIRouter()
 
-    async def page(visit: Visit, invitation: str = "", message: str = "", note: str = "") -> Response:
-        people = visit.device.people
-        teams = [each for each in await people.spaces() if each.kind == "team" and each.role == "owner"]
+    async def page(
+        visit: Visit, tab: str, before: int = 0, invitation: str = "", message: str = "", note: str = ""
+    ) -> Response:
+        values = await _values_of(visit.device.people, tab, before)
         return await pages.page(
-            visit, "admin.html", users=[_shown(each) for each in await people.users()],
-            invites=[each for each in await people.invites() if each.state == "open"],
-            sign_up=(await people.policy()).sign_up, cluster=await _cluster(visit),
-            factors=await people.factor_policy(),
-            invitation=invitation, message=message,
-            note=note, own_name=visit.who.user, teams=teams,
+            visit, f"admin{tab}.html", tab=tab, invitation=invitation, message=message, note=note,
+            size=size_in_words, quota=quota_in_words, moment=_moment, **values,
         )  # fmt: skip
 
     @router.get("/admin")
-    async def look(request: Request) -> Response:
-        """Everything on one page."""
-        return await page(visit_of(request))
+    @router.get("/admin/{tab}")
+    async def look(request: Request, tab: str = "", before: int = 0) -> Response:
+        """One of the tabs. ``before``: where the page of the log begins."""
+        return await page(visit_of(request), tab, before)
 
     @router.post("/admin")
+    @router.post("/admin/{tab}")
     async def change(request: Request) -> Response:
-        """Do what one of the forms asks for."""
+        """Do what one of the forms asks for, and show its tab."""
         visit, form = visit_of(request), await form_of(request)
+        people, do = visit.device.people, form.text("do")
+        tab = _TAB_AFTER.get(do, "accounts")
         try:
-            if form.text("do") == "ask-delete":
-                plan = await visit.device.people.deletion_of(form.text("user"))
-                return await pages.page(visit, "deleteuser.html", name=form.text("user"), plan=plan)
-            made = await _change(visit.device.people, form)
+            if do == "ask-delete":
+                return await pages.page(visit, "deleteuser.html", **await _deletion(people, form))
+            if do == "invite":
+                if made := await _invite(people, form):
+                    return await page(
+                        visit, tab, invitation=f"{own_address(request)}/sign-up?invite={made.invite}"
+                    )
+                return await page(visit, tab, note="user-mailed")
+            await _change(people, form)
         except CloudVergeError as error:
             if step_after(error) is SignInStep.PROOF:
                 raise
-            return await page(visit, message=error.message)
-        return await page(
-            visit,
-            invitation=f"{own_address(request)}/sign-up?invite={made.invite}" if made else "",
-            note=note_for("user", form.text("do")),
-        )
+            return await page(visit, tab, message=error.message)
+        visit.forget_places()  # the administrator may have received a space
+        return await page(visit, tab, note=note_for("user", do))
 
     return router
 
 
-async def _change(people: People, form: Form) -> NewInvite | None:
+def _moment(at: Moment) -> str:
+    return time_of(seconds_of(at) or 0)
+
+
+async def _values_of(people: People, tab: str, before: int) -> dict[str, Any]:
+    match tab:
+        case "":
+            return await overview_of(people)
+        case "accounts":
+            users = with_usage(await people.users(), await measured_spaces(people))
+            return {"users": users, "without_factor": set((await people.factor_policy()).without)}
+        case "teams":
+            return {"teams": [each for each in await measured_spaces(people) if each.kind == "team"]}
+        case "invitations":
+            return {
+                "invites": [each for each in await people.invites() if each.state == "open"],
+                "teams": [
+                    each for each in await people.spaces() if each.kind == "team" and each.role == "owner"
+                ],
+                "sign_up": (await people.policy()).sign_up,
+                "has_mail": bool((await people.mail.settings()).host),
+            }
+        case "settings":
+            return {
+                "sign_up": (await people.policy()).sign_up,
+                "factors": await people.factor_policy(),
+                "is_directory_open": await people.is_directory_open(),
+            }
+        case "log":
+            return {"log": await people.accounts_log(LOG_LINES, before), "sentence_of": sentence_of}
+    raise Refused(Code.NOT_FOUND, "there is no such page")
+
+
+async def _deletion(people: People, form: Form) -> dict[str, Any]:
+    """The receiver is chosen in a step of its own, so that the warning is always about what its button does."""
+    name, to, users = form.text("user"), form.text("to"), await people.users()
+    if not form.has("to"):
+        others = [each for each in users if each.user != name and not (each.disabled or each.suspended)]
+        return {"name": name, "others": others, "paragraphs": []}
+    plan = await people.deletion_of(name, to)
+    warning = quota_warning(plan, users, await measured_spaces(people)) if to else ""
+    return {"name": name, "to": to, "paragraphs": list(consequences(name, plan)), "warning": warning}
+
+
+async def _invite(people: People, form: Form) -> NewInvite | None:
+    """None: it went by mail."""
+    is_admin, space = bool(form.text("admin")), form.number("team") or None
+    until = int(time.time()) + days * DAY_S if (days := form.number("days")) else 0
+    if address := form.text("address").strip():
+        await people.mail.invite(address, admin=is_admin, until=until, space=space)
+        return None
+    return await people.invite({"admin": is_admin, "until": until, "space": space})
+
+
+async def _change(people: People, form: Form) -> None:
     do, user = form.text("do"), form.text("user")
     if do in CHANGES:
         await people.change_user(user, CHANGES[do])
@@ -78,6 +145,8 @@ async def _change(people: People, form: Form) -> NewInvite | None:
         await people.create_user(user, form.text("password"))
     elif do == "delete":
         await people.delete_user(user)
+    elif do == "transfer":
+        await people.transfer_user(user, form.text("to"))
     elif do == "restore":
         await people.restore_user(user)
     elif do == "password":
@@ -88,52 +157,9 @@ async def _change(people: People, form: Form) -> NewInvite | None:
         await people.require_factors(form.text("factor") == "required")
     elif do == "sign-up":
         await people.set_policy(form.text("policy"))
-    elif do == "invite":
-        team = {"space": form.number("team")} if form.number("team") else {}
-        return await people.invite({"admin": bool(form.text("admin")), **team})
+    elif do == "directory":
+        await people.open_directory(form.has("open"))
     elif do == "revoke":
         await people.revoke_invite(form.number("invite"))
     else:
         raise outdated()
-    return None
-
-
-def _shown(account: UserAccount) -> dict[str, Any]:
-    return {
-        "name": account.user,
-        "admin": account.admin,
-        "disabled": account.disabled,
-        "quota": quota_in_words(account.quota_bytes, account.quota_inodes),
-        "spaces": account.spaces,
-        "restorable_until": time_of(seconds_of(account.restorable_until) or 0)
-        if account.restorable_until
-        else "",
-    }
-
-
-async def _cluster(visit: Visit) -> dict[str, Any]:
-    """The servers, and the state of the copies and of the backup. Empty if the metaserver does not answer."""
-    try:
-        place = (await visit.places())[0][0]
-        found = await visit.device.people.cluster(await visit.device.people.ticket(place.space))
-    except (CloudVergeError, IndexError):
-        return {}
-    servers = [
-        {
-            "name": f"{each['host']}:{each['frame_port']}",
-            "state": each["state"],
-            "free": size_in_words(each["free_bytes"]),
-            "size": size_in_words(each["capacity_bytes"]),
-            "share": round(100 - 100 * each["free_bytes"] / max(1, each["capacity_bytes"])),
-        }
-        for each in found["servers"]
-        if not each.get("bucket")  # a gateway has no disk
-    ]
-    missing = size_in_words(found["missing_bytes"]) if found["incomplete_chunks"] else ""
-    return {
-        "servers": servers,
-        "lost": found["unavailable_chunks"],
-        "missing": missing,
-        "backup": backup_state(found),
-        "disks": ": ".join(disk_warning(found)),
-    }

@@ -1,0 +1,144 @@
+"""What administrators see, and a handover with real files and links."""
+
+import json
+import re
+import shutil
+
+import httpx
+import pytest
+
+from cloudverge_client.account.answers import AnySpace, Disk, UserAccount
+from cloudverge_client.account.usage import with_usage
+from cloudverge_web.pages.overview import problems_in
+from tests.fixtures.cluster import try_program, wait_until
+from tests.fixtures.sharing import Sharer
+from tests.web.browsing import tus_headers
+from tests.web.tour import Tour
+
+
+@pytest.fixture
+def boss(cluster):
+    made = Sharer(cluster, "boss")
+    cluster.sql("update auth.users set admin = true where name = $1", made.name)
+    return made
+
+
+def admin(boss, *words):
+    done = try_program("cv", "admin", *words, "--cluster", boss.cluster.home, "--user", boss.name)
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+def add_through(link, name):
+    headers = tus_headers(name, 3) | {"content-type": "application/offset+octet-stream"}
+    return httpx.post(f"{link}/upload", content=b"new", headers=headers, timeout=60)
+
+
+def test_links_that_are_in_use_work_on_after_a_handover(cluster, boss, ann, bob):
+    bob.upload("offers/offer.txt", b"12345")
+    to_file, to_folder = bob.link("offers/offer.txt"), bob.link("offers")
+    inbox = re.search(r'href="([^"]*/add/[^"]*)"', bob.do("upload-link", "offers").text)[1]
+
+    def use_links(name):
+        for url in (f"{to_file}/file", f"{to_folder}/raw/offer.txt"):
+            assert httpx.get(url, timeout=60).text == "12345"
+        assert (added := add_through(inbox, name)).status_code == 201, added.text
+        wait_until(lambda: httpx.get(f"{to_folder}/raw/{name}", timeout=60).text == "new", 20, "it is shown")
+
+    use_links("before")
+    admin(boss, "user", "delete", bob.name, "--transfer-to", ann.name, "--yes")
+    assert ann.enter(f"Files of {bob.name}").read("offers/offer.txt").text == "12345"
+    use_links("after")
+    assert ann.name in httpx.get(inbox, timeout=60).text
+    used = {
+        each["user"]: each["used_bytes"] for each in json.loads(admin(boss, "user", "list", "--json").stdout)
+    }
+    assert (used[ann.name], used[bob.name]) == (11, 0)
+
+
+def test_servers_on_one_disk_give_one_total_which_only_a_ticket_for_administrators_shows(cluster, boss):
+    refused, shown = (
+        httpx.get(
+            f"{cluster.report['metaserver_url']}/v1/usage",
+            headers={"authorization": f"Bearer {boss.ask('POST', path, space='')['ticket']}"},
+            timeout=60,
+        )
+        for path in ("/v1/tickets", "/v1/admin/ticket")
+    )
+    assert refused.status_code == 401
+    (disk,), real = shown.json()["disks"], shutil.disk_usage(cluster.home)
+    assert {"chunkserver-1", "chunkserver-2"} <= set(disk["servers"])
+    assert disk["size_bytes"] == pytest.approx(real.used + real.free, rel=0.1)
+    assert disk["free_bytes"] == pytest.approx(real.free, rel=0.3)
+
+
+def test_the_overview_names_a_silent_server_and_a_disk_that_is_almost_full():
+    server = {"label": "storage node 3", "state": "silent", "clock_ahead_s": 0}
+    status = {"servers": [server], "problems": [], "unavailable_chunks": 0, "incomplete_chunks": 0}
+    silent, full = problems_in(status, [Disk("a", ["small"], 100, 5, 90), Disk("b", ["large"], 100, 50, 9)])
+    assert "storage node 3 does not answer" in silent
+    assert "the disk of small" in full
+
+
+def test_a_use_that_is_not_known_is_not_shown_as_zero():
+    (account,) = with_usage([UserAccount("ann")], [AnySpace(1, "ann", owner="ann")])
+    assert account.used_bytes is None
+
+
+def hand_over(tour, ann, bob):
+    row = tour.page.locator("tr", has_text=bob.name)
+    tour.follow("Accounts")
+    assert "900.0 KiB" in row.inner_text()
+    tour.check_everywhere("admin-accounts")
+    tour.open("Change", row)
+    tour.press("Delete…", within=row)
+    tour.page.get_by_label("Hand the files over to").select_option(ann.name)
+    tour.check_everywhere("admin-receiver")
+    tour.press("Continue")
+    tour.says("price list.pdf in Sales")
+    tour.says("until you raise the quota")
+    tour.check_everywhere("admin-handover")
+    tour.press(f"Delete {bob.name}")
+    tour.follow("Teams")
+    assert "900.0 KiB" in row.inner_text()
+    tour.check_everywhere("admin-teams")
+
+
+@pytest.mark.slow
+def test_an_administrator_sees_who_uses_the_space_and_hands_it_over(
+    browser, web_url, cluster, boss, ann, bob
+):
+    boss.ask("PATCH", f"/v1/admin/users/{ann.name}", admin=True, quota_bytes=500 << 10)
+    boss.ask("PATCH", f"/v1/admin/users/{bob.name}", quota_bytes=2 << 20)
+    team = boss.ask("POST", "/v1/spaces", name="Sales")["id"]
+    boss.ask("POST", f"/v1/spaces/{team}/members", user=bob.name, role="editor")
+    bob.upload("big", b"x" * (900 << 10))
+    bob.home = f"/files/{team}"
+    bob.upload("price list.pdf", b"1")
+    bob.link("price list.pdf")
+    tour = Tour(browser, web_url, "desktop", "light")
+    with tour.context:
+        tour.enter(ann)
+        tour.page.goto("/account")
+        tour.fill(display_name="Ann <b>Miller")
+        tour.press("Save the name")
+        tour.check_everywhere("account")
+        tour.open("Ann <b>Miller")
+        tour.follow("Administration")
+        tour.says("chunkserver-1")
+        tour.check_everywhere("admin-overview")
+        hand_over(tour, ann, bob)
+        tour.follow("Invitations")
+        tour.press("Create an invitation")
+        assert boss.ask("GET", "/v1/admin/invites")[0]["until"]
+        tour.check_everywhere("admin-invitations")
+        tour.follow("Settings")
+        tour.page.get_by_label("Suggest all users").check()
+        tour.press("Save who is suggested")
+        assert boss.ask("GET", "/v1/admin/directory")["is_open"]
+        assert "closed" in admin(boss, "directory", "closed").stdout
+        tour.check_everywhere("admin-settings")
+        tour.follow("Log")
+        tour.says(f"handed the files of {bob.name} over to {ann.name}")
+        tour.check_everywhere("admin-log")
+    assert tour.faults == []

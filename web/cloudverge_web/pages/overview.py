@@ -1,0 +1,57 @@
+"""The first screen for administrators: what is wrong, how full the disks are, and the last backup."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from cloudverge_client.account.answers import Disk
+from cloudverge_client.account.serverapi import People
+from cloudverge_client.words.pendingwork import size_in_words
+from cloudverge_client.words.protection import Status, backup_state, disk_warning
+from cloudverge_protocol.errors import CloudVergeError
+
+ALMOST_FULL: Final = 0.9
+CLOCK_OFF_S: Final = 5.0
+
+
+async def overview_of(people: People) -> dict[str, Any]:
+    """The values of its template. Without the metaserver, ``cluster`` is empty."""
+    trouble = (await people.mail.settings()).trouble
+    mail = [f"the last mail could not be sent: {trouble}"] if trouble else []
+    try:
+        status, usage = await people.cluster(await people.ticket("")), await people.usage()
+    except CloudVergeError as error:
+        away = f"the state of the storage is not known ({error.message}): run cv status on the server"
+        return {"problems": [away, *mail], "cluster": {}}
+    return {
+        "problems": [*problems_in(status, usage.disks), *mail],
+        "cluster": status,
+        "disks": usage.disks,
+        "almost_full": ALMOST_FULL,
+        "used_bytes": sum(each.used_bytes for each in usage.spaces),
+        "backup": backup_state(status),
+        "advice": ": ".join(disk_warning(status)),
+    }
+
+
+def problems_in(status: Status, disks: Sequence[Disk]) -> Iterator[str]:
+    """What needs the administrator's attention, the most important first."""
+    if status["unavailable_chunks"]:
+        yield "some files cannot be read now: cv doctor names them"
+    yield from status["problems"]
+    if not status["servers"]:
+        yield "there is no storage server: run cv status on the server"
+    for server in status["servers"]:
+        if server["state"] == "silent":
+            yield f"{server['label']} does not answer: start it again"
+        elif server["state"] == "full":
+            yield f"{server['label']} is full: delete files, or add a disk with cv add-disk"
+        if abs(server["clock_ahead_s"]) > CLOCK_OFF_S:
+            yield f"the clock of {server['label']} is wrong: synchronize it"
+    for disk in disks:
+        if disk.free_bytes < (1 - ALMOST_FULL) * disk.size_bytes:
+            left = size_in_words(disk.free_bytes)
+            yield f"only {left} are free on the disk of {', '.join(disk.servers)}: delete files, or add a disk"
+    if status["incomplete_chunks"]:
+        yield f"{size_in_words(status['missing_bytes'])} of copies are missing: cv repairs shows the progress"
+    if (backup := backup_state(status)).is_problem:
+        yield backup.text
