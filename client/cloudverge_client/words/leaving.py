@@ -20,10 +20,11 @@ class Paragraph(NamedTuple):
 def consequences(name: str, plan: Deletion) -> Iterator[Paragraph]:
     """What the deletion hands over, and what it ends."""
     transfer = plan.transfer
+    which = "that are not handed over" if transfer else f"made by {name} or in that space"
     counts = {
         "other members of that space": 0 if transfer else plan.guests,
         "memberships in other spaces, whose files stay": plan.teams,
-        f"grants, tokens and links made by {name} or in that space": plan.given,
+        f"grants, tokens and links {which}": plan.given,
         f"grants to {name}": plan.received,
         "open invitations": plan.invitations,
     }
