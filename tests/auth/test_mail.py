@@ -1,12 +1,13 @@
 """Notices and mail, with a real SMTP server. The tests run the background work themselves."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pyotp
 import pytest
 
 from cloudverge_auth import notices
-from cloudverge_auth.mail import digests
+from cloudverge_auth.mail import digests, rounds
 from cloudverge_auth.mail.alerts import LOOKS_UNTIL_OVER, Alerts
 from cloudverge_auth.mail.health import Health, problems_in
 from cloudverge_auth.services import sweep
@@ -236,7 +237,9 @@ async def test_uploads_add_up_until_they_are_mailed(site):
     for count in (3, 2):
         await asyncio.gather(*(site.auth.post("/v1/machine/uploaded", token=token) for _ in range(count)))
         assert await digests.send_due(site.mailer) > 200
-        assert await site.mail_notices() == [f"{count} files arrived in “Inbox” through your link for uploads"]
+        assert await site.mail_notices() == [
+            f"{count} files arrived in “Inbox” through your link for uploads"
+        ]
 
 
 async def test_notices_beyond_the_limit_wait_and_can_be_turned_off(site):
@@ -284,6 +287,30 @@ def test_late_backups_full_disks_and_lost_servers_are_problems():
         for number, (state, free) in enumerate((("up", 50), ("up", 9), ("full", 0), ("silent", 50)))
     ]
     backup = {"is_set_up": True, "age_s": None, "set_up_for_s": 3 * DAY_S}
-    told, metrics = {"problems": [], "servers": servers, "backup": backup}, "cloudverge_backup_timestamp_seconds 1e+00"
-    assert list(problems_in(told, metrics, 3 * DAY_S)) == ["low 1", "full 2", "silent 3", "backup", "metadata"]
+    told, metrics = (
+        {"problems": [], "servers": servers, "backup": backup},
+        "cloudverge_backup_timestamp_seconds 1e+00",
+    )
+    assert list(problems_in(told, metrics, 3 * DAY_S)) == [
+        "low 1",
+        "full 2",
+        "silent 3",
+        "backup",
+        "metadata",
+    ]
     assert not problems_in(told | {"servers": [], "backup": backup | {"age_s": DAY_S}}, metrics, DAY_S)
+
+
+async def test_the_rounds_go_on_after_a_failure_and_send_alerts(site, monkeypatch):
+    for name in ("GATHER_S", "AFTER_FAILURE_S", "LOOK_EVERY_S"):
+        monkeypatch.setattr(rounds, name, 0.02)
+    probe, services = AsyncMock(), site.auth.services
+    probe.look.side_effect = [KeyError, *[Health({"disk": "A disk is full."})] * 1000]
+    running = asyncio.create_task(
+        rounds.Rounds(site.mailer, services.reset_requests, probe, services.changes).run()
+    )
+    try:
+        assert "A disk is full." in await asyncio.to_thread(site.box.take, ANN)
+    finally:
+        running.cancel()
+        await asyncio.wait([running])

@@ -19,7 +19,11 @@ from tests.fixtures.cluster import Cluster, program, wait_until
 from tests.web.browsing import Visitor, tus_headers
 from tests.web.tour import Tour
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), pytest.mark.filterwarnings("ignore:Session.login_data")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(600),
+    pytest.mark.filterwarnings("ignore:Session.login_data"),
+]
 ANN, BOB, AT_HOME, NEW = "ann@example.org", "bob@example.org", "bob@home.example", "a new and long password"
 
 
@@ -52,7 +56,9 @@ def set_up_mail(site):
     (secret := site.cluster.new_path("secret")).write_text(SMTP_PASSWORD + "\n")
     (ca := site.cluster.new_path("ca")).write_text(site.box.settings["ca"])
     server = f"127.0.0.1:{site.box.settings['port']}"
-    site.cv("admin", "mail", "set", server, "--from", SENDER, "--to", ANN, "--secret-file", secret, "--ca", ca)
+    site.cv(
+        "admin", "mail", "set", server, "--from", SENDER, "--to", ANN, "--secret-file", secret, "--ca", ca
+    )
     site.ann.post("/email", data={"change": "confirm", "secret": site.box.secret(ANN, "Test")})
     site.cv("admin", "mail", "test")
     site.box.take(ANN, "Test")
@@ -113,7 +119,9 @@ def receive_a_file(site, tour):
     site.ann.share("Private/Contract.txt", "bob")
     assert "Private" not in site.box.take(BOB, "Ann Miller (ann) shared the file “Contract.txt” with you")
     badge = tour.page.locator("a[href='/notices'] .count")
-    wait_until(lambda: '2<span class="hidden"> unread' in tour.page.request.get("/email").text(), 30, "two notices")
+    wait_until(
+        lambda: '2<span class="hidden"> unread' in tour.page.request.get("/email").text(), 30, "two notices"
+    )
     tour.page.goto("/")
     badge.click()
     tour.says("added you to the team “Firm”")
@@ -170,7 +178,7 @@ def test_uploads_make_one_notice_that_follows_their_folder(site):
     link = re.search(r'href="([^"]*/add/[^"]*)"', ann.do("upload-link", "Inbox").text)[1]
     for name in "ab":
         httpx.post(f"{link}/upload", headers=tus_headers(name, 0), timeout=60)
-    ann.do("rename", "Inbox", name="Done")
+    ann.do("rename", "Inbox", to="Done")
     notice = re.search(r'href="([^"]*)"[^>]*>2 files arrived in “Inbox”', ann.get("/notices").text)[1]
     assert ann.get(notice).url.path == f"{ann.home}/Done"
 
