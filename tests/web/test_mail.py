@@ -178,7 +178,7 @@ def test_uploads_make_one_notice_that_follows_their_folder(site):
     link = re.search(r'href="([^"]*/add/[^"]*)"', ann.do("upload-link", "Inbox").text)[1]
     for name in "ab":
         httpx.post(f"{link}/upload", headers=tus_headers(name, 0), timeout=60)
-    ann.do("rename", "Inbox", to="Done")
+    ann.do("rename", item="Inbox", name="Done")
     notice = re.search(r'href="([^"]*)"[^>]*>2 files arrived in “Inbox”', ann.get("/notices").text)[1]
     assert ann.get(notice).url.path == f"{ann.home}/Done"
 
@@ -191,7 +191,7 @@ def test_the_check_for_alerts_finds_a_server_that_has_died(site):
         with ThreadPoolExecutor(1) as thread:  # Playwright has a loop in this one
             return thread.submit(asyncio.run, probe.look()).result()
 
-    assert "does not answer" not in str(look())
+    assert "answer" not in str(look())
     site.cluster.kill("metaserver-1")
     assert list(look().problems) == [url]
     site.cluster.up()

@@ -26,9 +26,7 @@ def problems_in(told: Mapping[str, Any], metrics: str, now_s: float) -> dict[str
         name, state = server["label"] or server["name"], server["state"]
         is_low = state == "up" and server["free_bytes"] < LOW_SHARE * server["capacity_bytes"]
         if state == "silent":
-            found[f"silent {server['id']}"] = (
-                f"The storage server {name} does not answer: start it, or see cv nodes."
-            )
+            found[f"silent {server['id']}"] = f"There is no answer from {name}: start it, or see cv nodes."
         elif (state == "full" or is_low) and not server["bucket"]:
             found[f"{'low' if is_low else 'full'} {server['id']}"] = (
                 f"The disk of {name} is {'almost ' if is_low else ''}full: delete files, or see cv add-disk."
