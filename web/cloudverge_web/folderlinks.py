@@ -28,8 +28,8 @@ class FolderLink(msgspec.Struct, frozen=True):
 
     @property
     def owner(self) -> str:
-        """The name under which its folder is open. No user can have it."""
-        return f"link-{self.id}-{self.ino}@public"
+        """The name under which its folder is open. No user can have it. A handover needs a new session."""
+        return f"link-{self.id}-{self.ino}-{self.by}@public"
 
     @property
     def payer(self) -> str:
