@@ -336,3 +336,30 @@ def test_a_revoked_device_clears_its_shares_when_its_start_is_refused(family):
     family.bob.end(f"/v1/devices/{family.bob.device}")
     assert family.try_mount().returncode
     assert not [name for name in ("kept", "replica.sqlite3") if (folder / name).exists()]
+
+
+def test_a_running_mount_follows_the_right_of_its_team_and_loses_the_folder_with_the_membership(family):
+    def works(action):
+        try:
+            action()
+        except OSError:
+            return False
+        return True
+
+    ann, bob = family.ann, family.bob
+    account = ("--cluster", family.cluster.home, "--user", ann.name)
+    ann.end(f"/v1/grants/{family.grant}")
+    words = ("grant", family.anns / "photos", "--to", f"team:{family.team_id}", "--rw", "--json")
+    grant = json.loads(family.cv(*words))["id"]
+    assert "may read and change" in family.cv("why", family.anns / "photos", bob.name)
+    mount = family.mount()
+    (folder,) = family.links.glob("photos*")
+    (folder / "dog").write_text("woof")
+    family.cv("sync", family.path)
+    assert family.stored("dog") == "woof"
+    assert "read only, no end" in family.cv("grant", "--change", grant, "--ro", "--until", "never", *account)
+    wait_until(lambda: not works((folder / "dog").touch), 15, "Bob cannot write", 0.2)
+    wait_until(lambda: works((folder / "cat").read_text), 60, "Bob can still read", 0.2)
+    ann.end(f"/v1/spaces/{family.team_id}/members/{bob.name}")
+    wait_until(lambda: not works((folder / "cat").read_text), 15, "Bob cannot read", 0.2)
+    wait_until(lambda: folder.name not in states(mount), 60, "the link is gone", 0.5)

@@ -49,6 +49,13 @@ def give_rights(cluster):
     told.grant, told.kept = (
         ann.ask("POST", "/v1/grants", **place, root=1, to=told.forgiven.name, rw=True) for _ in "ab"
     )
+    told.file = ann.ask("POST", "/v1/grants", **place, root=9, to=told.forgiven.name, is_file=True)
+    told.dissolved = ann.team(reader=told.forgiven)
+    told.of_team, _ = (
+        ann.ask("POST", "/v1/grants", **place, root=1, team=each, rw=True)
+        for each in (told.team, told.dissolved)
+    )
+    ann.ask("PUT", "/v1/admin/directory", is_open=True)
     told.token = ann.ask("POST", "/v1/grants", **place, root=1, label="scanner")
     told.link = ann.ask("POST", "/v1/links", **place, ino=1, is_folder=True)
     told.invite = ann.ask("POST", "/v1/admin/invites", admin=False)
@@ -79,6 +86,9 @@ def revoke(told):
     ann.ask("PUT", f"/v1/admin/users/{told.lowered.name}/password", new=NEW_PASSWORD)
     ann.ask("PATCH", f"{members}/{told.lowered.name}", role="reader")
     ann.ask("PATCH", f"/v1/grants/{told.kept['id']}", rw=False)
+    ann.ask("PATCH", f"/v1/grants/{told.of_team['id']}", rw=False, until=4_000_000_000)
+    ann.ask("PUT", "/v1/admin/directory", is_open=False)
+    ann.end(f"/v1/spaces/{told.dissolved}")
     told.removed.ask("PATCH", f"/v1/spaces/{told.handed}/members/{ann.name}", role="owner")
     ann.ask("POST", f"/v1/spaces/{told.handed}/accept")
     for path in (
@@ -87,7 +97,7 @@ def revoke(told):
         f"/v1/spaces/{told.handed}/members/{told.removed.name}",
         f"/v1/devices/{told.stolen['device_id']}",
         f"/v1/admin/invites/{told.invite['id']}",
-        *(f"/v1/grants/{each['id']}" for each in (told.grant, told.token, told.link)),
+        *(f"/v1/grants/{each['id']}" for each in (told.grant, told.file, told.token, told.link)),
     ):
         ann.end(path)
     told.careful.end(f"/v1/passkeys/{told.careful.ask('GET', '/v1/factors')['passkeys'][0]['id']}")
@@ -138,9 +148,15 @@ def assert_revoked(told):
         assert status(cluster, "/v1/refresh", refresh_token=ended["refresh_token"]) in (401, 403)
     assert status(cluster, "/v1/refresh", refresh_token=told.phone["refresh_token"]) == 200
     assert status(cluster, "/v1/machine", token=told.token["token"]) == 401
-    assert list(map(tuple, cluster.sql("select id, rw from auth.working_grants"))) == [
-        (told.kept["id"], False)
+    assert list(map(tuple, cluster.sql("select id, rw from auth.working_grants order by id"))) == [
+        (told.kept["id"], False),
+        (told.of_team["id"], False),
     ]
+    in_team = (
+        "select u.name from auth.received_grants join auth.users u on u.id = user_id where until is not null"
+    )
+    assert [row[0] for row in cluster.sql(in_team)] == [told.lowered.name]
+    assert cluster.sql("select 1 from auth.open_directory") == []
     assert cluster.sql("select id from auth.open_invites") == []
     roles = (
         "select u.name, m.role from auth.members m join auth.users u on u.id = user_id where space_id = $1"

@@ -93,7 +93,11 @@ def test_an_app_shares_a_folder_and_changes_the_right_to_it(ann, bob, app):
         assert "R" not in his.value(path, "oc:permissions")
         ocs(app, "PUT", own, permissions="1")
         wait_until(lambda: his.put(f"{path}/c", content=b"c").status_code == 403, 20, "Bob may not write")
-    assert "only folders" in ocs(app, "POST", SHARES, path="/docs/a", **offered["value"])["meta"]["message"]
+    assert ocs(app, "POST", SHARES, path="/docs/a", **offered["value"])["data"]["item_type"] == "file"
+    ann.post("/teams", data={"do": "create", "name": "Visitors"})
+    found = ocs(app, "GET", SHARES.replace("shares", "sharees"), search="visit")["data"]
+    assert found["users"] == [offered]
+    assert ocs(app, "POST", SHARES, path="/docs", **found["groups"][0]["value"])["data"]["share_type"] == 1
 
 
 def test_apps_find_names_media_and_recent_files_in_all_places(ann, guest):

@@ -167,14 +167,19 @@ def use_sharing(tour, ann, bob):
     """Returns the public link."""
     page = tour.page
     page.goto(ann.home)
-    tour.follow("Share Trip")
+    tour.act("Trip", "Share")
     dialog = page.get_by_role("dialog")
     tour.fill(dialog, to=f"{bob.name.upper()} ", until="2099-12-31")
-    page.get_by_label("may change files").check()
+    dialog.get_by_label("Access").select_option("May change")
     tour.press("Share", within=dialog)
+    tour.open("may change it", dialog)
+    dialog.get_by_label("Access").first.select_option("May read")
+    tour.press("Save")
+    tour.says("may read it")
     tour.says("until Jan 1, 2100, 12:00")
     tour.press("Make a link for uploads")
     tour.says("can add files")
+    tour.open("Set a password or limits")
     tour.fill(dialog, password="open sesame")
     tour.press("Make a public link")
     expect(page.get_by_role("button", name="Copy the new link")).to_be_in_viewport()
@@ -187,10 +192,12 @@ def use_sharing(tour, ann, bob):
     tour.follow("Share")
     assert bob.enter(f"Trip ({ann.name})").listed() == ["Beach"]
     for button in (f"Stop sharing with {bob.name}", "Delete the link for uploads"):
+        dialog.locator("li", has_text=button).locator("summary").click()
         tour.press(button)
-        expect(page.get_by_role("button", name=button)).to_have_count(0)
-    tour.follow("Changes to this folder")
-    tour.says("grant")
+        expect(dialog).not_to_contain_text(button)
+    page.goto(ann.home)
+    tour.act("Trip", "Activity")
+    tour.says("shared")
     tour.check("log")
     return link
 

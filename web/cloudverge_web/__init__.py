@@ -8,7 +8,7 @@ Reading order:
    ``converters`` runs ffmpeg and LibreOffice in the ``sandbox``; ``textfiles`` (pure: encodings and line ends)
 3. ``views`` (pure: how files are shown), ``pages/``, ``templates/``, ``static/``, ``tus`` (uploads of the page) with
    ``uploadcopies``, ``uploadlinks``, ``folderlinks`` and ``filelinks``
-4. ``sharenames``, ``dav/`` (WebDAV), ``nextcloud/`` (the protocol of apps)
+4. ``sharemarks``, ``sharenames``, ``dav/`` (WebDAV), ``nextcloud/`` (the protocol of apps)
 5. ``app``, ``connections``, ``front/`` (the one address) and ``__main__``
 """
 

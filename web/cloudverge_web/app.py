@@ -52,6 +52,7 @@ from cloudverge_web.pages.rendering import PACKAGE, Pages
 from cloudverge_web.pages.search import make_search_routes
 from cloudverge_web.pages.security import make_security_routes
 from cloudverge_web.pages.selections import Selections
+from cloudverge_web.pages.sharelists import make_share_list_routes
 from cloudverge_web.pages.shortlists import make_shortlist_routes
 from cloudverge_web.pages.uploadlinkpage import make_upload_link_routes
 from cloudverge_web.remembered import Remembered
@@ -154,6 +155,7 @@ def _page_routes(
         make_edit_routes(pages, texts),
         make_moving_routes(pages, selections),
         make_search_routes(pages),
+        make_share_list_routes(pages),
         make_trash_routes(pages),
         make_activity_routes(pages),
         make_shortlist_routes(pages),

@@ -11,7 +11,7 @@ Reading order:
 3. ``tokencheck``, ``bodylimit``, ``httperrors``, ``openapi``, ``httpserve``, ``boundedhttp``,
    ``httpranges``, ``mediatypes``, ``linkcookie``, ``linkrules``:
    around a FastAPI application; ``rights`` (who may call what), ``routerights``
-4. ``metrics``: for Prometheus
+4. ``metrics``: for Prometheus; ``sharedfiles``: how servers name a file that is shared with a user
 5. ``database``, ``dsn``, ``arraytypes``,
    ``migrate``, ``clusterid``, ``marks``, ``clockleaps``, ``clusterclock``, ``databasedisk``: PostgreSQL
 6. ``process``, ``arguments``, ``logging``, ``listen``, ``accept``, ``jointoken``, ``certificatenames``

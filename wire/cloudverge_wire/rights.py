@@ -165,7 +165,7 @@ WEB: Final = _routes(
     (Rule(Role.USER), """
         GET /  POST /sign-out  GET,POST /account  GET,POST /security  POST /security/passkey
         GET,POST /devices  GET,POST /connect  GET,POST /index.php/login/flow  GET,POST /login/v2/flow/{code}
-        GET,POST /teams  GET,POST /teams/{space}
+        GET,POST /teams  GET,POST /teams/{space}  GET,POST /shared/by-me  GET,POST /shared/with-me
         GET,POST /files/{place}  GET,POST /files/{place}/{path:path}  GET /watch/{place}
         GET,HEAD /raw/{place}/{path:path}  GET /thumb/{place}/{path:path}
         GET /file/{grant}  GET,HEAD /file/{grant}/{area}

@@ -353,7 +353,7 @@ def revoke(
     async def ask(people: People) -> None:
         found = None
         with contextlib.suppress(CloudVergeError):  # the wording must not prevent a revocation
-            found = next((each for each in await people.grants(files=True) if each.id == number), None)
+            found = next((each for each in await people.grants() if each.id == number), None)
         await people.revoke(number)
         typer.echo(clean(f"{_described(found) if found else f'grant, token or link {number}'} is revoked"))
 

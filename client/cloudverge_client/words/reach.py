@@ -67,7 +67,11 @@ def why(
     ``teams``: whether the user is a member, for the teams whose members the caller may see.
     """
     teams = teams or {}
-    own = {grant.id for grant in grants if grant.to == user or teams.get(grant.team)}
+    own = {
+        grant.id
+        for grant in grants
+        if (grant.kind in ("user", "file") and grant.to == user) or teams.get(grant.team)
+    }
     allowed = [_by_membership(member) for member in members if member.user == user]
     looked_at = [] if allowed else [f"{user} is not a member of this space"]
     for grant in grants:
@@ -80,7 +84,7 @@ def why(
         elif grant.team and not reason:
             but = f"which {user} is not in" if grant.team in teams else "whose members you cannot see"
             looked_at.append(f"{_name_of(grant)}: it is for {holder_of(grant)}, {but}")
-        elif not grant.to and not reason:
+        elif grant.kind in ("token", "link") and not reason:
             looked_at.append(f"{_name_of(grant)}: gives access to everybody who has its secret")
     if not own:
         looked_at.append(f"there is no grant for {user}")

@@ -4,11 +4,13 @@ import json
 import stat
 import time
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
 from cloudverge_cli.commands.paths import Located, locate, wish_for
 from cloudverge_client.account.choice import Wish
+from cloudverge_client.account.serverapi import People
 from cloudverge_mount.process.runningmounts import MountRecord
 from cloudverge_protocol.errors import Refused
 from tests.fixtures.fakepeople import SINCE, URL
@@ -280,3 +282,29 @@ def test_a_space_that_was_never_mounted_has_members_and_a_log(cv, enter, people,
     assert cv("log", "ann:") == 0
     assert "ann created the space ann." in cv.out
     assert cv("who", "ann:photos") == 1
+
+
+def test_a_link_for_a_named_user_is_a_grant_and_never_public(cv, enter, people, monkeypatch):
+    monkeypatch.setattr(People, "web_url", AsyncMock(return_value="https://page"))
+    enter("ann")
+    for words in ([""], ["bob", "--password"], ["bob", "--max-downloads", "1"]):
+        assert cv("link", "ann:photos/cat.jpg", "--to", *words) == 1
+    assert not people.grants
+    assert cv("link", "ann:photos/cat.jpg", "--to", "Bob") == 0
+    assert cv.out == "https://page/file/1\n"
+    assert people.body_of("POST", "/v1/grants").items() >= {"to": "bob", "is_file": True, "rw": False}.items()
+
+
+def test_a_change_sends_only_what_is_named(cv, enter, monkeypatch):
+    monkeypatch.setattr(People, "change_grant", sent := AsyncMock())
+    enter("ann")
+    for words, changes in (
+        (["grant", "--ro"], {"rw": False}),
+        (["grant", "--until", "never"], {"until": 0}),
+        (["link", "--until", "never"], {"until": 0}),
+        (["link", "--no-password"], {"password": ""}),
+    ):
+        assert cv(*words, "--change", 4) == 0
+        sent.assert_awaited_with(4, changes)
+    assert cv("grant", "--change", 4) == cv("grant", "ann:photos", "--change", 4, "--ro") == 1
+    assert cv("grant", "--to", "bob") == cv("link") == cv("who")  # the path is missing

@@ -61,7 +61,9 @@ class Browser:
             "here": url_of("files", place, path),
             "is_folder": inode.is_dir,
             "is_sharing": is_sharing,
-            "sharing": await sharing_of(visit, place, files, path) if is_sharing or not is_list else {},
+            "sharing": await sharing_of(visit, place, files, path, is_open=is_sharing)
+            if is_sharing or not is_list
+            else {},
             "link": link,
             "starred": starred,
             "is_favourite": inode.ino in starred,

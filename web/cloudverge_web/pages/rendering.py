@@ -41,6 +41,7 @@ NOTES: Final = {
     "already-gone": "Nothing was done: the selected items were moved or deleted in the meantime.",
     "restored": "Restored.",
     "unshared": "Restored, but some shares, links or machine tokens have ended. Those who made them can share again.",
+    "share-end": "The access has ended.",
     "moved": "Moved.",
     "moved-back": "Moved back.",
     "not-all-back": "Some items were not moved back, because they were moved, replaced or deleted in the meantime.",

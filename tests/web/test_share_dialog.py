@@ -1,0 +1,140 @@
+"""The share dialog and the two lists of shares."""
+
+import re
+
+import httpx
+import pytest
+from playwright.sync_api import expect
+
+from tests.fixtures.cluster import wait_until
+from tests.web.browsing import mount_of
+from tests.web.tour import Tour
+
+
+@pytest.mark.slow
+def test_a_user_shares_with_a_team_and_a_colleague_changes_it_and_ends_it(
+    browser, web_url, cluster, ann, bob
+):
+    cluster.sql("update auth.users set display_name = 'Bob <b>Miller' where name = $1", bob.name)
+    team = ann.post("/teams", data={"do": "create", "name": "Firm"}).url.path
+    ann.post(team, data={"do": "add", "user": bob.name, "role": "reader"})
+    ann.upload("Offers/Contract.txt", b"signed")
+    tour = Tour(browser, web_url, "desktop", "light")
+    with tour.context:
+        tour.enter(ann)
+        tour.act("Offers", "Share")
+        share_with_the_team(tour, ann, bob)
+        change_a_link(tour)
+        tour.page.goto(f"{ann.home}/Offers/Contract.txt?share")
+        tour.fill(to=bob.name)
+        tour.press("Share")
+        tour.says(f"Bob <b>Miller ({bob.name})")
+        tour.check("share-file")
+        use_the_lists(tour, ann, bob)
+    assert tour.faults == []
+
+
+def share_with_the_team(tour, ann, bob):
+    field = tour.page.get_by_label("Add a person or a team")
+    assert field.evaluate("field => [...field.list.options].map((each) => each.value)") == [
+        "team:Firm",
+        bob.name,
+    ]
+    tour.fill(to="firm", until="2099-12-31")
+    tour.press("Share")
+    expect(field).to_have_value("")
+    assert bob.enter(f"Offers ({ann.name})").upload("new", b"x").status_code == 403
+    row = tour.page.locator("#sharing li", has_text="the team Firm")
+    tour.open("the team Firm")
+    expect(row.get_by_label("Last day")).to_have_value("2099-12-31")
+    row.get_by_label("Access").select_option("May change")
+    tour.fill(row, until="2100-01-01")
+    tour.check_everywhere("share-change")
+    tour.press("Save")
+    tour.says("until Jan 2, 2100, 12:00")
+    wait_until(lambda: bob.upload("new", b"x").is_success, 20, "Bob may write", 0.5)
+
+
+def change_a_link(tour):
+    tour.open("Set a last day")
+    tour.fill(tour.page.locator("#share-for-uploads"), until="2098-05-05")
+    tour.press("Make a link for uploads")
+    tour.says("until May 6, 2098")
+    tour.press("Make a public link")
+    url = tour.page.get_by_role("dialog").get_by_role("status").get_by_role("link").inner_text()
+    row = tour.page.locator("#sharing li", has_text="download")
+    tour.open("download", row)
+    tour.fill(row, password="a rather long phrase")
+    tour.press("Save")
+    assert "Contract" not in httpx.get(url, timeout=60, follow_redirects=True).text
+    tour.check("share-links")
+    tour.open("with a password")
+    row.get_by_label("Remove the password").check()
+    tour.press("Save")
+    assert "Contract" in httpx.get(url, timeout=60, follow_redirects=True).text
+
+
+def use_the_lists(tour, ann, bob):
+    tour.enter(bob)
+    tour.follow("Shared with me")
+    tour.check_everywhere("shared-with-me")
+    tour.follow("Contract.txt")
+    tour.says("signed")
+    address = tour.page.url
+    tour.page.goto("/shared/with-me")
+    tour.open("Manage Contract.txt")
+    tour.press("Remove my access")
+    assert bob.get(address).status_code == 404
+    tour.enter(ann)
+    tour.follow("Shared by me")
+    tour.open("for the team Firm")
+    tour.check_everywhere("shared-by-me")
+    tour.follow("Change access")
+    tour.says("Who has access")
+    tour.page.goto("/shared/by-me")
+    tour.open("for the team Firm")
+    tour.press("Stop sharing with the team Firm")
+    assert "Offers" not in bob.get("/shared/with-me").text
+
+
+def test_a_user_is_suggested_and_listed_only_while_the_share_lasts(ann, bob):
+    def sees_her():
+        return {ann.name in bob.get(url).text for url in ("/shared/with-me", f"{bob.home}?share")}
+
+    ann.upload("letter.txt", b"private")
+    assert sees_her() == {False}
+    for wrong in ({"to": ""}, {"to": "team:none"}, {"to": bob.name, "rw": "1"}):
+        assert ann.do("share", "letter.txt", **wrong).is_client_error
+    assert "You share nothing" in ann.get("/shared/by-me").text
+    ann.share("letter.txt", bob.name)
+    assert sees_her() == {True}
+    ann.do("move", "letter.txt", folder="/", name="a\\x41.txt")
+    page = ann.get("/shared/by-me").text
+    assert f'{ann.home}/a%5Cx41.txt?share"' in page
+    ann.post("/shared/by-me", data={"grant": re.search(r'name="grant" value="(\d+)"', page)[1]})
+    assert sees_her() == {False}
+
+
+def test_a_shared_file_and_the_folder_of_a_team_come_back_with_undo(ann, bob):
+    team = ann.post("/teams", data={"do": "create", "name": "Firm"}).url.path
+    ann.post(team, data={"do": "add", "user": bob.name, "role": "reader"})
+    ann.upload("docs/a.txt", b"kept")
+    for path, to in (("docs", "team:Firm"), ("docs/a.txt", bob.name), ("", "team:Firm")):
+        ann.share(path, to)
+    deleted = ann.do("delete", "docs")
+    assert ann.get("/shared/by-me").text.count("deleted from") == 2
+    ann.do("undo", what=deleted.url.params["undo"])
+    address = re.search(r"/file/\d+", bob.get("/shared/with-me").text)[0]
+    assert bob.get(f"{address}/file").content == b"kept"
+    assert bob.enter(f"docs ({ann.name})").listed() == ["a.txt"]
+
+
+def test_a_shared_file_survives_a_save_by_rename(cluster, ann, bob):
+    ann.upload("plan.txt", b"first")
+    ann.share("plan.txt", bob.name)
+    address = re.search(r"/file/\d+", bob.get("/shared/with-me").text)[0]
+    mount = mount_of(cluster, ann.name)
+    (mount / "plan.tmp").write_text("second")
+    (mount / "plan.tmp").replace(mount / "plan.txt")
+    mount.sync()
+    wait_until(lambda: bob.get(f"{address}/file").text == "second", 20, "Bob gets the new contents")
