@@ -23,20 +23,24 @@ _STYLE: Final = """
 *{box-sizing:border-box}body{margin:0;color:var(--ink);background:var(--paper);overflow-wrap:anywhere}
 header{display:flex;gap:.5rem;align-items:center;padding:.8rem 1.5rem;font-weight:650;
 border-bottom:1px solid var(--line)}
-svg{width:30px;fill:#0b5cd5}main{max-width:64rem;margin:auto;padding:1.5rem}h1{font-size:1.35rem;margin:0}
+header img{margin:0}main{max-width:64rem;margin:auto;padding:1.5rem}h1{font-size:1.35rem;margin:0}
 .head{display:flex;flex-wrap:wrap;gap:1rem;justify-content:space-between;align-items:center;margin-bottom:1.25rem}
 .head p{margin:0;color:var(--faint)}[role=alert]{color:var(--bad)}
 .card{max-width:26rem;margin:8vh auto;padding:1.5rem;border:1px solid var(--line);border-radius:12px}
 .empty{padding:4rem 1rem;text-align:center;color:var(--faint);background:var(--raised);border-radius:12px}
 a,button{font:inherit;padding:.5rem 1rem;border:0;border-radius:8px;background:var(--accent);color:var(--on-accent);
 text-decoration:none;cursor:pointer}:focus-visible{outline:3px solid var(--accent);outline-offset:2px}
-input{font:inherit;padding:.5rem;border:1px solid var(--faint);border-radius:8px;background:none}
-input,button,audio,iframe{width:100%}img,video{display:block;margin:auto;max-width:100%;max-height:75vh;border-radius:8px}
+input{font:inherit;margin-top:.3rem;padding:.5rem;border:1px solid var(--faint);border-radius:8px;background:none}
+input,button,audio,video,iframe{width:100%}
+img,video{display:block;margin:auto;max-width:100%;max-height:75vh;border-radius:8px}
 iframe{height:75vh;border:1px solid var(--line);border-radius:8px}
 """
 _LOGO: Final = (
-    '<svg viewBox="0 0 24 24" width="24" aria-hidden="true">'
-    '<path d="M7 19a5 5 0 0 1-.7-9.95 6 6 0 0 1 11.6-.9A5.5 5.5 0 0 1 17.5 19z"/></svg>'
+    "data:image/svg+xml;base64,"
+    + base64.b64encode(
+        b'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 24 24">'
+        b'<path d="M7 19a5 5 0 0 1-.7-9.95 6 6 0 0 1 11.6-.9A5.5 5.5 0 0 1 17.5 19z" fill="#0b5cd5"/></svg>'
+    ).decode()
 )
 TEXT_BYTES_MAX: Final = 1024 * 1024  # a frame loads all of a text
 _HASH: Final = base64.b64encode(hashlib.sha256(_STYLE.encode()).digest()).decode()
@@ -44,7 +48,7 @@ _UNITS: Final = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
 HEADERS: Final = {
     "content-security-policy": (
-        f"default-src 'none'; style-src 'sha256-{_HASH}'; img-src 'self'; form-action 'self'; base-uri 'none'; "
+        f"default-src 'none'; style-src 'sha256-{_HASH}'; img-src 'self' data:; form-action 'self'; base-uri 'none'; "
         "media-src 'self'; frame-src 'self'; frame-ancestors 'none'"
     ),
     "referrer-policy": "no-referrer",
@@ -60,8 +64,10 @@ def _page(title: str, body: str) -> bytes:
     return (
         '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n'
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n'
+        f'<link rel="icon" href="{_LOGO}">\n'
         f"<title>{escape(title)} · CloudVerge</title>\n<style>{_STYLE}</style>\n</head>\n"
-        f"<body>\n<header>{_LOGO}CloudVerge</header>\n<main>\n{body}\n</main>\n</body>\n</html>\n"
+        f'<body>\n<header><img src="{_LOGO}" alt="" width="30">CloudVerge</header>\n'
+        f"<main>\n{body}\n</main>\n</body>\n</html>\n"
     ).encode(errors="replace")
 
 

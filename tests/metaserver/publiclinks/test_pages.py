@@ -17,7 +17,7 @@ async def test_a_link_shows_a_page_and_gives_the_file(browser, share, small):
     page = await browser.get(link)
     assert page.status_code == 200
     assert "195.3 KiB (200,000 bytes)" in page.text
-    (href,) = re.findall(r'href="([^"]+)"', page.text)
+    (href,) = re.findall(r'<a href="([^"]+)"', page.text)
     answer = await browser.get(href)
     assert (answer.status_code, answer.content) == (200, data)
     assert answer.headers["content-length"] == "200000"
