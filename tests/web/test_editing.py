@@ -8,6 +8,8 @@ import pytest
 from playwright.sync_api import expect
 
 from cloudverge_web.textfiles import TEXT_BYTES
+from tests.fixtures.accounts import PASSWORD
+from tests.web.browsing import Visitor
 from tests.web.tour import SIZES, Tour
 
 
@@ -111,14 +113,18 @@ def test_a_new_file_replaces_none_and_a_repeated_save_is_no_conflict(ann):
     assert ann.read("a.txt").text == ""
 
 
-def test_the_text_outlasts_a_full_quota_and_a_deleted_folder(ann, cluster):
-    ann.upload("notes/a.txt", b"one")
-    editor = Editor(ann, "notes/a.txt")
-    cluster.sql("update auth.spaces set quota_bytes = 1000 where id = $1", int(ann.space))
-    assert editor.save("long" * 5000) == 507
-    assert ann.read("notes/a.txt").text == "one"
-    ann.do("delete", "notes")
-    assert editor.save("mine") == 404
+def test_the_text_outlasts_a_full_quota_and_a_deleted_folder(cluster, web_url):
+    with Visitor(web_url) as eve:
+        eve.post("/sign-up", data={"user": eve.name, "password": PASSWORD, "next": "/devices"})
+        cluster.sql("update auth.users set quota_bytes = 100000 where name = $1", eve.name)
+        eve.home = eve.get("/").url.path
+        eve.upload("notes/a.txt", b"one")
+        editor = Editor(eve, "notes/a.txt")
+        assert editor.save("long" * 50_000) == 507
+        assert eve.read("notes/a.txt").text == "one"
+        assert editor.save("short") == 200
+        eve.do("delete", "notes")
+        assert editor.save("mine") == 404
 
 
 def check_everywhere(tour, name):

@@ -59,6 +59,7 @@ def _document(part: str, ending: str) -> Recipe:
     options = json.dumps({"PageRange": {"type": "string", "value": f"1-{PAGES_MAX}"}})
     script = (
         f"cat >document.{ending} && MAX_CONCURRENCY=2 {OFFICE}/program/soffice --headless --norestore "
+        "-env:UserInstallation=file://$HOME/profile "  # it finds no home without /etc/passwd
         f"--convert-to 'pdf:{part}_pdf_Export:{options}' document.{ending} >/dev/null && cat document.pdf"
     )
     # LibreOffice would show any other bytes as pages of text.

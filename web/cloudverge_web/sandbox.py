@@ -9,6 +9,7 @@ import subprocess
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+import structlog
 import trio
 
 BWRAP: Final = "/usr/bin/bwrap"
@@ -20,6 +21,8 @@ VISIBLE: Final = (
     "/etc/ld.so.cache", "/etc/fonts", "/etc/libreoffice", "/var/cache/fontconfig", "/var/lib/libreoffice",
 )  # fmt: skip
 _MIB: Final = 1024 * 1024
+
+_log = structlog.get_logger()
 
 
 class Limits(NamedTuple):
@@ -78,7 +81,10 @@ class Sandbox:
         errors, has_begun, made = output.partition(b"\0")
         if not has_begun:
             raise NoSandbox(errors.decode(errors="replace").strip() or "bubblewrap did not start in time")
-        return bytes(made) if process.returncode == 0 else b""
+        if process.returncode:
+            _log.info("a program for previews has failed", status=process.returncode, script=script)
+            return b""
+        return bytes(made)
 
     def _check(self) -> None:
         if not os.access(self._bwrap, os.X_OK):

@@ -30,9 +30,10 @@
     if (status.textContent !== words) status.textContent = words;
   }
 
-  function openEditor() {
+  function openEditor({type}) {
     visit++;
     if (!editor()) return;
+    if (type !== "DOMContentLoaded") area().value = area().defaultValue;  // htmx reuses a field with its old text
     area().autocomplete = "off";  // the draft replaces the browser's own memory, which knows no versions
     saved = ["opened", "saved", "unavailable"].includes(stateOf(document)) ? area().defaultValue : null;
     const draft = drafts((all) => JSON.parse(all.getItem(draftKey())));
