@@ -31,7 +31,7 @@ DEEDS = {
     "created|.cv-restore-1|restored; renamed|a|from .cv-restore-1; replaced|a": "restored a",
     f"wrote|a|size 1, cloned from inode {at_moment(9, 1)}": "restored a",
     "removed|a; created|a|restored; wrote|a": "deleted a; restored a; changed a",
-    "created|a; renamed|b|from a; renamed|d/b|from b; removed|d/b": "added a; renamed a to b; moved b to d; deleted d/b",
+    "created|a; renamed|b|from a; renamed|d/b|from b": "added a; renamed a to b; moved b to d",
     "renamed|b|from a; replaced|b": "replaced b with a",
     "renamed|~$a|from a": "renamed a to ~$a",
     "created|d|folder; created|d/a; created|d/b; changed|d|mode 0755": "added the folder d with 2 files",

@@ -82,15 +82,17 @@ def make_activity_routes(pages: Pages) -> APIRouter:
 
 
 async def _received(visit: Visit) -> list[Grant]:
-    """The shares for the user that no log shows him."""
+    """The shares for the user that are in no log that the user may read."""
     places = dict(await visit.places())
     logged = {each.id for each in places.values() if isinstance(each, Space) and may_write(each)}
-    return [each for each in places.values() if isinstance(each, Grant) and each.space not in logged]
+    grants = await visit.device.people.grants(files=True)
+    return [each for each in grants if each.direction == "received" and each.space not in logged]
 
 
 def _of_share(grant: Grant, user: str) -> Source:
     """A guest may not read the log of rights, which names other folders and people."""
-    detail = f"{grant.id}: {name_of(grant)} to {user}, {'read and write' if grant.rw else 'read only'}"
+    to = f"the team {str(grant.to).removeprefix('team:')}" if grant.team else user
+    detail = f"{grant.id}: {name_of(grant)} to {to}, {'read and write' if grant.rw else 'read only'}"
 
     async def read(before: int) -> Log:
         return Log([LogEntry(END, grant.created_at, grant.by, action="grant.give", detail=detail)])
