@@ -15,6 +15,7 @@ from cloudverge_embedded.backup.make import connected
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import write_atomically
 from cloudverge_offsite.counters import note_counters
+from cloudverge_offsite.handovers import handover_steps
 from cloudverge_offsite.revocations import Revocations, Step
 from cloudverge_offsite.rights import Rights, rights_in
 from cloudverge_offsite.vault import Vault
@@ -41,6 +42,8 @@ _WAYS_TO_ADMINISTER: Final = """
         or exists (select from open_invites where admin)
 """
 _GROUPS: Final = "groups (an owner ends one with cv member remove SPACE group:NAME)"
+_EMAILS: Final = "addresses that can reset a password (cv admin user passwd NAME removes one)"
+_LATER_TABLES: Final = {_GROUPS: "member_groups", _EMAILS: "emails"}
 _ACCESS: Final = {
     "users (an administrator ends one with cv admin user disable NAME)": """
         select name || case when admin then ', administrator' else '' end from users
@@ -58,15 +61,18 @@ _ACCESS: Final = {
         join users u on u.id = m.user_id and u.disabled_at is null
         where s.kind = 'team' or s.owner_id <> u.id order by s.id, u.name
     """,
+    _EMAILS: "select format('%s  of %s', address, name) from recipients where has_password order by name",
     _GROUPS: """
         select format('%s  %s: group:%s is %s', s.id, s.name, g.name, g.role)
         from member_groups g join spaces s on s.id = g.space_id and s.deleted_at is null order by s.id, g.name
     """,
     "grants, tokens and links (the author or an owner ends one with cv revoke ID)": """
         select format('%s  %s to %s %s:%s, by %s', g.id,
-            case g.kind when 'user' then 'grant for ' || t.name when 'token' then 'token ' || g.label else g.kind end,
+            case g.kind when 'link' then g.kind when 'token' then 'token ' || g.label
+                else 'grant for ' || coalesce(t.name, 'the team ' || team.name) end,
             case when g.rw then 'change' else 'read' end, s.name, g.path, u.name)
         from working_grants g join spaces s on s.id = g.space_id join users u on u.id = g.given_by
+        left join spaces team on team.id = (to_jsonb(g) ->> 'to_team')::bigint  -- older backups lack the column
         left join users t on t.id = g.to_user where t.disabled_at is null order by g.id
     """,
     "invitations (an administrator ends one with cv admin invite revoke ID)": """
@@ -94,7 +100,8 @@ class Reapplying:
             search.read_only_counters(restored, dsn)
         if search.counters:
             asyncio.run(_note(dsn, search.counters))
-        steps = [*Revocations(restored, search.found), *steps_for(restored, search.found)]
+        steps = list(handover_steps(restored, search.found))
+        steps += [*Revocations(restored, search.found), *steps_for(restored, search.found)]
         told = [*search.faults, *_in_words([step for step in steps if step.words], search)]
         if asyncio.run(_apply(dsn, steps)):
             write_atomically(self._folder.admin_invitation, secrets.token_hex(32).encode())
@@ -158,8 +165,8 @@ async def _access(dsn: str) -> list[str]:
     async with connected(dsn) as connection:
         await connection.execute(_IN_AUTH)
         for title, query in _ACCESS.items():
-            if title == _GROUPS and not await connection.fetchval(
-                "select to_regclass('member_groups')::text"
+            if title in _LATER_TABLES and not await connection.fetchval(
+                "select to_regclass($1)::text", _LATER_TABLES[title]
             ):
                 continue
             if rows := await connection.fetch(query):

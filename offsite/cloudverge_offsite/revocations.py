@@ -58,6 +58,11 @@ class Witness:
             for name in ("users", "devices", "families", "spaces", "grants", "invites")
         }
         self.members = {(row["space_id"], row["user_id"]): row for row in rights.tables["auth.members"]}
+        self.leavers = {  # the users whose files were handed over since
+            row["owner_id"]
+            for row in restored.tables["auth.spaces"]
+            if row["kind"] == "personal" and self.rows["spaces"].get(row["id"], row)["kind"] == "team"
+        }
         heads = {row["space_id"]: row for row in restored.tables["auth.audit_heads"]}
         self._lacked, self._told = set(heads), set[tuple[str, str, str]]()
         for line in rights.tables["auth.audit"]:
@@ -108,6 +113,7 @@ class Revocations:
             yield from self._of_space(space, members.get(space["id"], {}))
         for invite in self._restored.tables["auth.invites"]:
             yield from self._of_invite(invite)
+        yield from self._of_directory()
 
     def _states(self, table: str, row: Row) -> list[Row]:
         return [each.rows[table][row["id"]] for each in self._witnesses if row["id"] in each.rows[table]]
@@ -132,6 +138,8 @@ class Revocations:
         later, name, number = self._later_user(user), user["name"], int(user["id"])
         if later["disabled_at"] and not user["disabled_at"]:
             why = f", who was deleted since. The files stay until cv admin user delete {name}"
+            if any(user["id"] in each.leavers for each in self._witnesses):
+                why = ""  # that command would delete them; ``handovers`` names the right one
             yield Step(
                 f"disabled the user {name}{why if later['deleted_at'] else ''}",
                 [("update users set disabled_at = now() where id = $1", number), (_END_SIGN_INS, number)],
@@ -184,8 +192,9 @@ class Revocations:
         which = f"{noun} {number} for {space['name']}:{grant['path']}"
         states = self._states("grants", grant)
         # The end of a space can be undone, and ends its grants only so long.
-        if any(each["ended_at"] and each["end_reason"] != "space" for each in states) or (
-            space["kind"] == "team" and self._is_deleted_since(space)
+        if any(each["ended_at"] and each["end_reason"] != "space" for each in states) or any(
+            each["kind"] == "team" and self._is_deleted_since(each)
+            for each in (space, self._spaces.get(grant["to_team"], space))
         ):
             line = (space["id"], f"{noun}.end", f"{number}: {grant['path']}")
             yield Step(f"ended {which}", [(_END_GRANT, int(number))], line)
@@ -202,6 +211,8 @@ class Revocations:
             )
         roles = {user: self._later_role(space, row) for user, row in members.items()}
         payer = space["owner_id"]
+        if space["kind"] == "personal":
+            roles.pop(payer, None)  # also after a handover: no user can have two personal spaces
         if roles.get(payer, "owner") != "owner":
             heir = self._heir(
                 space,
@@ -253,6 +264,18 @@ class Revocations:
                 break
         able = [user for user in owners if not self._later_user(self._users[user])["disabled_at"]]
         return next(iter(able or owners), "")
+
+    def _of_directory(self) -> Iterator[Step]:
+        table = "auth.open_directory"
+        counting = (
+            each
+            for each in self._witnesses
+            if each.continues(ACCOUNTS) or each.tells_of(ACCOUNTS, "policy", "closed")
+        )
+        later = next((each.rights for each in counting), self._restored)
+        if self._restored.tables[table] and not later.tables[table]:
+            line = (ACCOUNTS, "policy.directory", "closed")
+            yield Step("closed the list of users", [("delete from open_directory",)], line)
 
     def _of_invite(self, invite: Row) -> Iterator[Step]:
         if invite["used_at"] or invite["revoked_at"]:
