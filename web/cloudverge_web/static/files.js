@@ -107,7 +107,12 @@
     if (isUnsaved() && !confirm("Your text is not saved. Leave the editor?")) event.preventDefault();
   });
 
-  // --- office files ------------------------------------------------------------------------------------
+  // --- previews ----------------------------------------------------------------------------------------
+
+  // In a wide table, the arrow keys scroll. Elsewhere they lead to the next file.
+  document.addEventListener("keydown", (event) => {
+    if (event.key?.startsWith("Arrow") && event.target.matches(".cells")) event.stopPropagation();
+  }, true);
 
   // The number of pages is not known before the conversion. So each page asks for the next, until one is missing.
   function addPage() {
