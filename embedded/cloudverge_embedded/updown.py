@@ -93,7 +93,7 @@ _TrustedProxy = Annotated[
 _LinksUrl = Annotated[
     str | None,
     typer.Option(
-        help="Beginning of links to files.", show_default="the certificate's name, or the metaserver's URL"
+        help="Beginning of links to files.", show_default="the certificate's name, or the page's address"
     ),
 ]
 _Web = Annotated[

@@ -79,7 +79,7 @@ class LinkPages:
             ]
         page = self._pages.public(
             "linkfolder.html", **listing, **_heading(asked, link), here=url("files"), raw=url("raw"),
-            thumbs=url("thumb"), zip=url("zip"), is_limited=link.is_limited,
+            thumbs=url("thumb"), played=url("view"), zip=url("zip"), is_limited=link.is_limited,
         )  # fmt: skip
         return remember_view(asked.request, page)
 

@@ -195,7 +195,7 @@
     }
     if (!running) {
       if (page()?.dataset.watch) show(() => find(":popover-open"));  // others may show a new link or password, which would vanish
-      if (!failed) setTimeout(() => { if (isIdle() && !failed) find("#uploads").hidden = true; }, 3000);
+      if (!failed && !find(".link-card")) setTimeout(() => { if (isIdle() && !failed) find("#uploads").hidden = true; }, 3000);
     }
   }
 
