@@ -7,7 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.fixtures.cluster import wait_until
-from tests.web.browsing import mount_of
+from tests.web.browsing import Visitor, mount_of
 from tests.web.tour import Tour
 
 
@@ -31,6 +31,13 @@ def test_a_user_shares_with_a_team_and_a_colleague_changes_it_and_ends_it(
         tour.says(f"Bob <b>Miller ({bob.name})")
         tour.check("share-file")
         use_the_lists(tour, ann, bob)
+        for name in (f"{ann.name}-2", f"{ann.name}-3"):
+            with Visitor(web_url, name) as colleague:
+                ann.post(team, data={"do": "add", "user": colleague.sign_up().name, "role": "editor"})
+        tour.page.goto(f"{team.replace('teams', 'files')}?share")
+        tour.open("4 people")
+        tour.says(f"{ann.name}-3")
+        tour.check("share-members")
     assert tour.faults == []
 
 

@@ -46,9 +46,10 @@ async def sharing_of(
     chain, now_s, rows = [each.ino for each in inodes], time.time(), []
     for each in reversed(grants):
         is_own, reason = each.root == chain[-1], why_not(each, members, chain, now_s)
-        if is_own or not reason:
+        if is_own or not (reason or (each.label == UPLOADS and inodes[-1].is_file)):
             rows.append(_row(each, user, reason, urls.get(each.id, ""), is_own=is_own))
     names, how = {each.user: each.display_name for each in known}, f"member of {await visit.name_of(place)}"
+    names[user] = visit.who.display_name
     teams = [each for each in spaces if each.kind == "team" and each.id != place.space and inodes[-1].is_dir]
     return {
         "members": [
