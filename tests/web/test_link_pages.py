@@ -50,7 +50,8 @@ def linked(request, ann, cluster, web_url):
     return make
 
 
-def test_the_name_the_sender_and_the_preview_need_the_password(ann, linked, stranger):
+def test_the_name_the_sender_and_the_preview_need_the_password(ann, cluster, linked, stranger):
+    cluster.sql("update auth.users set display_name = 'Ann <b>' where name = $1", ann.name)
     link = linked("heron.jpg", picture(), password=PASSWORD)
     for url in (link.page, f"{link.page}?facts"):
         assert not re.search(f"heron|{ann.name}", stranger.get(url).text)
@@ -59,7 +60,7 @@ def test_the_name_the_sender_and_the_preview_need_the_password(ann, linked, stra
     assert stranger.get(link.file, auth=("", PASSWORD)).content == picture()
     assert stranger.get(link.file).headers["www-authenticate"].startswith("Basic")
     page = stranger.post(link.page, data={"password": PASSWORD}).text
-    assert ann.name in page
+    assert f"Ann &lt;b&gt; ({ann.name})" in page
     assert f'src="{httpx.URL(link.view).raw_path.decode()}"' in page
     shown = stranger.get(link.view)
     assert (shown.content, shown.headers["content-type"]) == (picture(), "image/jpeg")
@@ -147,4 +148,8 @@ def test_a_visitor_unlocks_views_and_downloads_in_a_browser(ann, browser, cluste
     expect(page.get_by_alt_text("the plan")).to_have_js_property("naturalWidth", 600)
     assert tour.download("Download") == notes
     look(tour, "markdown")
+    page.goto(re.search(r'href="([^"]*/add/[^"]*)"', ann.do("upload-link", "Offer").text)[1])
+    page.locator("#files").set_input_files({"name": "yes.txt", "mimeType": "text/plain", "buffer": b"yes"})
+    tour.press("Close")
+    assert ann.read("Offer/yes.txt").content == b"yes"
     assert tour.faults == []

@@ -178,7 +178,7 @@
     if (questions.size) told.push(`${questions.size} waiting for your answer`);
     if (failed) told.push(`${failed} failed`);
     find("#uploads-state").textContent = told.join(", ");
-    if (find("#uploads-close")) find("#uploads-close").hidden = !(failed && isIdle());
+    if (find("#uploads-close")) find("#uploads-close").hidden = !((failed || find(".link-card")) && isIdle());
   }
 
   document.addEventListener("click", (event) => {
