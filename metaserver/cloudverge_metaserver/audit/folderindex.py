@@ -20,7 +20,7 @@ _HEAD: Final = "select n, first_n, indexed_n from meta.audited where space = $1"
 _LINES: Final = """
     select n, coalesce(parent, ino) as near, new_parent, parent is null and not exists (
         select from meta.inodes where space = $1 and ino = a.ino and mode & 61440 = 16384 offset 0
-    ) as is_file from meta.audit a where space = $1 and n >= $2 and n <= $3
+    ) as is_file from meta.audit a where space = $1 and n >= $2 and n <= $3 order by n
 """
 _ADVANCE: Final = "update meta.audited set indexed_n = $3 where space = $1 and indexed_n = $2 returning true"
 _BELOW: Final = """

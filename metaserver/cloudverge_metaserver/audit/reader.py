@@ -54,9 +54,11 @@ _ALL: Final = f"select {_DATED} from meta.audit where space = $1 and n < $2 orde
 _OF_ONE: Final = f"""
     select {_DATED} from meta.audit where space = $1 and ino = $4 and n < $2 order by n desc limit $3
 """  # noqa: S608
+# With "n = ...", a plan from the time of a small table would read all of audit_by_ino for each line.
 _NUMBERED: Final = f"""
     select a.* from unnest($2::bigint[]) k(number)
-    cross join lateral (select {_DATED} from meta.audit where space = $1 and n = k.number offset 0) a order by n desc
+    cross join lateral (select {_DATED} from meta.audit where space = $1 and n >= k.number order by n limit 1) a
+    where a.n = k.number order by n desc
 """  # noqa: S608
 _BEFORE_RUN: Final = """
     select n from (

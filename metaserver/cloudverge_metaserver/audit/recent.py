@@ -15,11 +15,12 @@ from cloudverge_protocol.ids import ID_MAX
 PAGE: Final = 500
 SCANNED_MAX: Final = 50_000  # lines that one request looks through
 
+# With "n = ...", a plan from the time of a small table would read all of audit_by_ino for each line.
 _FILES: Final = """
     select c.ino, meta.date_of(c.at) from (
         select a.ino, max(a.n) as n, max(a.at) as at from unnest($2::bigint[]) k(n)
-        cross join lateral (select * from meta.audit where space = $1 and n = k.n offset 0) a
-        where a.action in ('created', 'wrote', 'linked', 'renamed') group by a.ino
+        cross join lateral (select * from meta.audit where space = $1 and n >= k.n order by n limit 1) a
+        where a.n = k.n and a.action in ('created', 'wrote', 'linked', 'renamed') group by a.ino
     ) c cross join lateral (select mode from meta.inodes where space = $1 and ino = c.ino offset 0) i
     where i.mode & 61440 = 32768 order by c.n desc
 """
