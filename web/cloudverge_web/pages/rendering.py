@@ -18,6 +18,7 @@ from cloudverge_client.pacing import paced
 from cloudverge_client.words.additions import NOT_ENDED
 from cloudverge_protocol.jsontext import readable
 from cloudverge_web.devices import Place
+from cloudverge_web.pages.unread import Unread
 from cloudverge_web.views import may_write
 from cloudverge_web.visits import Visit
 
@@ -32,6 +33,9 @@ NOTES: Final = {
     "team-restore": "The team is restored.",
     "user-create": "The user is created, and can sign in.",
     "user-delete": "The user is deleted.",
+    "user-transfer": "The user is deleted, and the files are handed over.",
+    "user-mailed": "The invitation is sent.",
+    "user-revoke": "The invitation is revoked.",
     "user-restore": "The user is restored.",
     "user-reset-factors": "The user has no second factor now.",
     "factor-removed": "Removed.",
@@ -122,6 +126,7 @@ class Pages:
     """Renders pages."""
 
     def __init__(self) -> None:
+        self.unread = Unread()
         self._templates = Environment(
             loader=PackageLoader(PACKAGE), autoescape=True, undefined=StrictUndefined, trim_blocks=True,
             lstrip_blocks=True,
@@ -182,9 +187,11 @@ class Pages:
         note, count = values.get("note", ""), values.get("noted", 0)
         values |= {
             "user": visit.who.user,
+            "own_name": visit.who.display_name,
             "is_admin": visit.who.admin,
             "place": place,
             "spaces": spaces,
+            "unread": await self.unread.of(visit),
             "note": NOTES_OF_MANY[note].format(count)
             if count > 1 and note in NOTES_OF_MANY
             else NOTES.get(note, ""),

@@ -30,9 +30,10 @@
     if (status.textContent !== words) status.textContent = words;
   }
 
-  function openEditor() {
+  function openEditor({type}) {
     visit++;
     if (!editor()) return;
+    if (type !== "DOMContentLoaded") area().value = area().defaultValue;  // htmx reuses a field with its old text
     area().autocomplete = "off";  // the draft replaces the browser's own memory, which knows no versions
     saved = ["opened", "saved", "unavailable"].includes(stateOf(document)) ? area().defaultValue : null;
     const draft = drafts((all) => JSON.parse(all.getItem(draftKey())));
@@ -106,7 +107,12 @@
     if (isUnsaved() && !confirm("Your text is not saved. Leave the editor?")) event.preventDefault();
   });
 
-  // --- office files ------------------------------------------------------------------------------------
+  // --- previews ----------------------------------------------------------------------------------------
+
+  // In a wide table, the arrow keys scroll. Elsewhere they lead to the next file.
+  document.addEventListener("keydown", (event) => {
+    if (event.key?.startsWith("Arrow") && event.target.matches(".cells")) event.stopPropagation();
+  }, true);
 
   // The number of pages is not known before the conversion. So each page asks for the next, until one is missing.
   function addPage() {

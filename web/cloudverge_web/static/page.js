@@ -194,8 +194,8 @@
       start(waiting.shift());
     }
     if (!running) {
-      if (page()?.dataset.watch) show();  // others may show a new link or password, which would vanish
-      if (!failed) setTimeout(() => { if (isIdle() && !failed) find("#uploads").hidden = true; }, 3000);
+      if (page()?.dataset.watch) show(() => find(":popover-open"));  // others may show a new link or password, which would vanish
+      if (!failed && !find(".link-card")) setTimeout(() => { if (isIdle() && !failed) find("#uploads").hidden = true; }, 3000);
     }
   }
 
