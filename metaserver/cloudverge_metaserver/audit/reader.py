@@ -95,7 +95,7 @@ class LogLine(pydantic.BaseModel):
     hash: str
     path_hex: str = pydantic.Field("", description="the bytes of the path, if it is not UTF-8")
     ino: int = 0
-    is_cut: bool = pydantic.Field(False, description="older lines of the same run may be left out")
+    is_cut: bool = pydantic.Field(default=False, description="older lines of the same run may be left out")
 
 
 class LogOut(pydantic.BaseModel):
