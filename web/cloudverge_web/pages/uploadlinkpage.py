@@ -29,6 +29,7 @@ def make_upload_link_routes(
     @router.get("/add/{code}")
     async def show(request: Request, code: str) -> Response:
         """The page."""
+        page: Response
         try:
             link = await upload_links.find(code)
             identity = upload_links.identity(link)
