@@ -65,7 +65,7 @@ async def of_share(connected: "PoolConnectionProxy", grant: GrantId) -> None:
 async def of_member(
     connected: "PoolConnectionProxy", space: SpaceId, user: UserId, by: UserId | None
 ) -> None:
-    """Tell a new member."""
+    """Tell a new member, unless that was the member's own doing."""
     await connected.execute(_OF_MEMBER, timedelta(), space, user, by)
 
 
@@ -109,7 +109,7 @@ where g.id = $2
 """  # noqa: S608  # our own text
 _OF_MEMBER = f"""
 insert into notices (user_id, kind, by_user, space_id, mail_at)
-select u.id, 'member', $4, $2, {_MAIL_AT} from users u where u.id = $3
+select u.id, 'member', $4, $2, {_MAIL_AT} from users u where u.id = $3 and u.id is distinct from $4::bigint
 """  # noqa: S608  # our own text
 _OF_UPLOAD = f"""
 insert into notices as n (user_id, kind, grant_id, mail_at)

@@ -70,7 +70,9 @@ def _add_email(router: APIRouter, pages: Pages) -> None:
             "secret": "",
             "typed": "",
         }
-        return await pages.page(visit, "email.html", status, **(notice_in(request) | known | values))
+        return await pages.page(
+            visit, "email.html", status, place=None, **(notice_in(request) | known | values)
+        )
 
     @router.get(EMAIL)
     @router.get(EMAIL + "/confirm/{secret}")
