@@ -16,6 +16,7 @@ import asyncpg
 import msgspec
 
 from cloudverge_auth import audit, devices, epochs, groups, invites, members, signins
+from cloudverge_auth.mail import addresses
 from cloudverge_auth.signins import Caller
 from cloudverge_auth.tokens import Role
 from cloudverge_protocol.errors import Code, Denied, Refused
@@ -29,7 +30,7 @@ MAX_LISTED: Final = 1000  # of each query
 
 
 class Addition(msgspec.Struct, frozen=True):
-    """``kind``: device, sign-in, grant, token, link, member, group or invitation; account for a change that stays.
+    """``kind``: device, sign-in, grant, token, link, member, group, email or invitation; account for what stays.
 
     ``name``: of the device, user, machine or group.
     ``before``: the role of a member or group before the device raised it.
@@ -115,6 +116,8 @@ async def _end(pool: asyncpg.Pool, caller: Caller, each: Addition) -> None:
         await groups.remove(pool, caller, each.space, each.name)
     elif each.kind == "invitation":
         await invites.revoke(pool, caller, each.id)
+    elif each.kind == "email":
+        await addresses.forget(pool, caller)
 
 
 _LINEAGE = """
@@ -137,6 +140,7 @@ _LOCK_SPACES = """
 select 1 from spaces where id in (
     select space_id from members where user_id = $1
     union select space_id from grants where ended_at is null and $1 in (given_by, to_user)
+    union select space_id from received_grants where user_id = $1
 ) order by id for no key update
 """
 _DEVICES = """
@@ -144,14 +148,20 @@ select 'device' as kind, created_at as at, id, name from devices
 where id = any($1) and added_by = any($1) and revoked_at is null order by id desc
 """
 # A change counts, too: it may have removed a link's password. Those of a deleted space would come back with it.
+# What another user has given counts only while the device's user owns that space, and so may end it.
 _IS_SHARED = """
 (g.ended_at is null or g.end_reason = 'space') and (g.until is null or g.until > clock_timestamp()) and g.id in (
     select substring(detail from '^([0-9]{1,18}):')::bigint from audit where device_id = any($1)
         and action in ('grant.give', 'token.make', 'link.make', 'grant.change', 'token.change', 'link.change')
+) and exists (
+    select from devices d where d.id = any($1) and (d.user_id = g.given_by or exists (
+        select from members m where m.space_id = g.space_id and m.user_id = d.user_id and m.role = 'owner'
+    ))
 )
 """
 _GRANTS = f"""
-select replace(g.kind, 'user', 'grant') as kind, g.created_at as at, g.id, coalesce(u.name, g.label) as name,
+select case when g.secret_hash is null then 'grant' else g.kind end as kind, g.created_at as at, g.id,
+    coalesce(u.name, (select 'the team ' || name from spaces where id = g.to_team), g.label) as name,
     s.id as space, s.name as space_name, g.path, case when g.rw then 'editor' else 'reader' end as role
 from grants g join spaces s on s.id = g.space_id and s.purged_at is null left join users u on u.id = g.to_user
 where {_IS_SHARED} order by g.id desc
@@ -216,10 +226,12 @@ select 'account' as kind, at, said || ' ' || detail as name,
     coalesce((select name from spaces where id = space_id and action <> 'space.delete'), '') as space_name
 from audit join (values
     ('user.create', 'created the user'), ('user.restore', 'restored the user'), ('user.change', 'changed'),
-    ('user.delete', 'deleted the user'),
+    ('mail.set', 'set the mail server'), ('mail.off', 'turned mail off'), ('email.remove', 'removed the address of'),
+    ('user.delete', 'deleted the user'), ('user.transfer', 'handed over the files of'),
     ('password.reset', 'set the password of'), ('factor.reset', 'removed the second factors of'),
     ('factor.add', 'added'), ('factor.codes', 'made'), ('sso.set', 'set the sign-in provider'),
     ('policy.sign_up', 'set sign-up to'), ('policy.factor', 'made second factors'),
+    ('policy.directory', 'set the list of users to'),
     ('space.delete', 'deleted the space'), ('member.remove', 'removed the member'),
     ('group.remove', 'removed the group'), ('member.role', 'demoted')
 ) words(action, said) using (action)
@@ -242,4 +254,5 @@ from lines join (values
 ) words(action, said) using (action)
 join spaces s on s.id = space_id and s.purged_at is null where not is_own order by at desc
 """
-_ALL: Final = (_DEVICES, _MEMBERS, _GROUPS, _GRANTS, _INVITATIONS, _ACCOUNTS, _BY_NEW_OWNERS)
+_EMAILS = "select 'email' as kind, confirmed_at as at, address as name from emails where device_id = any($1)"
+_ALL: Final = (_DEVICES, _EMAILS, _MEMBERS, _GROUPS, _GRANTS, _INVITATIONS, _ACCOUNTS, _BY_NEW_OWNERS)

@@ -56,10 +56,12 @@ def use_files(tour, ann):
     page.locator("#files").set_input_files(files)
     expect(page.get_by_label("Select IMG_0004.jpg")).to_be_visible(timeout=PATIENCE_MS)
     expect(page.locator("#uploads")).to_be_hidden(timeout=PATIENCE_MS)
-    tour.open("New folder")
+    tour.open("New")
+    tour.press("New folder")
     page.keyboard.press("Escape")
     expect(page.get_by_label("Name of the folder")).to_be_hidden()
-    tour.open("New folder")
+    tour.open("New")
+    tour.press("New folder")
     expect(page.get_by_label("Name of the folder")).to_be_focused()
     tour.check("new-folder")
     page.keyboard.type("Trip")
@@ -106,6 +108,7 @@ def use_pictures(tour, ann):
     expect(page.locator(".pswp")).to_have_count(0)
     expect(page.locator(".files.grid")).to_be_visible()
     tour.follow("List")
+    tour.open("More for this folder")
     assert len(zipfile.ZipFile(io.BytesIO(tour.download("Download all"))).namelist()) == 4
     page.get_by_label("Select all").click()
     tour.press("Delete selected")
@@ -129,14 +132,14 @@ def use_one_file(tour, ann):
     tour.fill(page.locator("main"), name="a.txt")
     tour.press("Save the name")
     ann.upload("a.txt", b"second")
-    tour.follow("Details of a.txt")
+    tour.act("a.txt", "Details")
     tour.check("file")
     tour.press("Restore")
     assert tour.download("Download") == b"Gr\xfc\xdfe"
     tour.press("Move or copy")
     tour.press("Copy here")
     tour.says("One got a number")
-    tour.follow("Details of a (2).txt")
+    tour.act("a (2).txt", "Details")
     tour.press("Delete")
     assert list(ann.trash()) == ["/a (2).txt"]
 
@@ -164,14 +167,19 @@ def use_sharing(tour, ann, bob):
     """Returns the public link."""
     page = tour.page
     page.goto(ann.home)
-    tour.follow("Share Trip")
+    tour.act("Trip", "Share")
     dialog = page.get_by_role("dialog")
     tour.fill(dialog, to=f"{bob.name.upper()} ", until="2099-12-31")
-    page.get_by_label("may change files").check()
+    dialog.get_by_label("Access").select_option("May change")
     tour.press("Share", within=dialog)
+    tour.open("may change it", dialog)
+    dialog.get_by_label("Access").first.select_option("May read")
+    tour.press("Save")
+    tour.says("may read it")
     tour.says("until Jan 1, 2100, 12:00")
     tour.press("Make a link for uploads")
     tour.says("can add files")
+    tour.open("Set a password or limits")
     tour.fill(dialog, password="open sesame")
     tour.press("Make a public link")
     expect(page.get_by_role("button", name="Copy the new link")).to_be_in_viewport()
@@ -184,10 +192,12 @@ def use_sharing(tour, ann, bob):
     tour.follow("Share")
     assert bob.enter(f"Trip ({ann.name})").listed() == ["Beach"]
     for button in (f"Stop sharing with {bob.name}", "Delete the link for uploads"):
+        dialog.locator("li", has_text=button).locator("summary").click()
         tour.press(button)
-        expect(page.get_by_role("button", name=button)).to_have_count(0)
-    tour.follow("Changes to this folder")
-    tour.says("grant")
+        expect(dialog).not_to_contain_text(button)
+    page.goto(ann.home)
+    tour.act("Trip", "Activity")
+    tour.says("shared")
     tour.check("log")
     return link
 
@@ -234,35 +244,41 @@ def use_administration(tour, ann, cluster):
     cluster.sql(PROVED, ann.name)  # the tour may have taken more than five minutes
     tour.open(ann.name)
     tour.follow("Administration")
+    tour.follow("Accounts")
+    tour.open("New user")
     tour.fill(user=name, password=PASSWORD)
     tour.press("Create the user")
-    row = page.locator("li", has_text=name)
+    row = page.locator("tr", has_text=name)
     for button, fields, shown in (
         ("Set the quota", {"size": "1,5 GB"}, "1.5 GiB"), ("Set the password", {"password": "another one"}, "GiB"),
-        ("Disable", {}, "disabled"), ("Enable", {}, "Change"), ("Make an administrator", {}, "administrator;"),
+        ("Disable", {}, "disabled"), ("Enable", {}, "Change"), ("Make an administrator", {}, "Remove administrator"),
         ("Remove administrator rights", {}, "Change"),
     ):  # fmt: skip
         tour.open("Change", row)
         tour.fill(row, **fields)
         tour.press(button, within=row)
         expect(row).to_contain_text(shown)
-    with Visitor(page.url.removesuffix("/admin"), name) as new:
+    with Visitor(page.url.removesuffix("/admin/accounts"), name) as new:
         assert new.post("/sign-in", data={"user": name, "password": "another one"}).status_code == 200
     cluster.sql(
         "insert into auth.totp (user_id, secret) select id, 'AAAA' from auth.users where name = $1", name
     )
-    tour.press("Set the rule")
+    tour.follow("Settings")
+    for setting in ("who may sign up", "the rule for second factors", "who is suggested"):
+        tour.press(f"Save {setting}")
+    tour.follow("Accounts")
     tour.open("Change", row)
     tour.press("Reset second factors", within=row)
     tour.says("The user has no second factor now.")
     tour.open("Change", row)
     tour.check("administration")
     tour.press("Delete…", within=row)
+    tour.press("Continue")
     tour.check("delete-user")
     tour.press(f"Delete {name}")
     tour.press(f"Restore {name}")
     expect(row).to_contain_text("1.5 GiB")
-    tour.press("Save")
+    tour.follow("Invitations")
     tour.press("Create an invitation")
     tour.press("Copy the invitation")
     invitation = page.evaluate("navigator.clipboard.readText()").rpartition("=")[2]
@@ -290,7 +306,7 @@ def use_account(tour, ann):
         "the app is signed out",
     )
     tour.open(ann.name)
-    tour.follow("Password")
+    tour.follow("Account")
     tour.fill(old=PASSWORD, new="a new password", again="a new password")
     page.get_by_label("Show what I type").check()
     expect(page.locator("[name=new]")).to_have_attribute("type", "text")
@@ -337,7 +353,7 @@ def test_an_invited_user_with_only_a_browser_sorts_shares_and_gets_back_300_phot
     tour = start()
     page = tour.page
     page.goto(invitation)
-    tour.fill(user=f"Grandma-{secrets.token_hex(3)}@example.org", password=PASSWORD)
+    tour.fill(user=f"Grandma-{secrets.token_hex(3)}@example.org", password=PASSWORD, repeated=PASSWORD)
     tour.press("Create the account")
     tour.follow(f"Family ({ann.name})")
     page.locator("#folders").set_input_files(folder)

@@ -23,6 +23,7 @@ from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_web.dav.server import Dav
 from cloudverge_web.devices import Devices
 from cloudverge_web.download import status_for
+from cloudverge_web.filelinks import FileLinks
 from cloudverge_web.folderlinks import FolderLinks
 from cloudverge_web.locks import AllLocks
 from cloudverge_web.nextcloud.answers import make_answer_routes, make_sign_out_routes
@@ -32,21 +33,29 @@ from cloudverge_web.nextcloud.past import make_past_routes
 from cloudverge_web.nextcloud.shares import make_share_routes
 from cloudverge_web.nextcloud.signin import make_signin_routes
 from cloudverge_web.pages.account import make_account_routes
+from cloudverge_web.pages.activity import make_activity_routes
 from cloudverge_web.pages.admin import make_admin_routes
 from cloudverge_web.pages.browse import Browser, make_browse_routes
 from cloudverge_web.pages.changes import make_change_routes
 from cloudverge_web.pages.devices import make_device_routes
+from cloudverge_web.pages.editing import make_edit_routes
 from cloudverge_web.pages.entering import Entering, proof_url
 from cloudverge_web.pages.entry import make_entry_routes
+from cloudverge_web.pages.filelinkpage import FileLinkPages, make_received_routes
+from cloudverge_web.pages.forgotten import make_forgotten_routes
+from cloudverge_web.pages.linkdoor import LinkDoor
 from cloudverge_web.pages.linkpage import LinkPages
+from cloudverge_web.pages.linkpreviews import LinkPreviews
 from cloudverge_web.pages.methods import make_method_routes
 from cloudverge_web.pages.moving import make_moving_routes
+from cloudverge_web.pages.notices import make_notice_routes
 from cloudverge_web.pages.past import make_trash_routes
 from cloudverge_web.pages.rendering import PACKAGE, Pages
 from cloudverge_web.pages.search import make_search_routes
 from cloudverge_web.pages.security import make_security_routes
 from cloudverge_web.pages.selections import Selections
-from cloudverge_web.pages.sharing import make_log_routes
+from cloudverge_web.pages.sharelists import make_share_list_routes
+from cloudverge_web.pages.shortlists import make_shortlist_routes
 from cloudverge_web.pages.uploadlinkpage import make_upload_link_routes
 from cloudverge_web.remembered import Remembered
 from cloudverge_web.sharenames import ShareNames
@@ -102,6 +111,7 @@ def make_app(
     remembered: Remembered | None = None,
     upload_copies: UploadCopies | None = None,
     folder_links: FolderLinks | None = None,
+    file_links: FileLinks | None = None,
     auth_port: int = 0,
 ) -> App:
     """The application. ``is_secure``: browsers reach it by HTTPS."""
@@ -111,6 +121,7 @@ def make_app(
     for router in (
         make_entry_routes(pages, devices, is_secure=is_secure, auth_port=auth_port),
         make_method_routes(entering),
+        make_forgotten_routes(entering),
         make_security_routes(entering),
         *_page_routes(pages, devices, upload_links, thumbnails),
         make_upload_routes(uploads, spaces),
@@ -118,8 +129,7 @@ def make_app(
     ):
         api.include_router(router)
     chunks = _add_apps(api, pages, devices, spaces, thumbnails)
-    if folder_links is not None:
-        api.mount("/s", LinkPages(pages, folder_links, spaces, thumbnails, is_secure=is_secure))
+    _add_links(api, pages, folder_links, file_links, spaces, thumbnails, is_secure=is_secure)
     api.mount("/static", Static(directory=str(resources.files(PACKAGE).joinpath("static"))))
     check_declared(routes_of(api), WEB)
     answer_errors(api, pages)
@@ -140,18 +150,43 @@ def make_app(
 def _page_routes(
     pages: Pages, devices: Devices, upload_links: UploadLinks, thumbnails: Thumbnails
 ) -> list[APIRouter]:
-    browser, selections = Browser(pages, Worker("cloudverge_web.textviewer")), Selections()
+    texts = Worker("cloudverge_web.textviewer")
+    browser, selections = Browser(pages, texts), Selections()
     return [
         make_browse_routes(browser, thumbnails),
         make_change_routes(browser, upload_links, selections),
+        make_edit_routes(pages, texts),
         make_moving_routes(pages, selections),
+        make_notice_routes(pages),
         make_search_routes(pages),
+        make_share_list_routes(pages),
         make_trash_routes(pages),
-        make_log_routes(pages),
+        make_activity_routes(pages),
+        make_shortlist_routes(pages),
         make_device_routes(pages, devices),
         make_account_routes(pages),
         make_admin_routes(pages),
     ]
+
+
+def _add_links(
+    api: FastAPI,
+    pages: Pages,
+    folders: FolderLinks | None,
+    files: FileLinks | None,
+    spaces: Spaces,
+    thumbnails: Thumbnails,
+    *,
+    is_secure: bool,
+) -> None:
+    """Add the pages of links and of single shared files. Their texts do not wait in one line with those of users."""
+    previews = LinkPreviews(Worker("cloudverge_web.textviewer"), thumbnails)
+    if folders is not None:
+        api.mount("/s", LinkDoor(pages, LinkPages(pages, folders, spaces, previews), is_secure=is_secure))
+    if files is not None:
+        of_files = FileLinkPages(pages, files, previews)
+        api.mount("/l", LinkDoor(pages, of_files, is_secure=is_secure))
+        api.include_router(make_received_routes(pages, of_files))
 
 
 def _add_apps(api: FastAPI, pages: Pages, devices: Devices, spaces: Spaces, thumbnails: Thumbnails) -> Chunks:
@@ -199,7 +234,7 @@ def answer_errors(api: FastAPI, pages: Pages) -> None:
         return answer(request, Refused(Code.INVALID, "this address is not complete"))
 
     async def bug(request: Request, error: Exception) -> Response:
-        path = re.sub("^/(s|add)/[^/]+", r"/\1/SECRET", request.url.path)
+        path = re.sub("^/(l|s|add|email/confirm)/[^/]+", r"/\1/SECRET", request.url.path)
         log.error("a request failed", method=request.method, path=path, exc_info=error)
         return answer(
             request,

@@ -19,13 +19,22 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.typed import folded
 from cloudverge_web.devices import Place
 from cloudverge_web.download import type_of
+from cloudverge_web.textfiles import may_be_editable
 from cloudverge_web.thumbnails import has_thumbnail
 
 PAGE_ROWS: Final = 200
 DEPTH_MAX: Final = 256
 SORTS: Final = ("name", "size", "time")
 _KINDS: Final = {"image": "image", "video": "video", "audio": "audio", "text": "text"}
-_ARCHIVES: Final = re.compile(rb"\.(zip|tar|t?gz|bz2|xz|zst|7z|rar)$", re.IGNORECASE)
+_EXTENSIONS: Final = {
+    "archive": b"zip tar gz tgz bz2 xz zst 7z rar",
+    "document": b"doc docx docm dotx odt ott rtf pages",
+    "sheet": b"xls xlsx xlsm ods ots csv tsv numbers",
+    "slides": b"ppt pptx pps ppsx odp otp",
+    "source": b"c cpp css go h html java js json php py rb rs sh sql toml xml yaml yml",
+    "text": b"md markdown log",
+}
+_BY_EXTENSION: Final = {each: kind for kind, some in _EXTENSIONS.items() for each in some.split()}
 _DIGITS: Final = re.compile(r"(\d+)")
 _NOT_IN_XML: Final = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
@@ -39,6 +48,8 @@ class Row(NamedTuple):
     size: str
     time: str  # ISO
     thumbnail: str = ""  # the part of its address that changes with the file
+    ino: int = 0
+    is_editable: bool = False
 
 
 class Crumb(NamedTuple):
@@ -108,8 +119,8 @@ def kind_of(name: bytes, inode: Inode) -> str:
         return "folder"
     if stat.S_ISLNK(inode.mode):
         return "link"
-    if _ARCHIVES.search(name):
-        return "archive"
+    if b"." in name and (known := _BY_EXTENSION.get(name.rpartition(b".")[2].lower())):
+        return known
     kind = type_of(name)
     return "pdf" if kind == "application/pdf" else _KINDS.get(kind.partition("/")[0], "file")
 
@@ -124,8 +135,9 @@ def row_of(name: bytes, inode: Inode) -> Row:
     size = size_in_words(inode.size) if inode.is_file else ""
     thumbnail = etag_of(inode) if has_thumbnail(name, inode) else ""
     return Row(
-        shown(name), key_of(name), kind_of(name, inode), size, time_of(inode.mtime_ns / 1e9), thumbnail
-    )
+        shown(name), key_of(name), kind_of(name, inode), size, time_of(inode.mtime_ns / 1e9), thumbnail,
+        inode.ino, may_be_editable(name, inode),
+    )  # fmt: skip
 
 
 def inode_of(listed: ListedFile) -> Inode:

@@ -25,6 +25,7 @@ class Who(msgspec.Struct, frozen=True):
     cluster: str
     admin: bool = False
     account: str = ""
+    display_name: str = ""
 
     @property
     def key(self) -> str:
@@ -121,7 +122,7 @@ class Group(msgspec.Struct, frozen=True):
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """A right to a part of a space, for a user, a machine (token), or all who have a link."""
+    """A right to a part of a space, for a user, a team, a machine (token), or all who have a link."""
 
     id: int
     kind: str
@@ -141,6 +142,22 @@ class Grant(msgspec.Struct, frozen=True):
     deleted: bool = False  # the shared file or folder does not exist any more
     is_folder: bool = False  # of a link
     has_password: bool = False
+    team: int = 0  # then ``to`` is team:NAME
+    to_name: str = ""  # display names
+    by_name: str = ""
+
+
+class Person(msgspec.Struct, frozen=True):
+    """A user who is suggested for sharing."""
+
+    user: str
+    display_name: str = ""
+
+
+class Directory(msgspec.Struct, frozen=True):
+    """Whether all users are suggested."""
+
+    is_open: bool
 
 
 class ShareName(msgspec.Struct, frozen=True):
@@ -184,6 +201,8 @@ class LogEntry(msgspec.Struct, frozen=True):
     detail: object = ""
     hash: str = ""
     path_hex: str = ""  # the bytes of a path that is not UTF-8
+    ino: int = 0
+    is_cut: bool = False  # older changes that were made together with it may be missing
 
 
 class Log(msgspec.Struct, frozen=True):
@@ -272,6 +291,7 @@ class Listed(msgspec.Struct, frozen=True):
 
     files: list[ListedFile]
     is_complete: bool = True
+    times: dict[int, float] = {}  # of recent files: when each was added or changed
 
 
 class Sizes(msgspec.Struct, frozen=True):
@@ -293,6 +313,63 @@ class UserAccount(msgspec.Struct, frozen=True):
     spaces: object = None
     restorable_until: Moment = None  # of a deleted user
     suspended: bool = False  # by the sign-in provider
+    display_name: str = ""
+    signed_in_at: Moment = None
+    used_bytes: int | None = None  # see ``usage``; None: not known
+    used_inodes: int | None = None
+
+
+class AnySpace(Space, frozen=True):
+    """A space of any user, as an administrator sees it."""
+
+    role: str = ""
+    members: int = 0
+    restorable_until: Moment = None  # of a deleted space
+    used_bytes: int | None = None  # see ``usage``; None: not known
+    used_inodes: int | None = None
+
+
+class SpaceUse(msgspec.Struct, frozen=True):
+    """What a space counts for quotas."""
+
+    space: int
+    used_bytes: int
+    used_inodes: int
+
+
+class Disk(msgspec.Struct, frozen=True):
+    """A disk, and the storage servers that share it."""
+
+    host: str
+    servers: list[str]
+    size_bytes: int
+    free_bytes: int
+    stored_bytes: int
+
+
+class Usage(msgspec.Struct, frozen=True):
+    """The use of all spaces and disks."""
+
+    spaces: list[SpaceUse]
+    disks: list[Disk]
+
+
+class Transfer(msgspec.Struct, frozen=True):
+    """What ``to`` receives of a deleted user: the personal space as a team ``name``, other teams, and grants."""
+
+    to: str
+    name: str
+    teams: list[int]
+    grants: list[int]
+
+
+class EndingLink(msgspec.Struct, frozen=True):
+    """A link or a token that stops working when a user is deleted."""
+
+    kind: str
+    label: str
+    space_name: str
+    path: str
 
 
 class Handover(msgspec.Struct, frozen=True):
@@ -314,6 +391,9 @@ class Deletion(msgspec.Struct, frozen=True):
     invitations: int
     handovers: list[Handover]
     days: int
+    links: list[EndingLink] = []
+    more_links: int = 0
+    transfer: Transfer | None = None
 
 
 class Invite(msgspec.Struct, frozen=True):
@@ -326,6 +406,7 @@ class Invite(msgspec.Struct, frozen=True):
     created_at: Moment = None
     state: str = ""
     used_by: str = ""
+    to: str = ""  # the address, if it was mailed
 
 
 class NewInvite(msgspec.Struct, frozen=True):
@@ -355,6 +436,7 @@ class Methods(msgspec.Struct, frozen=True):
 
     sso: str = ""
     passkeys: str = ""
+    can_reset: bool = False  # a forgotten password, by mail
 
 
 class Passkey(msgspec.Struct, frozen=True):

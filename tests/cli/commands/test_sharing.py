@@ -4,11 +4,13 @@ import json
 import stat
 import time
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
 from cloudverge_cli.commands.paths import Located, locate, wish_for
 from cloudverge_client.account.choice import Wish
+from cloudverge_client.account.serverapi import People
 from cloudverge_mount.process.runningmounts import MountRecord
 from cloudverge_protocol.errors import Refused
 from tests.fixtures.fakepeople import SINCE, URL
@@ -262,8 +264,10 @@ def test_the_log_merges_files_and_rights_and_reports_missing_entries(cv, enter, 
     ]
     people.intact = False
     assert cv("log", "ann:photos/cat.jpg") == 0
-    shown = [line.split() for line in cv.out.splitlines()[1:]]
-    assert [line[4] for line in shown] == ["grant.give", "write", "member.add"]
+    shared, written, added = cv.out.splitlines()[1:]
+    assert shared.endswith(" shared photos with bob (read only).")
+    assert written.endswith("cat.jpg.")
+    assert added.endswith(" added bob as editor.")
     assert "music" not in cv.out
     assert cv.err == "the log of rights is not intact: entries were changed or removed in the database\n"
     cv("log", "ann:photos/cat.jpg", "--json")
@@ -276,5 +280,31 @@ def test_a_space_that_was_never_mounted_has_members_and_a_log(cv, enter, people,
     people.rights_log = [{"seq": 1, "at": SINCE, "user": "ann", "action": "space.create", "detail": "ann"}]
     assert [each["who"] for each in cv.json("who", "ann:")] == ["ann"]
     assert cv("log", "ann:") == 0
-    assert "space.create" in cv.out
+    assert "ann created the space ann." in cv.out
     assert cv("who", "ann:photos") == 1
+
+
+def test_a_link_for_a_named_user_is_a_grant_and_never_public(cv, enter, people, monkeypatch):
+    monkeypatch.setattr(People, "web_url", AsyncMock(return_value="https://page"))
+    enter("ann")
+    for words in ([""], ["bob", "--password"], ["bob", "--max-downloads", "1"]):
+        assert cv("link", "ann:photos/cat.jpg", "--to", *words) == 1
+    assert not people.grants
+    assert cv("link", "ann:photos/cat.jpg", "--to", "Bob") == 0
+    assert cv.out == "https://page/file/1\n"
+    assert people.body_of("POST", "/v1/grants").items() >= {"to": "bob", "is_file": True, "rw": False}.items()
+
+
+def test_a_change_sends_only_what_is_named(cv, enter, monkeypatch):
+    monkeypatch.setattr(People, "change_grant", sent := AsyncMock())
+    enter("ann")
+    for words, changes in (
+        (["grant", "--ro"], {"rw": False}),
+        (["grant", "--until", "never"], {"until": 0}),
+        (["link", "--until", "never"], {"until": 0}),
+        (["link", "--no-password"], {"password": ""}),
+    ):
+        assert cv(*words, "--change", 4) == 0
+        sent.assert_awaited_with(4, changes)
+    assert cv("grant", "--change", 4) == cv("grant", "ann:photos", "--change", 4, "--ro") == 1
+    assert cv("grant", "--to", "bob") == cv("link") == cv("who")  # the path is missing

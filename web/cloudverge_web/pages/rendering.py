@@ -18,10 +18,12 @@ from cloudverge_client.pacing import paced
 from cloudverge_client.words.additions import NOT_ENDED
 from cloudverge_protocol.jsontext import readable
 from cloudverge_web.devices import Place
+from cloudverge_web.pages.unread import Unread
 from cloudverge_web.views import may_write
 from cloudverge_web.visits import Visit
 
 PACKAGE: Final = "cloudverge_web"
+LOADED_FIRST: Final = ("photoswipe.css", "page.css", "htmx.min.js", "page.js", "controls.js")
 NOTES: Final = {
     "saved": "Saved.",
     "team-create": "The team is created. Add its members here.",
@@ -31,6 +33,9 @@ NOTES: Final = {
     "team-restore": "The team is restored.",
     "user-create": "The user is created, and can sign in.",
     "user-delete": "The user is deleted.",
+    "user-transfer": "The user is deleted, and the files are handed over.",
+    "user-mailed": "The invitation is sent.",
+    "user-revoke": "The invitation is revoked.",
     "user-restore": "The user is restored.",
     "user-reset-factors": "The user has no second factor now.",
     "factor-removed": "Removed.",
@@ -40,7 +45,10 @@ NOTES: Final = {
     "already-gone": "Nothing was done: the selected items were moved or deleted in the meantime.",
     "restored": "Restored.",
     "unshared": "Restored, but some shares, links or machine tokens have ended. Those who made them can share again.",
+    "share-end": "The access has ended.",
     "moved": "Moved.",
+    "moved-back": "Moved back.",
+    "not-all-back": "Some items were not moved back, because they were moved, replaced or deleted in the meantime.",
     "copied": "Copied.",
     "revoked": "The device was signed out.",
     "all-ended": "The device was signed out, and all that it had added or shared has ended.",
@@ -54,6 +62,7 @@ NOTES_OF_MANY: Final = {
     "deleted": "{} items were moved to the trash.",
     "restored": "{} items were restored.",
     "moved": "{} items were moved.",
+    "moved-back": "{} items were moved back.",
     "copied": "{} items were copied.",
     "purged": "{} items were deleted for good.",
 }
@@ -105,17 +114,30 @@ def _version() -> str:
     return found.hexdigest()[:10]
 
 
+def _linked(suffix: str) -> list[str]:
+    """All styles or scripts, the general ones first. Each page has them all, because htmx keeps the first head."""
+    names = (each.name for each in resources.files(PACKAGE).joinpath("static").iterdir())
+    return [
+        name for name in (*LOADED_FIRST, *sorted(set(names) - set(LOADED_FIRST))) if name.endswith(suffix)
+    ]
+
+
 class Pages:
     """Renders pages."""
 
     def __init__(self) -> None:
+        self.unread = Unread()
         self._templates = Environment(
             loader=PackageLoader(PACKAGE), autoescape=True, undefined=StrictUndefined, trim_blocks=True,
             lstrip_blocks=True,
         )  # fmt: skip
         self._templates.globals.update(
             static=f"/static/{_version()}",
+            styles=_linked(".css"),
+            scripts=_linked(".js"),
             user="",
+            own_name="",
+            unread=0,
             spaces=(),
             message="",
             heading="",
@@ -165,9 +187,11 @@ class Pages:
         note, count = values.get("note", ""), values.get("noted", 0)
         values |= {
             "user": visit.who.user,
+            "own_name": visit.who.display_name,
             "is_admin": visit.who.admin,
             "place": place,
             "spaces": spaces,
+            "unread": await self.unread.of(visit),
             "note": NOTES_OF_MANY[note].format(count)
             if count > 1 and note in NOTES_OF_MANY
             else NOTES.get(note, ""),

@@ -2,6 +2,7 @@
 (() => {
   "use strict";
   const WATCH_MS = 3000, AT_ONCE = 3, DONE_SHOWN = 5, SMALL_BYTES = 2 ** 20, PIECE_BYTES = 2 ** 26;
+  const SHORT_TIME = new Intl.DateTimeFormat(undefined, {dateStyle: "medium", timeStyle: "short"});  // too slow to make for each row
   const find = (selector) => document.querySelector(selector);
   const page = () => find("#page");
 
@@ -12,8 +13,9 @@
     for (const each of document.querySelectorAll("[data-script][hidden]")) each.hidden = false;
     for (const time of document.querySelectorAll("time:not([title])")) {
       const at = new Date(time.dateTime);
+      if (isNaN(at)) continue;
       time.title = at.toLocaleString();
-      time.textContent = at.toLocaleString(undefined, {dateStyle: "medium", timeStyle: "short"});
+      time.textContent = SHORT_TIME.format(at);
     }
   }
 
@@ -87,7 +89,7 @@
 
   // --- changes of other devices ------------------------------------------------------------------------
 
-  const isBusy = () => find("#list :checked, details[open], #page input:focus:not(#all, [name=item]), #main :is(video, audio, iframe), .pswp");
+  const isBusy = () => find("#list :checked, details[open], :popover-open, .renaming, .dragged, #page input:focus:not(#all, [name=item]), #main :is(video, audio, iframe), .pswp");
 
   // The answer to a refresh may arrive after the user has opened another page or a menu. It must not undo that.
   let swaps = 0;
@@ -146,7 +148,7 @@
   document.addEventListener("keydown", (event) => {
     const relation = {ArrowLeft: "prev", ArrowRight: "next"}[event.key];
     const isTyping = event.target.closest("input, select, textarea, video, audio") || event.altKey || event.ctrlKey;
-    if (relation && !isTyping && !find(".pswp, dialog[open]")) find(`.pages [rel=${relation}]`)?.click();
+    if (relation && !isTyping && !find(".pswp, dialog[open], :popover-open")) find(`.pages [rel=${relation}]`)?.click();
   });
 
   // --- uploads -----------------------------------------------------------------------------------------
@@ -176,7 +178,7 @@
     if (questions.size) told.push(`${questions.size} waiting for your answer`);
     if (failed) told.push(`${failed} failed`);
     find("#uploads-state").textContent = told.join(", ");
-    if (find("#uploads-close")) find("#uploads-close").hidden = !(failed && isIdle());
+    if (find("#uploads-close")) find("#uploads-close").hidden = !((failed || find(".link-card")) && isIdle());
   }
 
   document.addEventListener("click", (event) => {
@@ -192,8 +194,8 @@
       start(waiting.shift());
     }
     if (!running) {
-      if (page()?.dataset.watch) show();  // others may show a new link or password, which would vanish
-      if (!failed) setTimeout(() => { if (isIdle() && !failed) find("#uploads").hidden = true; }, 3000);
+      if (page()?.dataset.watch) show(() => find(":popover-open"));  // others may show a new link or password, which would vanish
+      if (!failed && !find(".link-card")) setTimeout(() => { if (isIdle() && !failed) find("#uploads").hidden = true; }, 3000);
     }
   }
 
