@@ -55,6 +55,7 @@ Changed = Annotated[
         help="Change the one with this number, without PATH. --until never removes its end.",
     ),
 ]
+NoPassword = Annotated[bool, typer.Option("--no-password", help="With --change: remove the password.")]
 MaxDownloads = Annotated[
     int | None,
     typer.Option("--max-downloads", metavar="N", min=1, help="End the link after this number of downloads."),
@@ -211,9 +212,7 @@ def link(
     as_json: AsJson = False,
     to: Restricted = None,
     change: Changed = None,
-    no_password: Annotated[
-        bool, typer.Option("--no-password", help="With --change: remove the password.")
-    ] = False,
+    no_password: NoPassword = False,
 ) -> None:
     """Make a link to a file or folder. Without --to, it is public: everybody who has the link can download it."""
     wish, end, has_password = wish_of(server, cluster, user), _end_of(until), password or password_stdin
