@@ -64,9 +64,7 @@ def test_the_menu_acts_on_its_row_or_on_the_selection_that_has_the_row(tour, ann
         page.goto(f"{ann.home}/Trip")
     tour.enter(bob.enter(f"Trip ({ann.name})"))
     tour.follow("Actions for plan.txt")
-    expect(page.get_by_role("menuitem")).to_have_text(
-        ["Download", "Add to favourites", "Copy", "Details"]
-    )
+    expect(page.get_by_role("menuitem")).to_have_text(["Download", "Add to favourites", "Copy", "Details"])
 
 
 def test_the_keyboard_renames_in_place_and_a_name_in_use_is_refused(tour, ann):
