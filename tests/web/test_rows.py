@@ -57,7 +57,8 @@ def test_the_menu_acts_on_its_row_or_on_the_selection_that_has_the_row(tour, ann
     tour.act(ODD, "Delete")
     assert ann.listed() == ["Trip", "a.docx", "b.xlsx"]
     tour.follow("Trip")
-    for action, address in (("Share", r"plan.txt\?share"), ("Edit", "/edit/.*plan.txt"), ("Activity", "/log/.*plan.txt"),
+    for action, address in (("Share", r"plan.txt\?share"), ("Edit", "/edit/.*plan.txt"),
+                            ("Activity", "/log/.*plan.txt"),
                             ("Move or copy", "/choose/")):  # fmt: skip
         tour.act("plan.txt", action)
         expect(page).to_have_url(re.compile(address))
