@@ -1,5 +1,6 @@
 """One web server for all tests of a worker, and a visitor with an account."""
 
+import os
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
@@ -14,7 +15,11 @@ from tests.web.tour import PATIENCE_MS
 
 expect.set_options(timeout=PATIENCE_MS)
 
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+# Chromium's build without a window needs less than half of the CPU time. But screenshots need the viewer for PDF.
+HEADLESS = [] if os.environ.get("CLOUDVERGE_TEST_SCREENSHOTS") else ["chromium-headless-shell"]
+CHROMIUM = next(
+    filter(None, map(shutil.which, [*HEADLESS, "chromium", "chromium-browser", "google-chrome"])), None
+)
 
 
 @pytest.fixture(scope="session")

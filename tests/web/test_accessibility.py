@@ -45,7 +45,7 @@ def test_axe_finds_nothing_wrong(page, ann):
         page.goto(route)
         for menu in page.locator("details.menu > summary").all():
             menu.dispatch_event("click")  # an open menu can cover the next one
-        result = Axe().run(page).response
+        result = Axe().run(page, options={"resultTypes": ["violations"]}).response
         assert result["passes"]
         found[route] = [
             f"{each['id']}: {node['html']}" for each in result["violations"] for node in each["nodes"]

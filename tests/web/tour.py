@@ -16,6 +16,9 @@ PATIENCE_MS = 60_000
 PENDING = """window.pending = 0;
 addEventListener("htmx:before:request", () => window.pending++);
 addEventListener("htmx:finally:request", () => window.pending--);"""
+# Describing each element that has passed takes most of axe's time.
+RUN_AXE = """rules => axe.run({preload: false, iframes: false, resultTypes: ["violations"], ...rules})
+    .then(({passes, violations}) => ({passes: passes.length, violations}))"""
 
 
 class Tour:
@@ -103,14 +106,16 @@ class Tour:
             self.page.set_viewport_size(SIZES[size])
             self.page.emulate_media(color_scheme=scheme)
             if each:
-                self.check(name)
+                self.check(name, only_colours=scheme == "dark")  # nothing else differs from the light page
 
-    def check(self, name):
+    def check(self, name, *, only_colours=False):
         page = self.page
         if (width := page.evaluate("document.documentElement.scrollWidth")) > page.viewport_size["width"]:
             self.faults.append(f"{name} is {width} pixels wide")
-        page.evaluate(AXE_SCRIPT)  # the content security policy does not bind the debugger
-        result = page.evaluate("axe.run({preload: false, iframes: false})")
+        if page.evaluate("!window.axe"):
+            page.evaluate(AXE_SCRIPT)  # the content security policy does not bind the debugger
+        rules = {"runOnly": ["color-contrast", "link-in-text-block"]} if only_colours else {}
+        result = page.evaluate(RUN_AXE, rules)
         assert result["passes"]
         self.faults += [
             f"{name}: {each['id']}: {node['html']}" for each in result["violations"] for node in each["nodes"]
