@@ -83,15 +83,24 @@ def test_the_last_download_can_be_resumed_and_opens_nothing_else(ann, linked, st
     assert stranger.head(link.file).headers["content-length"] == "300000"
     assert stranger.get(link.file, headers={"range": "bytes=300000-"}).status_code == 416
     first = stranger.get(link.file, headers={"range": "bytes=0-3"})
-    rest = stranger.get(link.file, headers=REST | {"if-range": first.headers["etag"]})
-    assert first.content + rest.content == data
+    more = stranger.get(link.file, headers={"range": "bytes=4-9", "if-range": first.headers["etag"]})
+    assert first.content + more.content == data[:10]
     for headers in ({}, {"range": "bytes=0-"}, REST | {"if-range": '"other"'}):
         assert stranger.get(link.file, headers=headers).status_code == 404
     assert stranger.get(link.page, headers=REST).status_code == 404
     ann.upload("out/a.bin", b"a newer version")
     wait_until(
-        lambda: stranger.get(link.file, headers=REST).status_code == 404, 10, "the new version is refused"
+        lambda: stranger.get(link.file, headers={"range": "bytes=4-9"}).status_code == 404,
+        10,
+        "the new version is refused",
     )
+
+
+def test_the_last_download_cannot_be_resumed_after_its_last_byte(linked, stranger):
+    link = linked("a.bin", b"0123456789", max_downloads="1")
+    assert stranger.get(link.file, headers={"range": "bytes=0-3"}).content == b"0123"
+    assert stranger.get(link.file, headers=REST).content == b"456789"
+    assert stranger.get(link.file, headers=REST).status_code == 404
 
 
 def test_a_file_for_a_named_user_opens_only_for_that_user_until_it_is_revoked(ann, bob, web_url, stranger):

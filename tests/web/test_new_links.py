@@ -9,6 +9,7 @@ from cloudverge_protocol.inodes import root_inode
 from cloudverge_web.devices import Place
 from cloudverge_web.pages.browse import Browser
 from cloudverge_web.pages.rendering import Pages
+from cloudverge_web.remembered import Remembered
 from cloudverge_web.visits import Visit
 
 
@@ -19,7 +20,9 @@ async def test_changes_of_other_devices_do_not_hide_a_new_link(link):
     folder = AsyncMock(return_value=root_inode(0, 0o755))
     files = SimpleNamespace(find=folder, session=session)
     visit = object.__new__(Visit)
-    visit.who, visit.device = SimpleNamespace(user="ann", admin=False), SimpleNamespace(people=None)
+    visit.who = SimpleNamespace(user="ann", key="ann", display_name="", admin=False)
+    people = AsyncMock(**{"mail.unread.return_value": 0})
+    visit.device, visit.remembered = SimpleNamespace(people=people, given=[]), Remembered()
     visit.named_places = AsyncMock(return_value={})
     visit.files, visit.places = AsyncMock(return_value=files), AsyncMock(return_value=[])  # type: ignore[method-assign]
     request = SimpleNamespace(state=SimpleNamespace(visit=visit), query_params={}, method="POST")

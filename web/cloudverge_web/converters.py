@@ -63,7 +63,7 @@ def _document(part: str, ending: str) -> Recipe:
         f"--convert-to 'pdf:{part}_pdf_Export:{options}' document.{ending} >/dev/null && cat document.pdf"
     )
     # LibreOffice would show any other bytes as pages of text.
-    starts = b"PK\3\4", b"\xd0\xcf\x11\xe0", b"{\\rtf"
+    starts = b"PK\3\4", b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", b"{\\rtf"
     return Recipe("document", f"{OFFICE}/share/registry/{part}.xcd", script, Limits(45), starts)
 
 

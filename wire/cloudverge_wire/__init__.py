@@ -9,7 +9,8 @@ Reading order:
    ``limits``, ``backpressure``, ``misconduct``
 2. ``frameclient``: the client, for calls between servers
 3. ``tokencheck``, ``bodylimit``, ``httperrors``, ``openapi``, ``httpserve``, ``boundedhttp``,
-   ``httpranges``, ``mediatypes``, ``linkcookie``, ``linkrules``:
+   ``httpranges``, ``mediatypes``, ``linkcookie``, ``lastbyte``,
+   ``linkrules``:
    around a FastAPI application; ``rights`` (who may call what), ``routerights``
 4. ``metrics``: for Prometheus; ``sharedfiles``: how servers name a file that is shared with a user
 5. ``database``, ``dsn``, ``arraytypes``,

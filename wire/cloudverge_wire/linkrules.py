@@ -4,8 +4,10 @@ auth checks the secret and the password of each request, and keeps the count. Th
 here what to ask it. The caller passes the time, and headers with names in lower case.
 
 A download counts when it starts. A request for a later range resumes it, if the same address has started to download
-the same version recently; that also holds for the download that used the link up. Any other range counts, or a client
-could avoid the limit by leaving out the first byte. Previews are free, so a link with a limit has none.
+the same version recently; that also holds for the download that used the link up, until its last byte is sent. Any
+other range counts, or a client could avoid the limit by leaving out the first byte.
+
+Previews are free, so a link with a limit has none.
 """
 
 import base64
@@ -138,31 +140,45 @@ def is_download(method: str, part: Part, *, is_preview: bool, is_limited: bool) 
     return method == "GET" and part.status in (200, 206) and (is_limited or not is_preview)
 
 
+@dataclass
+class _Begun:
+    version: str
+    at_s: float
+    is_finished: bool = False
+
+
 class Downloads:
     """The counted downloads that can be resumed. ``path``: of the file inside its link. ``now_s``: monotonic."""
 
     def __init__(self) -> None:
-        self._begun: OrderedDict[bytes, tuple[str, float]] = OrderedDict()
+        self._begun: OrderedDict[bytes, _Begun] = OrderedDict()
 
     def may_resume(self, visitor: Visitor, path: bytes, headers: Mapping[str, str], now_s: float) -> bool:
         """Whether a used-up link shall be opened for this request. It gets bytes only if it ``resumes``."""
-        return "range" in headers and self._version(visitor, path, now_s) is not None
+        found = self._recent(visitor, path, now_s)
+        return "range" in headers and found is not None and not found.is_finished
 
     def resumes(self, visitor: Visitor, path: bytes, version: str, part: Part, now_s: float) -> bool:
         """Whether this part belongs to a download that has been counted."""
-        return part.start > 0 and self._version(visitor, path, now_s) == version
+        found = self._recent(visitor, path, now_s)
+        return part.start > 0 and found is not None and found.version == version
 
     def counted(self, visitor: Visitor, path: bytes, version: str, now_s: float) -> None:
         """auth has counted a download."""
         key = _key(visitor, path)
-        self._begun[key] = version, now_s
+        self._begun[key] = _Begun(version, now_s)
         self._begun.move_to_end(key)
         if len(self._begun) > BEGUN_MAX:
             self._begun.popitem(last=False)
 
-    def _version(self, visitor: Visitor, path: bytes, now_s: float) -> str | None:
+    def finished(self, visitor: Visitor, path: bytes) -> None:
+        """The last byte of the file was sent."""
+        if found := self._begun.get(_key(visitor, path)):
+            found.is_finished = True
+
+    def _recent(self, visitor: Visitor, path: bytes, now_s: float) -> _Begun | None:
         found = self._begun.get(_key(visitor, path))
-        return found[0] if found and now_s < found[1] + RESUMED_WITHIN_S else None
+        return found if found and now_s < found.at_s + RESUMED_WITHIN_S else None
 
 
 def _key(visitor: Visitor, path: bytes) -> bytes:

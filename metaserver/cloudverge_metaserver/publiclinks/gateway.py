@@ -33,6 +33,7 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.plurals import count_in_words
 from cloudverge_wire.httperrors import status_of
 from cloudverge_wire.httpranges import Part, etag_of, part_of
+from cloudverge_wire.lastbyte import Watched
 from cloudverge_wire.linkrules import (
     COOKIE,
     Downloads,
@@ -104,10 +105,10 @@ class LinkGateway:
         """The file, or the requested part of it. With ``?shown``, it is for a preview."""
         if not self._slots.take(secret, _address_of(request)):
             return _busy()
-        download: Download | None = None
+        download: Watched | None = None
         try:
             response = await self._file(request, self._visitor(request, secret))
-            download = response if isinstance(response, Download) else None
+            download = response if isinstance(response, Watched) else None
             return response
         except CloudVergeError as error:
             return _refusal(request, secret, error, is_page=False)
@@ -131,13 +132,14 @@ class LinkGateway:
         )
         if request.method == "HEAD" or part.status not in (200, 206):
             return Response(status_code=part.status, headers=told)
-        return Download(
+        download = Download(
             part.status,
             told,
             self._contents.read(link.space, inode, part.start, part.end),
             lambda: self._over(link),
             lambda: self._slots.give_back(visitor.secret, visitor.address),
         )
+        return Watched(download, inode.size - part.start, lambda: self._downloads.finished(visitor, b""))
 
     def _over(self, link: OpenedLink) -> bool:
         return self._ended(link.id, link.space) or bool(link.until and link.until <= time.time())

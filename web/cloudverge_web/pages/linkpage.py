@@ -26,6 +26,7 @@ from cloudverge_web.views import Crumb, shown
 from cloudverge_web.wholefolders import numbers_by_name
 from cloudverge_web.zipstream import Zip
 from cloudverge_wire.httpranges import part_of
+from cloudverge_wire.lastbyte import Watched
 from cloudverge_wire.linkrules import Downloads, Visitor, absent, is_download, sender_of
 
 
@@ -104,7 +105,10 @@ class LinkPages:
             await self._links.open(visitor, count=True)
             self._downloads.counted(visitor, b"/".join(path), tag, time.monotonic())
         is_attachment = link.is_limited or "download" in request.query_params
-        return Download(files, inode, path[-1], request.headers, is_attachment=is_attachment)
+        download = Download(files, inode, path[-1], request.headers, is_attachment=is_attachment)
+        return Watched(
+            download, inode.size - part.start, lambda: self._downloads.finished(visitor, b"/".join(path))
+        )
 
     async def _zip(self, asked: Asked, link: FolderLink, files: Files, folder: Inode) -> Response:
         if asked.request.method != "GET":
