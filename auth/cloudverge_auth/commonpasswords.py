@@ -10,7 +10,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-_DECORATED: Final = re.compile(r"(.{2,}[a-z])[\W_]?\d{0,4}[\W_]?")  # such as Summer2024!
+_DECORATED: Final = re.compile(
+    r"(.{2,}[a-z]|\d+)[\W_]?(?:\d{0,4}|123456?7?8?9?0?)[\W_]{0,3}"
+)  # such as Summer2024!
 _ROWS: Final = "01234567890 abcdefghijklmnopqrstuvwxyz qwertyuiop qwertzuiop azertyuiop asdfghjkl"
 
 
@@ -32,7 +34,7 @@ def is_common(password: str, user: str, listed: str) -> bool:
         return True
     stem = found[1] if (found := _DECORATED.fullmatch(whole)) else whole
     return any(
-        word in (user, "cloudverge")
+        word in (user, "cloudverge", "administrator")
         or word in _ROWS
         or word[::-1] in _ROWS
         or ("," not in word and f",{word}," in listed)

@@ -92,9 +92,9 @@ async def test_the_error_about_a_bad_user_name_contains_no_regular_expression(au
 
 async def test_passwords_may_have_the_maximum_length_and_any_characters(auth):
     for name, password in (
-        ("long", "p" * 1024),
+        ("long", "p" * 1020 + "-x7q"),
         ("odd", "\u0000\u20ac\U0001f40e 'quoted' \\"),
-        ("eight", "12345678"),
+        ("eight", "k7vq2xmz"),
     ):
         assert (await auth.post("/v1/signup", user=name, password=password)).status_code == 201
         await auth.log_in(name, password=password)

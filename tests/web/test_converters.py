@@ -64,7 +64,7 @@ async def test_a_damaged_file_is_tried_once_but_is_not_blamed_for_a_missing_sand
 
 def test_a_browser_shows_all_pages_of_a_document_and_none_of_a_damaged_one(browser, web_url, ann):
     ann.upload("letter.rtf", rb"{\rtf1 Dear Bob,\page Yours, Ann}")
-    ann.upload("cut.docx", b"PK\3\4\0\0 and no more")
+    ann.upload("cut.doc", b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1\0\0 and no more")
     tour = Tour(browser, web_url, "phone", "dark")
     tour.enter(ann)
     page, tour.expected_status = tour.page, 404
@@ -73,7 +73,7 @@ def test_a_browser_shows_all_pages_of_a_document_and_none_of_a_damaged_one(brows
         page.get_by_alt_text("Page 2").scroll_into_view_if_needed()
     expect(page.locator("#document img")).to_have_count(2)
     tour.check("document")
-    page.goto(f"{ann.home}/cut.docx")
+    page.goto(f"{ann.home}/cut.doc")
     tour.says("There is no preview")
     assert not tour.faults
     tour.context.close()

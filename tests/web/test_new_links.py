@@ -21,7 +21,7 @@ async def test_changes_of_other_devices_do_not_hide_a_new_link(link):
     files = SimpleNamespace(find=folder, session=session)
     visit = object.__new__(Visit)
     visit.who = SimpleNamespace(user="ann", key="ann", display_name="", admin=False)
-    people = AsyncMock(**{"mail.unread.return_value": 0})
+    people = AsyncMock(**{"mail.count_unread.return_value": 0})
     visit.device, visit.remembered = SimpleNamespace(people=people, given=[]), Remembered()
     visit.named_places = AsyncMock(return_value={})
     visit.files, visit.places = AsyncMock(return_value=files), AsyncMock(return_value=[])  # type: ignore[method-assign]

@@ -30,6 +30,7 @@ DOCUMENTS: Final = {
     "calc": "xlsx xls ods",
     "impress": "pptx ppt ppsx odp",
 }
+_BINARY_FILTERS: Final = {"writer": "MS Word 97", "calc": "MS Excel 97", "impress": "MS PowerPoint 97"}
 
 _log = structlog.get_logger()
 
@@ -58,7 +59,10 @@ def _video() -> Recipe:
 def _document(part: str, ending: str) -> Recipe:
     options = json.dumps({"PageRange": {"type": "string", "value": f"1-{PAGES_MAX}"}})
     script = (
-        f"cat >document.{ending} && MAX_CONCURRENCY=2 {OFFICE}/program/soffice --headless --norestore "
+        # Without a named filter, a damaged file of the binary formats would be imported as text.
+        f"cat >document.{ending} || exit; head -c1 document.{ending} | grep -q '[P{{]' || "
+        f"set -- '--infilter={_BINARY_FILTERS[part]}'; "
+        f'MAX_CONCURRENCY=2 {OFFICE}/program/soffice --headless --norestore "$@" '
         "-env:UserInstallation=file://$HOME/profile "  # it finds no home without /etc/passwd
         f"--convert-to 'pdf:{part}_pdf_Export:{options}' document.{ending} >/dev/null && cat document.pdf"
     )
