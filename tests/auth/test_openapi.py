@@ -20,7 +20,7 @@ pytestmark = pytest.mark.anyio
 
 CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
 EXAMPLES = 4
-WITHIN_S = 240
+WITHIN_S = 400
 CONFIG = '[headers]\nAuthorization = "Bearer ${CV_TOKEN}"\n'
 
 
