@@ -190,3 +190,17 @@ def test_sharing_again_changes_the_share(ann, bob):
     ann.share("trip", bob.name.upper())
     assert ann.get(f"{ann.home}/trip?share").text.count(f"Stop sharing with {bob.name}") == 1
     assert bob.enter(f"trip ({ann.name})").do("delete", "a").status_code == 403
+
+
+@pytest.mark.parametrize("action", ["move-selected", "delete-selected"])
+def test_undo_puts_nothing_into_another_folder_that_has_got_the_name(ann, action):
+    for path in ("a/pay", "a/tax", "public/k"):
+        ann.upload(path, b"1")
+    pay, tax = (ann.do(action, "a", item=name, to=ann.home) for name in ("pay", "tax"))
+    ann.do("rename", item="a", name="old")
+    ann.do("rename", item="public", name="a")
+    undo(ann, pay)
+    assert (ann.listed("a"), ann.listed("old")) == (["k"], ["pay"])
+    ann.do("delete", "old")
+    assert "is gone" in undo(ann, tax).text
+    assert ann.listed("a") == ["k"]

@@ -15,7 +15,7 @@ from cloudverge_web.pages.browse import Browser
 from cloudverge_web.pages.forms import Form, form_of, outdated
 from cloudverge_web.pages.listing import in_same_order
 from cloudverge_web.pages.rendering import notice_url
-from cloudverge_web.pages.selections import SELECTED_MAX, Selection, Selections
+from cloudverge_web.pages.selections import SELECTED_MAX, Selection, Selections, relocated
 from cloudverge_web.pages.sharing import SHARING, share
 from cloudverge_web.pages.transfers import move_back, transfer_all
 from cloudverge_web.pages.undoing import before_deleting, undo
@@ -61,7 +61,8 @@ async def _selected(asked: Asked) -> Selection:
     if not form.text("do").endswith("-selected"):
         if not path:
             raise Refused(Code.INVALID, "a space cannot be deleted or moved here")
-        return Selection(asked.place, path[:-1], {path[-1]: (await files.find(path)).ino})
+        folder, item = await files.find(path[:-1]), await files.find(path)
+        return Selection(asked.place, path[:-1], {path[-1]: item.ino}, folder_ino=folder.ino)
     folder, items = await files.find_folder(path), dict[bytes, int]()
     if form.text("everything"):
         if folder.entries > SELECTED_MAX:
@@ -74,7 +75,7 @@ async def _selected(asked: Asked) -> Selection:
             items[name] = (await files.fs.lookup(folder.ino, name)).ino
     if not items and not form.has("item"):
         raise Refused(Code.INVALID, "select files or folders first")
-    return Selection(asked.place, path, items)
+    return Selection(asked.place, path, items, folder_ino=folder.ino)
 
 
 async def _delete(asked: Asked) -> str:
@@ -99,6 +100,7 @@ async def _undo(asked: Asked) -> str:
     selection = asked.selections.find(
         asked.visit.who.key, asked.form.text("what"), "restore it from the trash, or move it back"
     )
+    selection = await relocated(asked.visit, selection)
     if selection.moved:
         return await move_back(asked.visit, selection)
     note = "restored" if await undo(asked.visit, asked.upload_links, selection) else "unshared"

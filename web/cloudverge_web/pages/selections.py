@@ -6,9 +6,11 @@ from typing import Final, NamedTuple
 from cachetools import TTLCache
 
 from cloudverge_client.account.answers import Grant
-from cloudverge_client.api.files import Path
+from cloudverge_client.api.files import Path, unless_gone
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_web.devices import Place
+from cloudverge_web.visits import Visit
 
 KEPT_S: Final = 6 * 3600.0
 NAMES_MAX: Final = 500_000  # of all users
@@ -24,6 +26,29 @@ class Selection(NamedTuple):
     shares: tuple[tuple[Path, Grant], ...] = ()  # of deleted items, and of what is in them
     trashed: tuple[Path, ...] = ()  # what had been deleted in them before
     moved: tuple[Path, ...] = ()  # where each item went, in the same place
+    folder_ino: int = ROOT_INODE
+
+
+async def relocated(visit: Visit, selection: Selection) -> Selection:
+    """The selection with the present path of its folder. Raises Refused(NOT_FOUND).
+
+    Another folder may have the old path now, and other people may see that one.
+    """
+    files, old, ino = await visit.files(selection.place), selection.folder, selection.folder_ino
+    with unless_gone():
+        if (await files.find(old)).ino == ino:
+            return selection
+    for each in (await visit.device.people.inodes(await visit.ticket(selection.place), [ino])).files:
+        if (await files.find(each.names)).ino == ino:
+            return selection._replace(
+                folder=each.names,
+                shares=tuple((each.names + path[len(old) :], grant) for path, grant in selection.shares),
+                trashed=tuple(each.names + path[len(old) :] for path in selection.trashed),
+            )
+    raise Refused(
+        Code.NOT_FOUND,
+        "nothing was changed, because the folder that these items were in is gone: look for it in the trash",
+    )
 
 
 class Selections:

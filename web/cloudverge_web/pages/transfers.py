@@ -9,7 +9,7 @@ from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.devices import Place
 from cloudverge_web.pages.rendering import notice_url
-from cloudverge_web.pages.selections import Selection, Selections
+from cloudverge_web.pages.selections import Selection, Selections, relocated
 from cloudverge_web.views import url_of
 from cloudverge_web.visits import Visit
 
@@ -25,6 +25,7 @@ async def transfer_all(
     then: str,
 ) -> str:
     """Returns the address ``then``, with a note about the result."""
+    selection = await relocated(visit, selection)
     source, target = await visit.files(selection.place), await visit.files(place)
     root = (await visit.ticket(place)).root if place.grant else None
     to, items, arrived = Destination(target, path, root or ROOT_INODE), dict[bytes, int](), list[Path]()
