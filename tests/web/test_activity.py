@@ -143,7 +143,7 @@ def test_a_browser_and_cv_log_show_what_was_done_in_a_mount(cluster, browser, we
     tour = Tour(browser, web_url, "desktop", "light")
     tour.enter(ann)
     tour.follow("Activity")
-    for words in ("changed Budget.txt.", "added at least", "added Budget.txt."):
+    for words in ("changed Budget.txt.", "added the folder Scans with at least", "added Budget.txt."):
         tour.says(words)
     check_all_looks(tour, "activity")
     tour.open("Show 50 of them")
@@ -153,7 +153,10 @@ def test_a_browser_and_cv_log_show_what_was_done_in_a_mount(cluster, browser, we
     tour.page.goto(f"/log/{ann.space}/Scans")
     tour.follow("Older activity")
     tour.says("added the folder Scans with")
+    ann.upload("Contracts/lease.pdf", b"1")
+    ann.do("delete", "Contracts/lease.pdf")
     ann.do("delete", "Scans")
+    assert said(ann)[1] == f"{ann.name} deleted Contracts/lease.pdf."
     tour.follow("Recent")
     tour.press("Add Budget.txt to favourites")
     expect(tour.page.get_by_label("Remove Budget.txt from favourites")).to_be_visible()

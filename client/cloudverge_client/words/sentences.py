@@ -60,7 +60,7 @@ def sentences_of(files: Sequence[LogEntry], rights: Sequence[LogEntry]) -> list[
         after_cuts = {next((each.entry.seq for each in steps if each.entry.seq >= cut), 0) for cut in cuts}
         found += [
             _of_group(group, any(each.entry.seq in after_cuts for each in group))
-            for group in _grouped(steps, turns)
+            for group in _grouped(steps, turns, after_cuts)
         ]
     subjects = subjects_in(rights)
     found += [
@@ -84,11 +84,12 @@ def _turns(files: Sequence[LogEntry]) -> dict[int, int]:
     return found
 
 
-def _grouped(steps: Sequence[Step], turns: dict[int, int]) -> list[list[Step]]:
+def _grouped(steps: Sequence[Step], turns: dict[int, int], after_cuts: set[int]) -> list[list[Step]]:
     groups, growing = list[list[Step]](), dict[str, list[Step]]()
     end = ID_MAX
     for step in steps:
-        if step.entry.seq > end:
+        # What precedes the gap in a large deletion is another one. In a large copy, it is the new folder.
+        if step.entry.seq > end or (step.verb == "deleted" and step.entry.seq in after_cuts):
             growing, end = {}, ID_MAX
         kind, end = _kind(step), min(end, turns[step.entry.seq])
         growing = {key: each for key, each in growing.items() if key == kind or {key, kind} <= _ALTERNATING}

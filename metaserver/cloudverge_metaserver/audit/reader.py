@@ -17,8 +17,8 @@ import asyncpg
 import pydantic
 
 from cloudverge_auth.tokens import Identity
-from cloudverge_metaserver.audit import folderindex
-from cloudverge_metaserver.audit.lines import COLUMNS, TOGETHER_S, is_true
+from cloudverge_metaserver.audit import folderindex, runs
+from cloudverge_metaserver.audit.lines import COLUMNS, is_true
 from cloudverge_metaserver.audit.pastpaths import NOWHERE, Moment, Whereabouts
 from cloudverge_metaserver.audit.recent import RecentOut, recent_files
 from cloudverge_metaserver.audit.recorder import Auditor
@@ -45,8 +45,6 @@ AT_ONCE: Final = 100  # lines whose paths are looked up together
 SCANNED_MAX: Final = 50_000  # lines that one request looks through
 CHECK_PAGE: Final = 5_000
 RUN_MAX: Final = 300  # lines of one run on a brief page
-# A run is what one session adds, or removes, without a pause.
-_ADDING: Final = ("created", "linked", "wrote", "changed")
 
 _ROW: Final = ", ".join(f'"{column}"' for column in COLUMNS)
 _DATED: Final = f"{_ROW}, meta.date_of(at) as date"
@@ -60,12 +58,6 @@ _NUMBERED: Final = f"""
     cross join lateral (select {_DATED} from meta.audit where space = $1 and n >= k.number order by n limit 1) a
     where a.n = k.number order by n desc
 """  # noqa: S608
-_BEFORE_RUN: Final = """
-    select n from (
-        select n, session, action, lag(at) over (order by n desc) - at as pause
-        from meta.audit where space = $1 and n <= $2 and n >= $3 order by n desc
-    ) a where session <> $4 or action <> all($5::text[]) or pause > $6::float8 * interval '1 s' limit 1
-"""
 _LINKS: Final = "select n, prev, hash from meta.audit where space = $1 and n = any($2::bigint[])"
 _HEAD: Final = "select n, hash, first_n, first_prev from meta.audited where space = $1"
 _FORWARD: Final = f"select {_ROW} from meta.audit where space = $1 and n >= $2 order by n limit $3"  # noqa: S608
@@ -222,11 +214,14 @@ class _Reading:
             following = some[-1]["n"] if len(some) == PAGE else None
             async with aclosing(self._visible(wanted)) as visible:
                 async for row, line in visible:
-                    run = [*run, row] if run and _is_same_run(run[-1], row) else [row]
+                    run = [*run, row] if run and runs.is_same_run(run[-1], row) else [row]
                     line.is_cut = asked.is_brief and len(run) == RUN_MAX
                     yield row, line
                     if line.is_cut:
-                        following, run = await self._start_of_run(row), []
+                        following = await runs.skip(
+                            self.connection, self.where, row, RUN_MAX // 2, SCANNED_MAX
+                        )
+                        run = []
                         break
             self.reached = following
             if following is None:
@@ -239,13 +234,6 @@ class _Reading:
         for at in range(0, len(rows), AT_ONCE):
             for told in await self._lines(rows[at : at + AT_ONCE]):
                 yield told
-
-    async def _start_of_run(self, row: asyncpg.Record) -> int:
-        lowest = max(1, row["n"] - SCANNED_MAX)
-        other = await self.connection.fetchval(
-            _BEFORE_RUN, self.identity.space, row["n"], lowest, row["session"], _alike(row), TOGETHER_S
-        )
-        return int(lowest if other is None else other + 1)
 
     async def _some(self, ino: InodeId, below: bool, before: int) -> list[asyncpg.Record]:
         space = self.identity.space
@@ -344,17 +332,6 @@ class _Reading:
         if after is None and n != head["n"]:
             return False
         return bool(row["prev"] == linked_back and linked_on == row["hash"])
-
-
-def _alike(row: asyncpg.Record) -> tuple[str, ...]:
-    return _ADDING if row["action"] in _ADDING else (row["action"],)
-
-
-def _is_same_run(newer: asyncpg.Record, row: asyncpg.Record) -> bool:
-    pause_s = (newer["at"] - row["at"]).total_seconds()
-    return bool(
-        row["session"] == newer["session"] and row["action"] in _alike(newer) and pause_s <= TOGETHER_S
-    )
 
 
 def _touched(row: asyncpg.Record) -> list[InodeId]:

@@ -4,8 +4,8 @@ import pytest
 
 from cloudverge_metaserver.audit import folderindex, reader, recent
 from cloudverge_protocol.errors import Denied
-from cloudverge_protocol.operations import Truncate, Unlink
-from tests.metaserver.audit.conftest import moved
+from cloudverge_protocol.operations import Rmdir, Truncate, Unlink
+from tests.metaserver.audit.conftest import FOLDER, moved
 from tests.metaserver.conftest import NOW_NS
 
 pytestmark = pytest.mark.anyio
@@ -51,3 +51,23 @@ async def test_a_brief_page_goes_on_before_a_large_copy(told, mount, tree, monke
     )
     page = await told.log.page(mount.who, reader.Asked(1, True, 0, 3, is_brief=True))
     assert [(each.path, each.is_cut) for each in page.entries] == [("19", False), ("18", True), ("z", False)]
+
+
+async def test_a_brief_page_leaves_out_nothing_else_that_was_done_just_before(told, mount, tree, monkeypatch):
+    async def brief():
+        page = await told.log.page(mount.who, reader.Asked(1, True, 0, 6, is_brief=True))
+        return [each.path for each in page.entries]
+
+    monkeypatch.setattr(reader, "RUN_MAX", 4)
+    junk = mount.create(1, b"junk", FOLDER)
+    files = [mount.create(junk.ino, b"%d" % n) for n in range(10)]
+    await mount.do(junk, *files)
+    assert await brief() == ["junk/9", "junk/8", "junk/7", "junk/6", "junk", "z"]
+    await mount.do(
+        Unlink(tree["a"], b"y", tree["y"], False, NOW_NS),
+        *(Unlink(junk.ino, each.name, each.ino, False, NOW_NS) for each in files),
+        Rmdir(1, b"junk", junk.ino, False, NOW_NS),
+    )
+    assert (await brief())[:5] == ["junk", "junk/9", "junk/8", "junk/7", "a/y"]
+    await mount.do(Truncate(tree["z"], 1, NOW_NS), *(mount.create(1, b"%d" % n) for n in range(10)))
+    assert await brief() == ["9", "8", "7", "6", "z", "junk"]
