@@ -1,12 +1,15 @@
 """Finds the lines of the audit log below a folder, so that a guest need not read the log of a whole large space.
 
 Commits do not write this index. It follows the log in steps, and readers look through the lines that it lacks.
-A line counts for the folders that are above it at the time of its step.
+A line counts for the folders that are above it at the time of its step. When a folder is moved, the folders that are
+above it then get its lines, too. No folder loses a line, because readers check each one.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from functools import reduce
 from itertools import islice
+from operator import or_
 from typing import Final
 
 from cloudverge_metaserver.audit.pastpaths import Whereabouts
@@ -16,9 +19,13 @@ from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 STEP: Final = 500  # lines
 
 _HEAD: Final = "select n, first_n, indexed_n from meta.audited where space = $1"
-# A line without a name has only its inode, which may be a folder itself.
+# A line without a name has only its inode, which may be a folder itself. If that was moved since, its next line with
+# a name has the folder that it was in, and to which it may return.
 _LINES: Final = """
-    select n, coalesce(parent, ino) as near, new_parent, parent is null and not exists (
+    select n, coalesce(parent, ino) as near, case when parent is not null then new_parent else (
+        select parent from meta.audit where space = $1 and ino = a.ino and n > a.n and name is not null
+        order by n limit 1
+    ) end as other, parent is null and not exists (
         select from meta.inodes where space = $1 and ino = a.ino and mode & 61440 = 16384 offset 0
     ) as is_file from meta.audit a where space = $1 and n >= $2 and n <= $3 order by n
 """
@@ -26,6 +33,21 @@ _ADVANCE: Final = "update meta.audited set indexed_n = $3 where space = $1 and i
 _BELOW: Final = """
     select first_n, lines from meta.audit_folders where space = $1 and folder = $2 and first_n < $3
     order by first_n desc limit $4
+"""
+_INDEXED: Final = """
+    select k.ino from unnest($2::bigint[]) k(ino)
+    where exists (select from meta.audit_folders where space = $1 and folder = k.ino offset 0)
+"""
+_TO_MERGE: Final = """
+    select m.first_n, array_agg(m.lines), (
+        select lines from meta.audit_folders where space = $1 and folder = $2 and first_n = m.first_n
+    ) from unnest($3::bigint[]) k(ino)
+    cross join lateral (select * from meta.audit_folders where space = $1 and folder = k.ino offset 0) m
+    group by m.first_n
+"""
+_PUT: Final = """
+    insert into meta.audit_folders select $1, $2, * from unnest($3::bigint[], $4::bytea[])
+    on conflict (space, folder, first_n) do update set lines = excluded.lines
 """
 _FORGET: Final = "delete from meta.audit_folders where space = $1 and first_n <= $2"
 
@@ -41,8 +63,9 @@ async def extend(connection: Connection, space: SpaceId) -> bool:
         return True  # another process has done this step
     near, below = defaultdict[tuple[InodeId, bool], int](int), defaultdict[InodeId, int](int)
     for row in await connection.fetch(_LINES, space, first, last):
-        for ino in filter(None, (row["near"], row["new_parent"])):
-            near[ino, row["is_file"]] |= 1 << row["n"] - first
+        near[row["near"], row["is_file"]] |= 1 << row["n"] - first
+        if row["other"]:
+            near[row["other"], False] |= 1 << row["n"] - first
     where = Whereabouts(connection, space)
     await where.learn_parents(ino for ino, _ in near)
     for (ino, is_file), bits in near.items():
@@ -53,6 +76,24 @@ async def extend(connection: Connection, space: SpaceId) -> bool:
     if records:
         await connection.copy_records_to_table("audit_folders", schema_name="meta", records=records)
     return True
+
+
+async def follow_moves(connection: Connection, space: SpaceId, moved: Sequence[InodeId]) -> None:
+    """These files and folders have another parent now. The space's row in meta.audited must be locked."""
+    folders = [InodeId(row[0]) for row in await connection.fetch(_INDEXED, space, moved)]
+    where, arrived = Whereabouts(connection, space), defaultdict[InodeId, list[InodeId]](list)
+    await where.learn_parents(folders)
+    for ino in folders:
+        for above in islice(where.upwards(ino), 1, None):
+            arrived[above].append(ino)
+    arrived.pop(ROOT_INODE, None)
+    for above, inos in arrived.items():
+        changed = {}
+        for first, more, own in await connection.fetch(_TO_MERGE, space, above, inos):
+            lines = reduce(or_, map(int.from_bytes, (own or b"", *more))).to_bytes(STEP // 8 + 1)
+            if lines != own:
+                changed[first] = lines
+        await connection.execute(_PUT, space, above, list(changed), list(changed.values()))
 
 
 async def forget(connection: Connection, space: SpaceId, last_n: int) -> None:

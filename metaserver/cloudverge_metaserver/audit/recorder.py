@@ -138,6 +138,8 @@ class Auditor:
                 )
             end = records[-1][-1] if records else head["hash"]
             await connection.execute(_TOLD, space, upto, head["n"] + len(records), end)
+            if moved := {each.ino for each in gathered.lines if each.new_parent not in (None, each.parent)}:
+                await folderindex.follow_moves(connection, space, list(moved))
             if gathered.replaced:
                 named = {InodeId(row[0]) for row in await connection.fetch(_NAMED, space, gathered.replaced)}
                 await self._on_replaced(space, gathered.successors(named))

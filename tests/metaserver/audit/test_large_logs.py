@@ -71,3 +71,22 @@ async def test_a_brief_page_leaves_out_nothing_else_that_was_done_just_before(to
     assert (await brief())[:5] == ["junk", "junk/9", "junk/8", "junk/7", "a/y"]
     await mount.do(Truncate(tree["z"], 1, NOW_NS), *(mount.create(1, b"%d" % n) for n in range(10)))
     assert await brief() == ["9", "8", "7", "6", "z", "junk"]
+
+
+async def test_a_guest_finds_what_was_outside_the_share_while_the_log_was_indexed(
+    told, mount, tree, make_identity, monkeypatch
+):
+    guest = make_identity(user=2, role="editor", grant=9, root=tree["a"], since=1.0)
+    monkeypatch.setattr(folderindex, "STEP", 2)
+    await told.tell()
+    await mount.do(Truncate(tree["y"], 1, NOW_NS))
+    earlier, items = await told.lines(guest), {b"b": tree["b"], b"y": tree["y"]}
+    await mount.do(*(moved(mount, tree["a"], name, 1, b"secret" + name, ino) for name, ino in items.items()))
+    await mount.do(mount.create(tree["b"], b"new"), mount.create(1, b"secret"))
+    await told.tell()
+    await told.auditor.run()
+    await mount.do(*(moved(mount, 1, b"secret" + name, tree["a"], name, ino) for name, ino in items.items()))
+    assert await recent_paths(told, guest) == [b"y", b"b/new", b"b/x"]
+    lines = await told.lines(guest)
+    assert lines[: len(earlier)] == earlier
+    assert "secret" not in str(lines)
