@@ -37,6 +37,9 @@ DEEDS = {
     "created|d|folder; created|d/a; created|d/b; changed|d|mode 0755": "added the folder d with 2 files",
     "removed|d/a; removed|d/e|folder": "deleted 1 file and 1 folder from d",
     "renamed|d/a|from a; renamed|d/b|from b; renamed|c|from d/c": "moved 2 items to d; moved d/c to the top folder",
+    "created|sedAb12Cd; renamed|a|from sedAb12Cd; replaced|a": "changed a",
+    "created|12AB34CD; renamed|2.tmp|from a; renamed|a|from 12AB34CD; removed|2.tmp": "changed a",
+    "created|20270101; renamed|a|from 20270101": "added 20270101; renamed 20270101 to a",
     "changed|a|mode 0600": "changed the properties of a",
 }
 
@@ -45,6 +48,13 @@ DEEDS = {
 def test_the_operations_of_programs_become_the_deeds_of_people(lines):
     said = [each.text for each in reversed(sentences_of(entries(lines), ()))]
     assert said == [f"ann {each}." for each in DEEDS[lines].split("; ")]
+
+
+@pytest.mark.parametrize("name", ["#1 offer.pdf", "20270101", "sediments", "~notes", ".env", "my-journal"])
+def test_a_real_file_is_not_taken_for_a_temporary_one(name):
+    for action, apart_s in (("linked", 0.1), ("created", 30)):
+        found = sentences_of(entries(f"{action}|{name}; removed|{name}", apart_s), ())
+        assert [each.verb for each in found] == ["deleted", "added"]
 
 
 def test_a_sentence_has_the_time_of_its_first_change_and_ends_at_a_pause():

@@ -18,10 +18,9 @@ NEW: Final = ("added", "saved", "restored")
 
 # Programs keep these beside an open document or folder.
 _COMPANION: Final = re.compile(r"\.~lock\..*#|~\$.*|\..*\.sw[px]|\.#.*|\.DS_Store", re.DOTALL)
-_TEMPORARY: Final = re.compile(
-    r"[.~#].*|.*(~|\.(tmp|temp|part|partial|crdownload|lock)|-journal|-wal|-shm|___)|4913|sed\w{6}|[0-9A-F]{8}",
-    re.DOTALL,
-)
+_TEMPORARY: Final = re.compile(r"#.*#|.*(~|\.(tmp|temp|part|partial|crdownload)|-wal|-shm|___)", re.DOTALL)
+# Real files have such names, too. So it also counts what happens to the file.
+_MAYBE_TEMPORARY: Final = re.compile(rf"\..*|.*(\.lock|-journal)|4913|{_TEMPORARY.pattern}", re.DOTALL)
 _NO_PATH: Final = re.compile(r"\(inode \d+\)")
 _CLONED: Final = re.compile(r"(?:^|, )cloned from inode (\d{1,20})")
 
@@ -119,7 +118,9 @@ class _Folding:
             return self._keep(step, "moved in" if detail.startswith("from") else "moved out")
         source = detail.removeprefix("from ")
         known = self._before(step, source)
-        if known and known.verb in NEW and _is(_TEMPORARY, source):
+        left = self._left.get(step.path)
+        is_save = left is not None and step.last_s - left.last_s <= SAVE_S
+        if known and known.verb in NEW and (is_save or _is(_MAYBE_TEMPORARY, source)):
             verb, step.is_folder = (
                 known.verb if known.is_folder or known.verb == "restored" else "saved",
                 known.is_folder,
@@ -127,7 +128,7 @@ class _Folding:
             _absorb(step, self._at.pop(source))
             return self._arrive(step, verb)
         step.source = source
-        if _is(_TEMPORARY, step.path):
+        if _is(_MAYBE_TEMPORARY, step.path):
             self._left[source] = step
         self._keep(step, "renamed" if source.rpartition("/")[0] == step.path.rpartition("/")[0] else "moved")
 
@@ -148,13 +149,20 @@ class _Folding:
     def _remove(self, step: Step) -> None:
         known = self._before(step, step.path)
         self._at.pop(step.path, None)
-        if known and known.verb in ("", "added") and _is(_TEMPORARY, step.path):
+        if known and (not known.verb or _was_temporary(known, step)):
             known.verb = ""
             return
         step.verb = "deleted"
         self.steps.append(step)
         if not step.is_folder:
             self._left[step.path] = step
+
+
+def _was_temporary(first: Step, removal: Step) -> bool:
+    is_fleeting = (
+        first.entry.action == "created" and removal.last_s - first.first_s <= SAVE_S
+    )  # and no upload
+    return first.verb == "added" and _is(_MAYBE_TEMPORARY if is_fleeting else _TEMPORARY, removal.path)
 
 
 def _absorb(step: Step, part: Step) -> None:
