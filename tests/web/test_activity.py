@@ -51,7 +51,7 @@ def test_each_deed_on_the_page_is_one_sentence(ann, bob):
     then("added the folder in with 3 files")
     ann.share("in", bob.name)
     then(f"shared in with {bob.name} (read only)")
-    assert said(bob)[0] == expected[0]
+    assert said(bob)[0] == f"{ann.name} shared in with {bob.name}."
     link = re.search(r'href="([^"]*/add/[^"]*)"', ann.do("upload-link", "in").text)[1]
     then("made a link for uploads to in")
     headers = tus_headers("cv.pdf", 1) | {"content-type": "application/offset+octet-stream"}
@@ -59,9 +59,17 @@ def test_each_deed_on_the_page_is_one_sentence(ann, bob):
     then(f"uploaded in/cv.pdf through {ann.name}'s link", "Someone")
     assert said(ann, f"/log/{ann.space}/in")[:4] == expected[:4]
     ann.share("in/a", bob.name)
-    assert said(bob)[0] == f"{ann.name} shared a with {bob.name} (read only)."
+    assert said(bob)[0] == f"{ann.name} shared a with {bob.name}."
     assert listed(bob, "/recent") == ["cv.pdf", "c", "b", "a"]
     assert bob.get(f"/log/{bob.enter(f'in ({ann.name})').space}").status_code == 403
+
+
+def test_a_changed_right_rewrites_no_sentence(ann, bob):
+    ann.do("new-folder", name="c")
+    ann.share("c", bob.name)
+    earlier = set(said(bob))
+    ann.share("c", bob.name, rw="1")
+    assert earlier <= set(said(bob))
 
 
 def test_a_guest_sees_no_name_outside_the_share_and_none_after_its_end(ann, bob):

@@ -20,7 +20,10 @@ _ALL: Final = "(.*)"
 
 # For each action, the forms of its detail with their words. The first form that fits counts.
 _FORMS: Final[dict[str, dict[str, str]]] = {
-    "grant.give": {_GIVEN: "shared {0} with {1} ({2}{3})"},
+    "grant.give": {
+        _GIVEN: "shared {0} with {1} ({2}{3})",
+        r"\d+: (.*) to (the team .*|\S+)": "shared {0} with {1}",
+    },
     "grant.change": {r"\d+: (.*)": "changed a share: {0}"},
     "grant.end": {
         r"[\d, ]+: all of a revoked device": "ended the shares and links that a signed-out device had made",

@@ -90,9 +90,12 @@ async def _received(visit: Visit) -> list[Grant]:
 
 
 def _of_share(grant: Grant, user: str) -> Source:
-    """A guest may not read the log of rights, which names other folders and people."""
+    """A guest may not read the log of rights, which names other folders and people.
+
+    The sentence leaves the right out, because only the present one is known.
+    """
     to = f"the team {str(grant.to).removeprefix('team:')}" if grant.team else user
-    detail = f"{grant.id}: {name_of(grant)} to {to}, {'read and write' if grant.rw else 'read only'}"
+    detail = f"{grant.id}: {name_of(grant)} to {to}"
 
     async def read(before: int) -> Log:
         return Log([LogEntry(END, grant.created_at, grant.by, action="grant.give", detail=detail)])
