@@ -190,6 +190,7 @@ ROWS = {
         ("GET", "/v1/newest"): IDENTITY,
         ("GET", "/v1/recent"): IDENTITY,
         ("GET", "/v1/inodes"): IDENTITY,
+        ("GET", "/v1/successors"): IDENTITY,
         ("GET", "/v1/page"): IDENTITY,
         ("GET", "/v1/sizes"): IDENTITY,
         ("GET", "/v1/places"): IDENTITY,

@@ -3,12 +3,19 @@
 import html
 import random
 import re
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import httpx
+import pytest
 from playwright.sync_api import expect
 
-from cloudverge_client.account.answers import Log, LogEntry
+from cloudverge_client.account.answers import Listed, Log, LogEntry
+from cloudverge_protocol.moments import at_moment
+from cloudverge_web.devices import Place
+from cloudverge_web.favourites import favourites_in, set_favourite
 from cloudverge_web.pages.logpaging import cursor_in, page_of, text_of
+from cloudverge_web.remembered import FAVOURITES_MAX, Remembered
 from tests.fixtures.cluster import program
 from tests.web.apps import App
 from tests.web.browsing import mount_of, picture, tus_headers
@@ -108,6 +115,33 @@ def test_the_page_and_the_apps_have_the_same_favourites(ann):
         assert list(app.members("/", "oc:favorite").values()) == ["0"]
 
 
+def test_favourites_come_back_from_the_trash(ann):
+    def delete_and_undo():
+        page = ann.do("delete", "a")
+        ann.do("undo", what=re.search(r'name="what" value="([^"]*)"', page.text)[1])
+
+    ann.upload("a/b/c", b"1")
+    for path in ("a", "a/b/c"):
+        mark(ann, path)
+    delete_and_undo()
+    with App(ann, "the phone") as app:
+        assert list(app.members("/a/b/", "oc:favorite").values()) == ["1"]
+    delete_and_undo()
+    assert listed(ann, "/favourites") == ["a", "c"]
+
+
+@pytest.mark.trio
+async def test_favourites_that_are_gone_do_not_fill_the_limit():
+    place, visit = Place(1), AsyncMock(remembered=Remembered(), opened={}, forget_places=Mock())
+    visit.who.key, visit.places.return_value = "ann", [(place, None)]
+    visit.device.people.successors.return_value = {}
+    visit.device.people.inodes.return_value = Listed([SimpleNamespace(ino=2)])
+    for ino in range(2, FAVOURITES_MAX + 2):
+        await visit.remembered.set_favourite("ann", at_moment(ino, 1 + ino % 2), is_favourite=True)
+    await set_favourite(visit, place, 9999, is_favourite=True)
+    assert await favourites_in(visit, place) == {2, 9999}
+
+
 def test_pages_of_several_logs_have_each_entry_once_and_in_order():
     chance = random.Random(1)
     times = {
@@ -136,6 +170,7 @@ def check_all_looks(tour, name):
 
 def test_a_browser_and_cv_log_show_what_was_done_in_a_mount(cluster, browser, web_url, ann):
     ann.upload("Budget.txt", b"1")
+    mark(ann, "Budget.txt")
     root = mount_of(cluster, ann.name).path
     (root / "Scans").mkdir()
     for number in range(510):
@@ -145,6 +180,8 @@ def test_a_browser_and_cv_log_show_what_was_done_in_a_mount(cluster, browser, we
     (root / "new").replace(root / "Budget.txt")
     program("cv", "sync", root)
     ann.upload("A long afternoon at the beach with the whole family.jpg", picture())
+    assert listed(ann, "/favourites") == ["Budget.txt"]
+    mark(ann, "Budget.txt", "0")
     printed = program("cv", "log", root, "--limit", "1000")
     assert f"{ann.name} changed Budget.txt." in printed
     assert f"{ann.name} added the folder Scans with 510 files." in printed

@@ -1,21 +1,72 @@
 """The favourites of a user. The page and the apps have the same ones.
 
-Only numbers are stored. Names are looked up for each request, with the rights that the user has then.
+Only numbers are stored. Names are looked up for each request, with the rights that the user has then. A save by rename
+and a restore make a new number, to which the mark moves when it is next read.
 """
 
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.moments import at_moment, moment_of, present
 from cloudverge_web.devices import Place
+from cloudverge_web.remembered import FAVOURITES_MAX
 from cloudverge_web.visits import Visit
+
+STARS_WAIT_S: Final = 1.0
 
 
 async def favourites_in(visit: Visit, place: Place) -> frozenset[int]:
-    """The inodes that the user has marked in a space or a shared folder."""
-    numbers = (await visit.remembered.of(visit.who.key)).favourites
-    return frozenset(present(each) for each in numbers if moment_of(each) == place.number)
+    """The inodes that the user has marked in a space or a shared folder, for the stars in a list of files."""
+    key, followed = (visit.who.key, place.number), visit.remembered.followed
+    seq = next((files.seq for files, each in visit.opened.items() if each == place), None)
+    if seq is None or followed.get(key) != seq:
+        with trio.move_on_after(STARS_WAIT_S), suppress(CloudVergeError):  # the list matters more
+            await current_favourites(visit, place)
+            if seq is not None:
+                followed[key] = seq
+    return frozenset(await _stored(visit, place))
+
+
+async def current_favourites(visit: Visit, place: Place) -> list[int]:
+    """The same for a list of favourites, which must be complete. Raises CloudVergeError."""
+    if inos := await _stored(visit, place):
+        found = await visit.device.people.successors(await visit.ticket(place), inos)
+        numbers: dict[int, int] = {
+            at_moment(old, place.number): at_moment(new, place.number) for old, new in found.items()
+        }
+        await visit.remembered.renumber_favourites(visit.who.key, numbers)
+    return await _stored(visit, place)
 
 
 async def set_favourite(visit: Visit, place: Place, ino: int, *, is_favourite: bool) -> None:
-    """Mark a file or folder, or remove its mark. Raises Refused."""
+    """Mark a file or folder, or remove its mark. Raises CloudVergeError."""
+    if not is_favourite:
+        await current_favourites(visit, place)  # the mark may still be on an earlier number
+    elif len((await visit.remembered.of(visit.who.key)).favourites) >= FAVOURITES_MAX:
+        await _forget_gone(visit)
     await visit.remembered.set_favourite(
         visit.who.key, at_moment(ino, place.number), is_favourite=is_favourite
     )
+
+
+async def _stored(visit: Visit, place: Place) -> list[int]:
+    numbers = (await visit.remembered.of(visit.who.key)).favourites
+    return sorted(present(each) for each in numbers if moment_of(each) == place.number)
+
+
+async def _forget_gone(visit: Visit) -> None:
+    """Only when room is needed, because a deleted file may be restored."""
+    gone = set((await visit.remembered.of(visit.who.key)).favourites)
+    visit.forget_places()
+    for place, _ in await visit.places():
+        if inos := await current_favourites(visit, place):
+            listed = await visit.device.people.inodes(await visit.ticket(place), inos)
+            # Apps can mark the top of a place, which no list has.
+            gone -= {
+                at_moment(ino, place.number) for ino in (ROOT_INODE, *(each.ino for each in listed.files))
+            }
+    await visit.remembered.renumber_favourites(visit.who.key, dict.fromkeys(gone, 0))

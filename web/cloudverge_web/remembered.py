@@ -3,7 +3,7 @@
 auth has only a hash of each link. The page and the apps show its maker the address again.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -17,6 +17,7 @@ from cloudverge_web import statefile
 from cloudverge_wire.limits import Turns
 
 USERS_MAX: Final = 200  # in memory
+PLACES_MAX: Final = 5000  # of all users, in ``followed``
 FAVOURITES_MAX: Final = 2000
 LINKS_MAX: Final = 1000  # the newest ones
 
@@ -38,6 +39,8 @@ class Remembered:
         self._folder = folder
         self._known: LRUCache[str, Notes] = LRUCache(USERS_MAX)
         self._turns = Turns(1, trio.Semaphore)
+        # By user and place: the seq of the space when its favourites were last brought up to date.
+        self.followed: LRUCache[tuple[str, int], int] = LRUCache(PLACES_MAX)
 
     async def of(self, user: str) -> Notes:
         """The notes of a user."""
@@ -59,6 +62,14 @@ class Remembered:
                     Code.TOO_BIG, f"you have {FAVOURITES_MAX} favourites, the maximum: remove one first"
                 )
             return replace(notes, favourites=marked)
+
+        await self._update(user, change)
+
+    async def renumber_favourites(self, user: str, numbers: Mapping[int, int]) -> None:
+        """Move marks to other files; to 0: remove them."""
+
+        def change(notes: Notes) -> Notes:
+            return replace(notes, favourites=frozenset(numbers.get(n, n) for n in notes.favourites) - {0})
 
         await self._update(user, change)
 

@@ -137,7 +137,7 @@ METASERVER: Final = _routes(
     (Rule(ANYONE), "GET /v1/keys  GET,HEAD /l/{secret}/file  GET,HEAD,POST /l/{secret:path}"),
     (Rule(TICKETS), """
         GET /v1/path  GET /v1/places  GET /v1/health  GET /v1/search  GET /v1/newest  GET /v1/page  GET /v1/sizes
-        GET /v1/recent  GET /v1/inodes
+        GET /v1/recent  GET /v1/inodes  GET /v1/successors
     """),
     (Rule(MANAGERS | Role.GUEST), "GET /v1/log"),
     (Rule(TICKETS | Role.OPERATOR), "GET /v1/servers  GET /v1/status"),

@@ -294,6 +294,12 @@ class Listed(msgspec.Struct, frozen=True):
     times: dict[int, float] = {}  # of recent files: when each was added or changed
 
 
+class Successors(msgspec.Struct, frozen=True):
+    """The present inodes for deleted ones."""
+
+    successors: dict[int, int]
+
+
 class Sizes(msgspec.Struct, frozen=True):
     """The bytes below folders, by inode."""
 

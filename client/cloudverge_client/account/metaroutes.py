@@ -84,6 +84,14 @@ class MetaRoutes:
             found += (await self._ask_meta(ticket, "/v1/inodes", a.Listed, asked)).files
         return a.Listed(found)
 
+    async def successors(self, ticket: Ticket, inos: Sequence[int]) -> dict[int, int]:
+        """For those of these inodes that are deleted, what has taken their place below the ticket's root."""
+        found: dict[int, int] = {}
+        for at in range(0, len(inos), PLACES_AT_ONCE):
+            asked = {"inos": ",".join(map(str, inos[at : at + PLACES_AT_ONCE]))}
+            found |= (await self._ask_meta(ticket, "/v1/successors", a.Successors, asked)).successors
+        return found
+
     async def page(self, ticket: Ticket, folder: int, offset: int, limit: int) -> a.Listed:
         """A part of a folder: its folders, then its files, each in the order of the bytes of their names."""
         asked = {"ino": str(folder), "offset": str(offset), "limit": str(limit)}

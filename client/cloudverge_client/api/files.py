@@ -126,6 +126,11 @@ class Files:
         """Wait until all changes are on the servers."""
         await self.space.sync()
 
+    @property
+    def seq(self) -> int:
+        """All changes up to this one are known."""
+        return self.fs.ledger.seq
+
     async def catch_up(self, seq: int) -> None:
         """Wait until the changes of other devices up to ``seq`` are known."""
         await self.fs.changes.until(seq)

@@ -13,6 +13,7 @@ from cloudverge_metaserver.api.bodies import Bytes64, PlacesOut, ServersOut, Sta
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.audit.reader import LIMIT_MAX, Asked, AuditLog, LogOut
 from cloudverge_metaserver.audit.recent import RecentOut
+from cloudverge_metaserver.audit.successors import SuccessorsOut
 from cloudverge_metaserver.chunks.buckets import all_buckets
 from cloudverge_metaserver.chunks.servers import ServerRow
 from cloudverge_metaserver.database.witnesses import rollback_problem
@@ -134,6 +135,13 @@ def _add_space(router: APIRouter, paths: Paths, log: AuditLog) -> None:
     async def recent(request: Request, limit: Annotated[int, Query(ge=1, le=LIMIT_MAX)] = 100) -> RecentOut:
         """The files that were added or changed last, without hidden ones."""
         return await log.recent(_person(request), limit)
+
+    @router.get("/v1/successors", responses=_REFUSALS | problems(400, 403))
+    async def successors(
+        request: Request, inos: Annotated[str, Query(pattern=INOS_PATTERN)]
+    ) -> SuccessorsOut:
+        """The files that have taken the place of deleted ones; ``inos``: up to 500 numbers, with commas."""
+        return await log.successors(_person(request), [InodeId(int(ino)) for ino in inos.split(",")])
 
 
 def make_finding_routes(finding: Finding) -> APIRouter:

@@ -17,11 +17,13 @@ import asyncpg
 import pydantic
 
 from cloudverge_auth.tokens import Identity
+from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.audit import folderindex, runs
 from cloudverge_metaserver.audit.lines import COLUMNS, is_true
 from cloudverge_metaserver.audit.pastpaths import NOWHERE, Moment, Whereabouts
 from cloudverge_metaserver.audit.recent import RecentOut, recent_files
 from cloudverge_metaserver.audit.recorder import Auditor
+from cloudverge_metaserver.audit.successors import Succession, SuccessorsOut
 from cloudverge_metaserver.database.authors import authors_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
@@ -71,6 +73,9 @@ _LAST_NAMED: Final = """
         order by n desc limit 1
     )
 """
+_IS_LOGGED: Final = (
+    "select a.seq >= s.seq from meta.spaces s join meta.audited a using (space) where space = $1"
+)
 _MODE: Final = "select mode from meta.inodes where space = $1 and ino = $2"
 
 
@@ -142,6 +147,21 @@ class AuditLog:
         async with self._database.snapshot() as connection:
             await check_epoch(connection, identity)
             return await recent_files(connection, identity, limit)
+
+    async def successors(self, identity: Identity, inos: Sequence[InodeId]) -> SuccessorsOut:
+        """What has taken the place of the deleted ones among these inodes, if it is below the caller's root."""
+        space = identity.space
+        async with self._database.connection() as connection:
+            await check_epoch(connection, identity)
+            if not (deleted := await Succession(connection, space).deleted(inos)):
+                return SuccessorsOut(successors={})
+            is_logged = await connection.fetchval(_IS_LOGGED, space)
+        if not is_logged:  # a pass always writes
+            await self.auditor.catch_up(space)
+        async with self._database.snapshot() as connection:
+            found = await Succession(connection, space).present(deleted)
+            visible = await inside(connection, space, identity.root, found.values())
+        return SuccessorsOut(successors={old: new for old, new in found.items() if new in visible})
 
     async def find_departed(self, identity: Identity, path: str) -> PathOut:
         """The file or folder that was at ``path`` before it was removed or renamed; raises Refused(NOT_FOUND).

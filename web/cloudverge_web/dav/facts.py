@@ -8,6 +8,7 @@ from cloudverge_client.api.files import Files, Path
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import at_moment
+from cloudverge_web.favourites import favourites_in
 from cloudverge_web.thumbnails import has_thumbnail
 from cloudverge_web.visits import Visit
 
@@ -57,6 +58,8 @@ class Facts:
         for each in visit.device.given:
             if each.kind in SHARE_TYPES:
                 self._shares.setdefault((each.space, each.root), set()).add(SHARE_TYPES[each.kind])
+        for place in set(visit.opened.values()):
+            await favourites_in(visit, place)  # moves marks to the files that have replaced others
         self.favourites, self.is_loaded = (await visit.remembered.of(visit.who.key)).favourites, True
 
     def expect(self, files: Files, inode: Inode, tag: str) -> None:

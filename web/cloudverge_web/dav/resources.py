@@ -42,10 +42,11 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.jsontext import readable
 from cloudverge_web.dav.announced import time_ns_of
-from cloudverge_web.dav.facts import Facts, file_id, number_of
+from cloudverge_web.dav.facts import Facts, file_id
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.dav.xmlbodies import xml_in
 from cloudverge_web.download import modified_s, status_for, type_of
+from cloudverge_web.favourites import set_favourite
 from cloudverge_web.views import shown, shown_in_xml
 from cloudverge_web.wholefolders import holding
 
@@ -239,9 +240,11 @@ class Resource(_DAVResource):  # type: ignore[misc]
         return value
 
     def _set_favourite(self, value: Any) -> None:  # noqa: ANN401
-        visit, number = self._tree.visit, number_of(self.files, self.inode)
+        visit = self._tree.visit
         is_favourite = value is not None and (value.text or "").strip() in ("1", "true")
-        call(partial(visit.remembered.set_favourite, visit.who.key, number, is_favourite=is_favourite))
+        call(
+            partial(set_favourite, visit, visit.opened[self.files], self.inode.ino, is_favourite=is_favourite)
+        )
         with suppress(DAVError):
             call(self.files.fs.getxattr, self.inode.ino, _attribute(FAVOURITE))
             call(self.files.fs.removexattr, self.inode.ino, _attribute(FAVOURITE))

@@ -26,6 +26,7 @@ from cloudverge_web.dav.tree import Tree
 from cloudverge_web.dav.xmlbodies import xml_in
 from cloudverge_web.devices import Place
 from cloudverge_web.download import modified_s, type_of
+from cloudverge_web.favourites import current_favourites
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
 from cloudverge_web.nextcloud.ocs import answered
 from cloudverge_web.nextcloud.searchquery import FOUND_MAX, NODES_MAX, Query, query_of
@@ -79,6 +80,8 @@ async def _find(tree: Tree, query: Query) -> list[Found]:
     visit = tree.visit
     people, places = visit.device.people, dict(await visit.places())
     if query.is_favourite:
+        for place in places:
+            await current_favourites(visit, place)
         return await _by_numbers(tree, list((await visit.remembered.of(visit.who.key)).favourites))
     if query.number:
         return await _by_numbers(tree, [int(query.number[:19])] if query.number[:19].isdecimal() else [])

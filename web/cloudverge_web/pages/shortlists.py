@@ -13,7 +13,7 @@ from cloudverge_client.pacing import paced, sorted_in_turns
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.moments import moment_of
 from cloudverge_web.devices import Place
-from cloudverge_web.favourites import favourites_in, set_favourite
+from cloudverge_web.favourites import current_favourites, favourites_in, set_favourite
 from cloudverge_web.pages.forms import form_of
 from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.views import inode_of, natural, row_of, shown, time_of, url_of, where
@@ -53,7 +53,7 @@ def make_shortlist_routes(pages: Pages) -> APIRouter:
         visit = visit_of(request)
 
         async def ask(place: Place) -> Listed:
-            inos = sorted(await favourites_in(visit, place))
+            inos = await current_favourites(visit, place)
             return await visit.device.people.inodes(await visit.ticket(place), inos) if inos else Listed([])
 
         found, failed = await _find(visit, ask)
