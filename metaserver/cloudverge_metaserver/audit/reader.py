@@ -17,11 +17,13 @@ import asyncpg
 import pydantic
 
 from cloudverge_auth.tokens import Identity
-from cloudverge_metaserver.audit import folderindex
-from cloudverge_metaserver.audit.lines import COLUMNS, TOGETHER_S, is_true
+from cloudverge_metaserver.access.subtree import inside
+from cloudverge_metaserver.audit import folderindex, runs
+from cloudverge_metaserver.audit.lines import COLUMNS, is_true
 from cloudverge_metaserver.audit.pastpaths import NOWHERE, Moment, Whereabouts
 from cloudverge_metaserver.audit.recent import RecentOut, recent_files
 from cloudverge_metaserver.audit.recorder import Auditor
+from cloudverge_metaserver.audit.successors import Succession, SuccessorsOut
 from cloudverge_metaserver.database.authors import authors_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
@@ -45,8 +47,6 @@ AT_ONCE: Final = 100  # lines whose paths are looked up together
 SCANNED_MAX: Final = 50_000  # lines that one request looks through
 CHECK_PAGE: Final = 5_000
 RUN_MAX: Final = 300  # lines of one run on a brief page
-# A run is what one session adds, or removes, without a pause.
-_ADDING: Final = ("created", "linked", "wrote", "changed")
 
 _ROW: Final = ", ".join(f'"{column}"' for column in COLUMNS)
 _DATED: Final = f"{_ROW}, meta.date_of(at) as date"
@@ -60,12 +60,6 @@ _NUMBERED: Final = f"""
     cross join lateral (select {_DATED} from meta.audit where space = $1 and n >= k.number order by n limit 1) a
     where a.n = k.number order by n desc
 """  # noqa: S608
-_BEFORE_RUN: Final = """
-    select n from (
-        select n, session, action, lag(at) over (order by n desc) - at as pause
-        from meta.audit where space = $1 and n <= $2 and n >= $3 order by n desc
-    ) a where session <> $4 or action <> all($5::text[]) or pause > $6::float8 * interval '1 s' limit 1
-"""
 _LINKS: Final = "select n, prev, hash from meta.audit where space = $1 and n = any($2::bigint[])"
 _HEAD: Final = "select n, hash, first_n, first_prev from meta.audited where space = $1"
 _FORWARD: Final = f"select {_ROW} from meta.audit where space = $1 and n >= $2 order by n limit $3"  # noqa: S608
@@ -79,6 +73,9 @@ _LAST_NAMED: Final = """
         order by n desc limit 1
     )
 """
+_IS_LOGGED: Final = (
+    "select a.seq >= s.seq from meta.spaces s join meta.audited a using (space) where space = $1"
+)
 _MODE: Final = "select mode from meta.inodes where space = $1 and ino = $2"
 
 
@@ -151,6 +148,21 @@ class AuditLog:
             await check_epoch(connection, identity)
             return await recent_files(connection, identity, limit)
 
+    async def successors(self, identity: Identity, inos: Sequence[InodeId]) -> SuccessorsOut:
+        """What has taken the place of the deleted ones among these inodes, if it is below the caller's root."""
+        space = identity.space
+        async with self._database.connection() as connection:
+            await check_epoch(connection, identity)
+            if not (deleted := await Succession(connection, space).deleted(inos)):
+                return SuccessorsOut(successors={})
+            is_logged = await connection.fetchval(_IS_LOGGED, space)
+        if not is_logged:  # a pass always writes
+            await self.auditor.catch_up(space)
+        async with self._database.snapshot() as connection:
+            found = await Succession(connection, space).present(deleted)
+            visible = await inside(connection, space, identity.root, found.values())
+        return SuccessorsOut(successors={old: new for old, new in found.items() if new in visible})
+
     async def find_departed(self, identity: Identity, path: str) -> PathOut:
         """The file or folder that was at ``path`` before it was removed or renamed; raises Refused(NOT_FOUND).
 
@@ -222,11 +234,14 @@ class _Reading:
             following = some[-1]["n"] if len(some) == PAGE else None
             async with aclosing(self._visible(wanted)) as visible:
                 async for row, line in visible:
-                    run = [*run, row] if run and _is_same_run(run[-1], row) else [row]
+                    run = [*run, row] if run and runs.is_same_run(run[-1], row) else [row]
                     line.is_cut = asked.is_brief and len(run) == RUN_MAX
                     yield row, line
                     if line.is_cut:
-                        following, run = await self._start_of_run(row), []
+                        following = await runs.skip(
+                            self.connection, self.where, row, RUN_MAX // 2, SCANNED_MAX
+                        )
+                        run = []
                         break
             self.reached = following
             if following is None:
@@ -239,13 +254,6 @@ class _Reading:
         for at in range(0, len(rows), AT_ONCE):
             for told in await self._lines(rows[at : at + AT_ONCE]):
                 yield told
-
-    async def _start_of_run(self, row: asyncpg.Record) -> int:
-        lowest = max(1, row["n"] - SCANNED_MAX)
-        other = await self.connection.fetchval(
-            _BEFORE_RUN, self.identity.space, row["n"], lowest, row["session"], _alike(row), TOGETHER_S
-        )
-        return int(lowest if other is None else other + 1)
 
     async def _some(self, ino: InodeId, below: bool, before: int) -> list[asyncpg.Record]:
         space = self.identity.space
@@ -344,17 +352,6 @@ class _Reading:
         if after is None and n != head["n"]:
             return False
         return bool(row["prev"] == linked_back and linked_on == row["hash"])
-
-
-def _alike(row: asyncpg.Record) -> tuple[str, ...]:
-    return _ADDING if row["action"] in _ADDING else (row["action"],)
-
-
-def _is_same_run(newer: asyncpg.Record, row: asyncpg.Record) -> bool:
-    pause_s = (newer["at"] - row["at"]).total_seconds()
-    return bool(
-        row["session"] == newer["session"] and row["action"] in _alike(newer) and pause_s <= TOGETHER_S
-    )
 
 
 def _touched(row: asyncpg.Record) -> list[InodeId]:

@@ -4,8 +4,8 @@ import pytest
 
 from cloudverge_metaserver.audit import folderindex, reader, recent
 from cloudverge_protocol.errors import Denied
-from cloudverge_protocol.operations import Truncate, Unlink
-from tests.metaserver.audit.conftest import moved
+from cloudverge_protocol.operations import Rmdir, Truncate, Unlink
+from tests.metaserver.audit.conftest import FOLDER, moved
 from tests.metaserver.conftest import NOW_NS
 
 pytestmark = pytest.mark.anyio
@@ -51,3 +51,42 @@ async def test_a_brief_page_goes_on_before_a_large_copy(told, mount, tree, monke
     )
     page = await told.log.page(mount.who, reader.Asked(1, True, 0, 3, is_brief=True))
     assert [(each.path, each.is_cut) for each in page.entries] == [("19", False), ("18", True), ("z", False)]
+
+
+async def test_a_brief_page_leaves_out_nothing_else_that_was_done_just_before(told, mount, tree, monkeypatch):
+    async def brief():
+        page = await told.log.page(mount.who, reader.Asked(1, True, 0, 6, is_brief=True))
+        return [each.path for each in page.entries]
+
+    monkeypatch.setattr(reader, "RUN_MAX", 4)
+    junk = mount.create(1, b"junk", FOLDER)
+    files = [mount.create(junk.ino, b"%d" % n) for n in range(10)]
+    await mount.do(junk, *files)
+    assert await brief() == ["junk/9", "junk/8", "junk/7", "junk/6", "junk", "z"]
+    await mount.do(
+        Unlink(tree["a"], b"y", tree["y"], False, NOW_NS),
+        *(Unlink(junk.ino, each.name, each.ino, False, NOW_NS) for each in files),
+        Rmdir(1, b"junk", junk.ino, False, NOW_NS),
+    )
+    assert (await brief())[:5] == ["junk", "junk/9", "junk/8", "junk/7", "a/y"]
+    await mount.do(Truncate(tree["z"], 1, NOW_NS), *(mount.create(1, b"%d" % n) for n in range(10)))
+    assert await brief() == ["9", "8", "7", "6", "z", "junk"]
+
+
+async def test_a_guest_finds_what_was_outside_the_share_while_the_log_was_indexed(
+    told, mount, tree, make_identity, monkeypatch
+):
+    guest = make_identity(user=2, role="editor", grant=9, root=tree["a"], since=1.0)
+    monkeypatch.setattr(folderindex, "STEP", 2)
+    await told.tell()
+    await mount.do(Truncate(tree["y"], 1, NOW_NS))
+    earlier, items = await told.lines(guest), {b"b": tree["b"], b"y": tree["y"]}
+    await mount.do(*(moved(mount, tree["a"], name, 1, b"secret" + name, ino) for name, ino in items.items()))
+    await mount.do(mount.create(tree["b"], b"new"), mount.create(1, b"secret"))
+    await told.tell()
+    await told.auditor.run()
+    await mount.do(*(moved(mount, 1, b"secret" + name, tree["a"], name, ino) for name, ino in items.items()))
+    assert await recent_paths(told, guest) == [b"y", b"b/new", b"b/x"]
+    lines = await told.lines(guest)
+    assert lines[: len(earlier)] == earlier
+    assert "secret" not in str(lines)
