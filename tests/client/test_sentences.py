@@ -72,6 +72,7 @@ def test_changes_of_rights_name_the_share_instead_of_its_number():
     said = {
         "grant.give||7: How to {0} to the team A, read only": "shared How to {0} with the team A (read only)",
         "grant.end||7: How to {0}": "ended the share of How to {0} with the team A",
+        "link.make||9: /a, read only, 1 download": "made a public link to a, for at most 1 download",
         "link.make||8: /, read only, with a password": "made a public link to the whole space, with a password",
         "link.end||3: a": "ended a public link to a",
         "user.change||bob: disabled true, quota_bytes 0": "disabled the account bob and removed the quota of bob",

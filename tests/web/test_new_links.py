@@ -22,7 +22,10 @@ async def test_changes_of_other_devices_do_not_hide_a_new_link(link):
     visit = object.__new__(Visit)
     visit.who = SimpleNamespace(user="ann", key="ann", display_name="", admin=False)
     people = AsyncMock(**{"mail.count_unread.return_value": 0})
-    visit.device, visit.remembered = SimpleNamespace(people=people, given=[], is_auth_away=False), Remembered()
+    visit.device, visit.remembered = (
+        SimpleNamespace(people=people, given=[], is_auth_away=False),
+        Remembered(),
+    )
     visit.named_places = AsyncMock(return_value={})
     visit.files, visit.places = AsyncMock(return_value=files), AsyncMock(return_value=[])  # type: ignore[method-assign]
     request = SimpleNamespace(state=SimpleNamespace(visit=visit), query_params={}, method="POST")

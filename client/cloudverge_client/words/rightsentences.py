@@ -16,6 +16,7 @@ _GIVEN: Final = rf"\d+: (?P<path>.*) to (the team .*|\S+), {_TERMS}"
 _FOR_UPLOADS: Final = rf"\d+: (?P<path>.*) for {UPLOADS}, {_TERMS}"
 _FOR_MACHINE: Final = rf"\d+: (?P<path>.*) for (.*), {_TERMS}"
 _LINKED: Final = rf"\d+: (?P<path>.*), {_TERMS}"
+_DOWNLOADS: Final = re.compile(r"(?<=[,:] )(\d+ downloads?)(?=(, with a password)?$)")  # a limit, not a count
 _ALL: Final = "(.*)"
 
 # For each action, the forms of its detail with their words. The first form that fits counts.
@@ -142,6 +143,8 @@ def sentence_of(entry: LogEntry, subjects: Mapping[str, str] | None = None) -> s
             words = (
                 _filled(_FORMS.get(entry.action, {}), detail) or f"made a change ({entry.action}): {detail}"
             )
+    if entry.action in ("link.make", "link.change"):
+        words = _DOWNLOADS.sub(r"for at most \1", words)
     return f"{entry.user or 'The server'} {words.removesuffix(': ')}."
 
 
