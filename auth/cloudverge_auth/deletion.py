@@ -74,7 +74,6 @@ async def delete(pool: asyncpg.Pool, caller: Caller, name: str, to: str = "") ->
         plan = await _plan(connected, user, name, to)
         personal = plan.space
         if plan.transfer:
-            await admin.guard_administrator(connected, caller, user)
             personal = await handover.carry_out(connected, caller, user, name, plan.space, plan.transfer)
         until: datetime = await connected.fetchval(_DELETE, user, timedelta(days=spaces.KEPT_DAYS))
         await signins.end_others(connected, user, 0, "deleted")

@@ -137,3 +137,8 @@ async def test_an_older_backup_keeps_the_files_and_names_the_command_that_hands_
     await (await auth.log_in("boss")).do("POST", f"{BOB}/transfer", to="ann")
     assert await (await auth.log_in("ann")).space("Files of bob") == space
     assert await opens(auth, secret)
+
+
+async def test_each_handover_needs_a_recent_sign_in(auth, people):
+    await auth.sql("update families set proved_at = now() - interval '6 min'")
+    assert (await people[0].ask("POST", f"{BOB}/transfer", to="boss")).status_code == 403

@@ -119,10 +119,9 @@ AUTH: Final = _routes(
         PATCH /v1/admin/users/{user}  PUT /v1/admin/users/{user}/password  POST /v1/admin/users/{user}/restore
         POST /v1/admin/mail/invites  POST /v1/admin/invites
     """),
-    (Rule(Role.ADMIN, recent_if="the files are those of an administrator"), "POST /v1/admin/users/{user}/transfer"),
     (Rule(Role.ADMIN, recent=True), """
         PUT /v1/admin/factors  DELETE /v1/admin/users/{user}/factors  PUT,DELETE /v1/admin/sso
-        PUT,DELETE /v1/admin/mail
+        PUT,DELETE /v1/admin/mail  POST /v1/admin/users/{user}/transfer
     """),
     (Rule(Role.OPERATOR | Role.WEB), "POST /v1/links/open  POST /v1/links/ticket"),
     (Rule(Role.OPERATOR | Role.WEB | Role.OWN_STORAGE | Role.NODE), "GET /v1/metaservers"),
