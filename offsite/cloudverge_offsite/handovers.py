@@ -10,6 +10,10 @@ from cloudverge_offsite.revocations import ACCOUNTS, Step, Witness
 from cloudverge_offsite.rights import Rights, Row
 
 _KEEP_USER: Final = "update users set deleted_at = null, purge_from = null, deleted_name = null where id = $1"
+# Only the deletion has paused them: those of a disabled user work.
+_END_INVITES: Final = (
+    "update invites set revoked_at = now() where made_by = $1 and used_at is null and revoked_at is null"
+)
 _KEEP_SPACE: Final = "update spaces set deleted_at = null, purge_from = null where id = $1"
 _KEEP_GRANTS: Final = (
     "update grants set ended_at = null, end_reason = null where space_id = $1 and end_reason = 'space'"
@@ -42,7 +46,13 @@ def handover_steps(restored: Rights, witnesses: Sequence[Witness]) -> Iterator[S
 def _keeping(user: Row, space: Row) -> Step:
     """The backup has a deletion that was undone later. It would remove the files within days."""
     return Step(
-        f"kept the files of {user['name']}, whose deletion was undone since: the user is only disabled",
-        [(_KEEP_USER, int(user["id"])), (_KEEP_SPACE, int(space["id"])), (_KEEP_GRANTS, int(space["id"]))],
+        f"kept the files of {user['name']}, whose deletion was undone since: the user is only disabled, "
+        "and has no open invitations",
+        [
+            (_KEEP_USER, int(user["id"])),
+            (_END_INVITES, int(user["id"])),
+            (_KEEP_SPACE, int(space["id"])),
+            (_KEEP_GRANTS, int(space["id"])),
+        ],
         (ACCOUNTS, "user.restore", user["name"]),
     )

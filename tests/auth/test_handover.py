@@ -13,6 +13,7 @@ from cloudverge_offsite.rights import rights_in
 
 pytestmark = pytest.mark.anyio
 BOB = "/v1/admin/users/bob"
+TABLES = ("users", "spaces", "members", "grants", "invites")
 
 
 @pytest.fixture
@@ -36,6 +37,24 @@ async def let_the_days_pass(auth):
     for table in ("users", "spaces"):
         await auth.sql(f"update {table} set purge_from = cluster_time() where purge_from is not null")
     await sweep(auth.services.pool)
+
+
+async def back_up(auth):
+    for table in TABLES:
+        await auth.sql(f"create table old_{table} as table {table}")
+    return await rights_in(auth.services.pool, "backup")
+
+
+async def restore(auth, backup):
+    """Returns what the operator is told."""
+    witnesses = [Witness(await rights_in(auth.services.pool, "later"), backup)]
+    await auth.sql("truncate users cascade")
+    for table in TABLES:
+        await auth.sql(f"insert into {table} overriding system value table old_{table}")
+    steps = [*handover_steps(backup, witnesses), *Revocations(backup, witnesses)]
+    for statement in (each for step in steps for each in step.statements):
+        await auth.sql(*statement)
+    return [step.words for step in steps]
 
 
 async def test_files_shares_and_links_outlast_the_purge_of_the_leaver(auth, people):
@@ -110,26 +129,16 @@ async def test_an_older_backup_keeps_the_files_and_names_the_command_that_hands_
     auth, people, was_deleted
 ):
     boss, _, bob = people
-    space, pool = await bob.space(), auth.services.pool
+    space = await bob.space()
     secret = await link(bob, space, "/offer")
     if was_deleted:
         await boss.do("DELETE", BOB)
-    backup, tables = await rights_in(pool, "backup"), ("users", "spaces", "members", "grants")
-    for table in tables:
-        await auth.sql(f"create table old_{table} as table {table}")
+    backup = await back_up(auth)
     if was_deleted:
         await boss.do("POST", f"{BOB}/restore")
     await boss.do("POST", f"{BOB}/transfer", to="ann")
     await let_the_days_pass(auth)
-    witnesses = [Witness(await rights_in(pool, "later"), backup)]
-    await auth.sql("truncate users cascade")
-    for table in tables:
-        await auth.sql(f"insert into {table} overriding system value table old_{table}")
-
-    steps = [*handover_steps(backup, witnesses), *Revocations(backup, witnesses)]
-    for statement in (each for step in steps for each in step.statements):
-        await auth.sql(*statement)
-    (advice,) = [step.words for step in steps if "user delete" in step.words]
+    (advice,) = [words for words in await restore(auth, backup) if "user delete" in words]
     assert advice.endswith("cv admin user delete bob --transfer-to ann")
     await let_the_days_pass(auth)
     assert (await auth.revocations())["deleted"] == []
@@ -142,3 +151,15 @@ async def test_an_older_backup_keeps_the_files_and_names_the_command_that_hands_
 async def test_each_handover_needs_a_recent_sign_in(auth, people):
     await auth.sql("update families set proved_at = now() - interval '6 min'")
     assert (await people[0].ask("POST", f"{BOB}/transfer", to="boss")).status_code == 403
+
+
+async def test_a_restore_that_keeps_the_files_opens_no_invitation_of_the_leaver(auth, people):
+    boss, _, bob = people
+    await auth.make_admin(bob)
+    await bob.do("POST", "/v1/admin/invites", admin=True)
+    await boss.do("DELETE", BOB)
+    backup = await back_up(auth)
+    await boss.do("POST", f"{BOB}/restore")
+    await boss.do("POST", f"{BOB}/transfer", to="ann")
+    await restore(auth, backup)
+    assert await auth.sql("select count(*) from open_invites") == 0
