@@ -163,3 +163,15 @@ async def test_a_restore_that_keeps_the_files_opens_no_invitation_of_the_leaver(
     await boss.do("POST", f"{BOB}/transfer", to="ann")
     await restore(auth, backup)
     assert await auth.sql("select count(*) from open_invites") == 0
+
+
+async def test_the_receiver_keeps_the_folders_that_the_leaver_shared_with_her_or_her_team(auth, people):
+    boss, ann, bob = people
+    team = await boss.team(ann="reader", bob="reader")
+    place = {"space": await bob.space(), "root": 5, "path": "/a", "rw": True}
+    shares = [await bob.do("POST", "/v1/grants", **place, **whom) for whom in ({"team": team}, {"to": "ann"})]
+    await boss.do("POST", f"{BOB}/transfer", to="ann")
+    received = [each["id"] for each in await ann.get("/v1/grants") if each["direction"] == "received"]
+    for share in shares:
+        assert share["id"] in received
+        assert (await auth.claims(ann, grant=share["id"])).role == "editor"

@@ -19,7 +19,7 @@ create index grants_until on grants (until) where kind in ('link', 'file') and e
 
 create or replace view working_grants as
 select g.id, g.kind, g.space_id, g.given_by, g.to_user, g.label, g.secret_hash, g.root, g.path, g.rw, g.until,
-    g.password_hash, g.downloads, g.max_downloads, g.created_at, g.is_folder, g.to_team
+    g.password_hash, g.downloads, g.max_downloads, g.created_at, g.is_folder, g.to_team, g.is_inherited
 from grants g
 join users giver on giver.id = g.given_by and giver.disabled_at is null
 join members m on m.space_id = g.space_id and m.user_id = g.given_by and m.role in ('owner', 'editor')
@@ -27,12 +27,13 @@ join spaces s on s.id = g.space_id and s.deleted_at is null
 where g.ended_at is null and (g.until is null or g.until > clock_timestamp());
 
 -- Who has which working grant now, and since when: the one definition, for tickets, lists and suggestions.
+-- A member who inherits a grant to the team keeps it, because a mount may have unsent changes under it.
 create view received_grants as
 select g.to_user as user_id, g.created_at as since, g.* from working_grants g where g.to_user is not null
 union all
 select m.user_id, greatest(g.created_at, m.since), g.* from working_grants g
 join spaces team on team.id = g.to_team and team.deleted_at is null
-join members m on m.space_id = team.id and m.user_id <> g.given_by;
+join members m on m.space_id = team.id and (m.user_id <> g.given_by or g.is_inherited);
 
 -- With this row, all users are suggested for sharing.
 create table open_directory (one boolean primary key default true check (one));
