@@ -30,7 +30,7 @@ _END_FAMILY: Final = (
 _END_GRANT: Final = "update grants set ended_at = clock_timestamp(), end_reason = 'revoked' where id = $1"
 _END_GIVEN: Final = """
     update grants set ended_at = clock_timestamp(), end_reason = 'membership'
-    where space_id = $1 and given_by = $2 and ended_at is null
+    where space_id = $1 and given_by = $2 and ended_at is null and id <> all($3)
 """
 _MAKE_OWNER: Final = """
     insert into members (space_id, user_id, role) values ($1, $2, 'owner')
@@ -63,6 +63,13 @@ class Witness:
             for row in restored.tables["auth.spaces"]
             if row["kind"] == "personal" and self.rows["spaces"].get(row["id"], row)["kind"] == "team"
         }
+        self.inherited: dict[tuple[str, str], list[int]] = {}  # by space and giver
+        for row in restored.tables["auth.grants"]:
+            key, later = (row["space_id"], row["given_by"]), self.rows["grants"].get(row["id"])
+            may_give = key in self.members and self.members[key]["role"] != "reader"
+            # Only a handover lets a grant outlast its giver's role. ``given_by`` would not show that after a restore.
+            if later and not later["ended_at"] and not may_give:
+                self.inherited.setdefault(key, []).append(int(row["id"]))
         heads = {row["space_id"]: row for row in restored.tables["auth.audit_heads"]}
         self._lacked, self._told = set(heads), set[tuple[str, str, str]]()
         for line in rights.tables["auth.audit"]:
@@ -234,7 +241,9 @@ class Revocations:
             roles.pop(heir or payer, None)
         for user, role in roles.items():
             if role != members[user]["role"]:
-                yield _lowering(space, self._users[user], members[user]["role"], role)
+                key = (space["id"], user)
+                spared = [grant for each in self._witnesses for grant in each.inherited.get(key, [])]
+                yield _lowering(space, self._users[user], members[user]["role"], role, spared)
 
     def _later_role(self, space: Row, member: Row) -> str:
         """Never a higher one. "": none."""
@@ -312,9 +321,10 @@ def narrowed(grant: Row, later: Row) -> dict[str, Statement]:
     return limits
 
 
-def _lowering(space: Row, user: Row, before: str, role: str) -> Step:
+def _lowering(space: Row, user: Row, before: str, role: str, spared: list[int]) -> Step:
+    """The ``spared`` grants only pause, until they are handed over again."""
     numbers, name = (int(space["id"]), int(user["id"])), user["name"]
-    given: list[Statement] = [] if role == "editor" else [(_END_GIVEN, *numbers)]
+    given: list[Statement] = [] if role == "editor" else [(_END_GIVEN, *numbers, spared)]
     if not role:
         return Step(
             f"removed {name} from the space {space['name']}",

@@ -175,3 +175,17 @@ async def test_the_receiver_keeps_the_folders_that_the_leaver_shared_with_her_or
     for share in shares:
         assert share["id"] in received
         assert (await auth.claims(ann, grant=share["id"])).role == "editor"
+
+
+async def test_inherited_links_in_teams_outlast_restores_after_the_purge_of_the_leaver(auth, people):
+    boss, _, bob = people
+    teams = [await boss.team(role, bob="editor", ann=role) for role in ("editor", "reader")]
+    links = [await link(bob, each, "/offer") for each in (await bob.team("alone"), *teams)]
+    backup = await back_up(auth)
+    await boss.do("POST", f"{BOB}/transfer", to="ann")
+    await let_the_days_pass(auth)
+    for _ in range(2):
+        await restore(auth, backup)
+        assert await auth.sql("select count(*) from working_grants") == 0
+    await (await auth.log_in("boss")).do("POST", f"{BOB}/transfer", to="ann")
+    assert [await opens(auth, each) for each in links] == [True, True, False]
