@@ -143,12 +143,15 @@ class Revocations:
 
     def _of_user(self, user: Row) -> Iterator[Step]:
         later, name, number = self._later_user(user), user["name"], int(user["id"])
-        if later["disabled_at"] and not user["disabled_at"]:
-            why = f", who was deleted since. The files stay until cv admin user delete {name}"
-            if any(user["id"] in each.leavers for each in self._witnesses):
-                why = ""  # that command would delete them; ``handovers`` names the right one
+        is_leaver = any(user["id"] in each.leavers for each in self._witnesses)
+        if (later["disabled_at"] or is_leaver) and not user["disabled_at"]:
+            why = ""
+            if not later["disabled_at"]:
+                why = ", who would have the files again. After the handover, restore and enable this user"
+            elif later["deleted_at"] and not is_leaver:  # for a leaver, ``handovers`` names the command
+                why = f", who was deleted since. The files stay until cv admin user delete {name}"
             yield Step(
-                f"disabled the user {name}{why if later['deleted_at'] else ''}",
+                f"disabled the user {name}{why}",
                 [("update users set disabled_at = now() where id = $1", number), (_END_SIGN_INS, number)],
                 (ACCOUNTS, "user.change", f"{name}: disabled true"),
             )

@@ -189,3 +189,11 @@ async def test_inherited_links_in_teams_outlast_restores_after_the_purge_of_the_
         assert await auth.sql("select count(*) from working_grants") == 0
     await (await auth.log_in("boss")).do("POST", f"{BOB}/transfer", to="ann")
     assert [await opens(auth, each) for each in links] == [True, True, False]
+
+
+async def test_a_restore_disables_a_leaver_who_had_come_back_without_the_files(auth, people):
+    backup = await back_up(auth)
+    await people[0].do("POST", f"{BOB}/transfer", to="ann")
+    await people[0].do("POST", f"{BOB}/restore")
+    await restore(auth, backup)
+    assert await auth.sql("select array_agg(name) from users where disabled_at is not null") == ["bob"]
