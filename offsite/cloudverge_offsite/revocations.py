@@ -137,9 +137,11 @@ class Revocations:
     def _later_user(self, user: Row, kind: str = "user") -> Row:
         return self._latest("users", user, ACCOUNTS, kind, user["name"])
 
-    def _is_deleted_since(self, space: Row) -> bool:
+    def _is_deleted_team(self, space: Row) -> bool:
+        """Whether it was deleted since, as a team. A handover may have made it one."""
         later = self._latest("spaces", space, space["id"], "space", space["name"].partition(" ")[0])
-        return bool(later["deleted_at"] and not space["deleted_at"])
+        is_back = not space["deleted_at"] or space["kind"] == "personal"  # ``handovers`` keeps the latter
+        return bool(later["kind"] == "team" and later["deleted_at"] and is_back)
 
     def _of_user(self, user: Row) -> Iterator[Step]:
         later, name, number = self._later_user(user), user["name"], int(user["id"])
@@ -203,8 +205,7 @@ class Revocations:
         states = self._states("grants", grant)
         # The end of a space can be undone, and ends its grants only so long.
         if any(each["ended_at"] and each["end_reason"] != "space" for each in states) or any(
-            each["kind"] == "team" and self._is_deleted_since(each)
-            for each in (space, self._spaces.get(grant["to_team"], space))
+            self._is_deleted_team(each) for each in (space, self._spaces.get(grant["to_team"], space))
         ):
             line = (space["id"], f"{noun}.end", f"{number}: {grant['path']}")
             yield Step(f"ended {which}", [(_END_GRANT, int(number))], line)
@@ -214,10 +215,11 @@ class Revocations:
             yield Step(f"limited {which}: {told}", list(limits.values()), line)
 
     def _of_space(self, space: Row, members: dict[str, Row]) -> Iterator[Step]:
-        if space["kind"] == "team" and self._is_deleted_since(space):
+        if self._is_deleted_team(space):
+            when = " after the handover" if space["kind"] == "personal" else ""
             yield Step(
                 f"the space {space['name']} was deleted since, and is back for its members: "
-                f"cv space delete {space['id']} deletes it"
+                f"cv space delete {space['id']} deletes it{when}"
             )
         roles = {user: self._later_role(space, row) for user, row in members.items()}
         payer = space["owner_id"]

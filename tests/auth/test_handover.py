@@ -197,3 +197,20 @@ async def test_a_restore_disables_a_leaver_who_had_come_back_without_the_files(a
     await people[0].do("POST", f"{BOB}/restore")
     await restore(auth, backup)
     assert await auth.sql("select array_agg(name) from users where disabled_at is not null") == ["bob"]
+
+
+@pytest.mark.parametrize("was_deleted", [False, True])
+async def test_a_restore_ends_the_links_of_files_that_the_receiver_has_deleted(auth, people, was_deleted):
+    boss, ann, bob = people
+    secret = await link(bob, space := await bob.space(), "/offer")
+    if was_deleted:
+        await boss.do("DELETE", BOB)
+    backup = await back_up(auth)
+    if was_deleted:
+        await boss.do("POST", f"{BOB}/restore")
+    await boss.do("POST", f"{BOB}/transfer", to="ann")
+    await ann.do("DELETE", f"/v1/spaces/{space}")
+    told = await restore(auth, backup)
+    await (await auth.log_in("boss")).do("POST", f"{BOB}/transfer", to="ann")
+    assert not await opens(auth, secret)
+    assert any(f"cv space delete {space}" in words for words in told)
