@@ -3,8 +3,9 @@
 After an error, and with an auth that does not wait, they are fetched twice a second.
 
 Auth lists everything that ended in the last three minutes. There is no cursor, so nothing is missed, whatever the
-order of its commits, and a process that has just started learns everything that still matters. An entry is forgotten
-``KEEP_S`` after auth listed it last, when all older tickets have expired.
+order of its commits, and a process that has just started learns everything that still matters. An epoch is forgotten
+``KEEP_S`` after auth listed it last, when all older tickets have expired. A link has no tickets, and can work again,
+such as after a handover. So it has ended only while auth lists it.
 
 A raised epoch applies here as soon as it is known. The callbacks in ``on_raised`` run beside the polling, so a slow
 one delays neither the others nor the next poll. A callback that fails is called again until it succeeds.
@@ -37,7 +38,7 @@ class Revocations:
     def __init__(self, authority: Authority, on_deleted: Callable[[], None]) -> None:
         self._authority = authority
         self._epochs: dict[SpaceId, tuple[Epoch, float]] = {}  # and the time when auth listed it last
-        self._links: dict[int, float] = {}
+        self._links: frozenset[int] = frozenset()
         self.deleted: frozenset[SpaceId] = frozenset()  # spaces to be purged
         self.owners: dict[int, int] = {}  # of the spaces in auth's last answer
         self.keys: AuthKeys | None = None  # in auth's last answer
@@ -86,7 +87,7 @@ class Revocations:
             if epoch > known:
                 raised[space] = Epoch(epoch)
             self._epochs[space] = (max(known, Epoch(epoch)), now_s)
-        self._links.update(dict.fromkeys(ended.links, now_s))
+        self._links = frozenset(ended.links)
         before, self.deleted = self.deleted, frozenset(map(SpaceId, ended.deleted))
         if self.deleted != before:  # also after a purge, which has freed a part of a quota
             self._on_deleted()
@@ -95,7 +96,6 @@ class Revocations:
     def _forget(self, now_s: float) -> None:
         oldest_s = now_s - KEEP_S
         self._epochs = {space: row for space, row in self._epochs.items() if row[1] >= oldest_s}
-        self._links = {link: seen_s for link, seen_s in self._links.items() if seen_s >= oldest_s}
 
     async def run(self) -> None:
         """Until cancelled."""

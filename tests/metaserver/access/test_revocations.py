@@ -121,7 +121,7 @@ async def test_old_revocations_are_forgotten_when_older_tickets_have_expired(aut
     auth.spaces, auth.ended = {}, []
     now_s += module.KEEP_S - 1
     await known.poll()
-    assert (known.epoch_of(7), known.ended(11, 7)) == (3, True)
+    assert known.epoch_of(7) == 3
     now_s += 2
     await known.poll()
     assert (known.epoch_of(7), known.ended(11, 7)) == (0, False)
@@ -159,3 +159,11 @@ async def test_when_auth_was_away_for_long_links_end(auth, known, monkeypatch):
     await until(lambda: not known.ended(12, 7), "it has heard from auth")
     monkeypatch.setattr(module, "TRUST_S", -1.0)
     assert known.ended(12, 7)
+
+
+async def test_a_link_works_again_as_soon_as_auth_stops_listing_it(auth, authority):
+    known = Revocations(authority, ignore)
+    for listed in ([11], []):
+        auth.ended = listed
+        await known.poll()
+        assert known.ended(11, 7) == bool(listed)
