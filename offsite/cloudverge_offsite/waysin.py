@@ -46,6 +46,11 @@ def steps_for(restored: Rights, witnesses: Sequence[Witness]) -> Iterator[Step]:
             yield from steps
         if "auth.emails" not in restored.missing:
             yield from _of_mail(restored, later)
+        elif later.tables["auth.mail_server"] or later.tables["auth.emails"]:
+            yield Step(
+                "NOT restored: the mail server and the e-mail addresses, which this backup's version lacks. "
+                "Mail is off, also for alerts: run cv admin mail set, and let users add their addresses again"
+            )
     spaces = restored.by_id("spaces")
     for group in restored.tables["auth.member_groups"]:
         witness = next((each for each in newest if each.continues(group["space_id"])), None)

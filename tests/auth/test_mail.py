@@ -11,6 +11,9 @@ from cloudverge_auth.mail import digests, rounds
 from cloudverge_auth.mail.alerts import LOOKS_UNTIL_OVER, Alerts
 from cloudverge_auth.mail.health import Health, problems_in
 from cloudverge_auth.services import sweep
+from cloudverge_offsite.revocations import Witness
+from cloudverge_offsite.rights import Rights, rights_in
+from cloudverge_offsite.waysin import steps_for
 from tests.auth.conftest import PASSWORD, User
 from tests.auth.smtpserver import SMTP_PASSWORD, mailbox
 
@@ -314,3 +317,11 @@ async def test_the_rounds_go_on_after_a_failure_and_send_alerts(site, monkeypatc
     finally:
         running.cancel()
         await asyncio.wait([running])
+
+
+async def test_restoring_a_version_without_mail_says_that_mail_is_off(site):
+    later = await rights_in(site.auth.services.pool, "later")
+    lacked = {"auth.emails": [], "auth.mail_server": []}
+    backup = Rights("backup", later.tables | lacked, frozenset(lacked))
+    (step,) = steps_for(backup, [Witness(later, backup)])
+    assert "Mail is off" in step.words
