@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from asyncpg.pool import PoolConnectionProxy
 
 WRONG_MESSAGE = "user name or password is wrong"
+_ADDRESS_HINT = ": if your user name differs from your e-mail address, enter the user name"
 
 
 class Credentials(msgspec.Struct, frozen=True):
@@ -145,7 +146,8 @@ class Accounts:
             row = await connected.fetchrow(_USER, given.user)
         known: str | None = row["password_hash"] if row is not None else None
         if not await self._passwords.check(known, given.password) or row is None or not known:
-            raise Denied(Code.UNAUTHORIZED, WRONG_MESSAGE)
+            # The hint depends only on what was typed, so it tells nothing about any account.
+            raise Denied(Code.UNAUTHORIZED, WRONG_MESSAGE + (_ADDRESS_HINT if "@" in given.user else ""))
         return UserId(row["id"]), known
 
     async def offer_totp(self, given: Credentials, host: str) -> Offer:

@@ -325,3 +325,12 @@ async def test_restoring_a_version_without_mail_says_that_mail_is_off(site):
     backup = Rights("backup", later.tables | lacked, frozenset(lacked))
     (step,) = steps_for(backup, [Witness(later, backup)])
     assert "Mail is off" in step.words
+
+
+async def test_who_knows_only_the_address_is_told_to_sign_in_with_the_user_name(site):
+    await site.forget(BOB)
+    assert site.box.take(BOB, "for bob").startswith("Your user name is “bob”.")
+    (said,) = {
+        (await site.auth.post("/v1/login", user=each, password=PASSWORD)).text for each in (BOB, OTHER)
+    }
+    assert "enter the user name" in said

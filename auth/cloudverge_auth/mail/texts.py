@@ -51,17 +51,23 @@ def invitation(url: str, by: str, team: str, secret: str, until: datetime | None
 def reset(url: str, user: str, secret: str) -> Message:
     """To a user who has forgotten the password."""
     paragraphs = (
-        f"To set a new password for the account {user}, open this link within 30 minutes. It works once.",
+        _user_name(user),
+        "To set a new password, open this link within 30 minutes. It works once.",
         f"{url}/reset?secret={secret}",
         "If you did not ask for this, ignore this message. Your password stays as it is.",
     )
-    return Message("reset", "Set a new password", paragraphs)
+    return Message("reset", f"Set a new password for {user}", paragraphs)
+
+
+def _user_name(user: str) -> str:
+    return f"Your user name is “{user}”. You need this name to sign in."
 
 
 def changed(url: str, user: str, what: str) -> Message:
     """So that the owner of an account notices a thief."""
     paragraphs = (
         f"The {what} of the account {user} at {url} was changed.",
+        *([_user_name(user)] if what == "password" else []),
         "If you did not do this, ask your administrator for a new password at once.",
     )
     return Message("security", f"Your {what} was changed", paragraphs)
