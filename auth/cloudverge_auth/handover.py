@@ -73,7 +73,7 @@ async def carry_out(
     await connected.execute("delete from members where space_id = $1 and user_id = $2", space, user)
     for each in (space, *transfer.teams):
         await connected.execute(_MAKE_OWNER, each, transfer.to_id)
-        await notices.of_member(connected, each, transfer.to_id, caller.user)
+        await notices.of_handover(connected, each, transfer.to_id, caller.user)
         await audit.record(connected, caller, each, "space.transfer", detail)
     moved = await connected.fetch(_MOVE_GRANTS, user, transfer.to_id, transfer.grants)
     await connected.execute(_END_REST, space, user)

@@ -27,7 +27,10 @@ UPLOADS_GATHER: Final = timedelta(minutes=5)  # so that a folder of photos makes
 
 
 class Notice(msgspec.Struct, frozen=True):
-    """``name``: of the file, folder or space. ``root``: the folder of the uploads. ``by``: "" if no user did it."""
+    """``name``: of the file, folder or space. ``root``: the folder of the uploads. ``by``: "" if no user did it.
+
+    ``team``: the one with which a folder is shared.
+    """
 
     id: int
     kind: Literal["folder", "file", "team", "space", "upload"]
@@ -40,6 +43,8 @@ class Notice(msgspec.Struct, frozen=True):
     space: int
     grant: int
     root: int
+    team: str
+    is_handover: bool
 
     @property
     def text(self) -> str:
@@ -48,7 +53,10 @@ class Notice(msgspec.Struct, frozen=True):
         if self.kind == "upload":
             return f"{count_in_words(self.files, 'file')} arrived in “{self.name}” through your link for uploads."
         if self.kind in ("folder", "file"):
-            return f"{who} shared {what} with you."
+            whom = f"your team “{self.team}”" if self.team else "you"
+            return f"{who} shared {what} with {whom}."
+        if self.is_handover:
+            return f"You now own the files and links in “{self.name}”, which {who} handed over to you."
         return f"{who} added you to {what}." if who else f"You are now a member of {what}."
 
 
@@ -66,7 +74,12 @@ async def of_member(
     connected: "PoolConnectionProxy", space: SpaceId, user: UserId, by: UserId | None
 ) -> None:
     """Tell a new member, unless that was the member's own doing."""
-    await connected.execute(_OF_MEMBER, timedelta(), space, user, by)
+    await connected.execute(_OF_MEMBER, timedelta(), space, user, by, "member")
+
+
+async def of_handover(connected: "PoolConnectionProxy", space: SpaceId, user: UserId, by: UserId) -> None:
+    """The same for the new owner of a leaver's space."""
+    await connected.execute(_OF_MEMBER, timedelta(), space, user, by, "handover")
 
 
 async def of_upload(pool: asyncpg.Pool, token: str) -> None:
@@ -109,7 +122,7 @@ where g.id = $2
 """  # noqa: S608  # our own text
 _OF_MEMBER = f"""
 insert into notices (user_id, kind, by_user, space_id, mail_at)
-select u.id, 'member', $4, $2, {_MAIL_AT} from users u where u.id = $3 and u.id is distinct from $4::bigint
+select u.id, $5, $4, $2, {_MAIL_AT} from users u where u.id = $3 and u.id is distinct from $4::bigint
 """  # noqa: S608  # our own text
 _OF_UPLOAD = f"""
 insert into notices as n (user_id, kind, grant_id, mail_at)
@@ -128,9 +141,10 @@ where n.user_id = $1 and case n.kind
 """
 _LIST = f"""
 select n.id, n.at, n.is_read, n.files, coalesce(b.name, '') as by, coalesce(b.display_name, '') as by_display_name,
-    case when n.kind = 'upload' then 'upload' when n.kind = 'member' then replace(s.kind, 'personal', 'space')
+    case when n.kind = 'upload' then 'upload' when g.id is null then replace(s.kind, 'personal', 'space')
         when g.kind = 'file' then 'file' else 'folder' end as kind,
     coalesce(substring(g.path from '([^/]+)/*$'), s.name) as name,
+    coalesce((select name from spaces where id = g.to_team), '') as team, n.kind = 'handover' as is_handover,
     s.id as space, coalesce(g.id, 0) as grant, coalesce(g.root, 0) as root
 {_VISIBLE} and ($2::bigint[] is null or n.id = any($2)) order by n.at desc, n.id desc limit {MAX_LISTED}
 """  # noqa: S608  # our own text

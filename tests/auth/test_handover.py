@@ -214,3 +214,10 @@ async def test_a_restore_ends_the_links_of_files_that_the_receiver_has_deleted(a
     await (await auth.log_in("boss")).do("POST", f"{BOB}/transfer", to="ann")
     assert not await opens(auth, secret)
     assert any(f"cv space delete {space}" in words for words in told)
+
+
+async def test_the_receiver_is_told_that_she_owns_the_files_and_links(people):
+    boss, ann, _ = people
+    await boss.do("POST", f"{BOB}/transfer", to="ann")
+    (notice,) = await ann.get("/v1/notices")
+    assert notice["text"].startswith("You now own the files and links in “Files of bob”")

@@ -334,3 +334,12 @@ async def test_who_knows_only_the_address_is_told_to_sign_in_with_the_user_name(
         (await site.auth.post("/v1/login", user=each, password=PASSWORD)).text for each in (BOB, OTHER)
     }
     assert "enter the user name" in said
+
+
+async def test_a_message_about_one_share_names_the_team_and_links_to_the_share(site):
+    team = await site.bob.team(ann="reader")
+    await site.share(team=team)
+    await site.mail_notices()
+    (notice,) = await site.bob.get("/v1/notices")
+    assert notice["text"] == "ann shared the folder “Plans” with your team “crew”."
+    assert site.box.link(BOB) == f"{URL}/notices/{notice['id']}"

@@ -33,7 +33,7 @@ async def _send(mailer: Mailer, user: UserId) -> None:
         claimed = [row["id"] for row in await connected.fetch(_CLAIM, user, MAX_ATTEMPTS)]
         to = await connected.fetchrow(_RECIPIENT, user)
     if to and (found := await notices.visible(mailer.pool, user, claimed)):
-        message = texts.digest(mailer.url, to["name"], [each.text for each in found])
+        message = texts.digest(mailer.url, to["name"], {each.id: each.text for each in found})
         if not await mailer.tell(to["address"], message):
             return
     async with connection(mailer.pool) as connected:

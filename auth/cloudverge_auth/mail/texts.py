@@ -1,6 +1,6 @@
 """What the messages say. Pure. They are plain text, and ``url`` is always the configured address of the page."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Final, Literal, NamedTuple
 
@@ -73,13 +73,14 @@ def changed(url: str, user: str, what: str) -> Message:
     return Message("security", f"Your {what} was changed", paragraphs)
 
 
-def digest(url: str, user: str, sentences: Sequence[str]) -> Message:
-    """One or more notices."""
-    subject = (
-        sentences[0].removesuffix(".") if len(sentences) == 1 else f"You have {len(sentences)} new notices"
-    )
+def digest(url: str, user: str, sentences: Mapping[int, str]) -> Message:
+    """One or more notices, by their ids."""
+    subject, link = f"You have {len(sentences)} new notices", f"{url}/notices"
+    if len(sentences) == 1:
+        ((number, sentence),) = sentences.items()
+        subject, link = sentence.removesuffix("."), f"{link}/{number}"
     end = f"This message is for the account {user}. You can turn such messages off at {url}/email"
-    return Message("notice", subject, (*sentences, f"{url}/notices", end))
+    return Message("notice", subject, (*sentences.values(), link, end))
 
 
 def alert(url: str, problems: Sequence[str]) -> Message:

@@ -32,10 +32,10 @@ alter table invites add column mailed_to text not null default '';         -- se
 create table notices (
     id bigint generated always as identity primary key,
     user_id bigint not null references users on delete cascade,
-    kind text not null check (kind in ('share', 'member', 'upload')),
+    kind text not null check (kind in ('share', 'member', 'handover', 'upload')),
     by_user bigint,                               -- no reference: checking it would lock a user after a space
     grant_id bigint references grants on delete cascade,    -- the share, or the token of the link for uploads
-    space_id bigint,                              -- kind member
+    space_id bigint,                              -- for the kinds without a grant
     files bigint not null default 1,              -- kind upload
     at timestamptz not null default now(),
     is_read boolean not null default false,
