@@ -163,8 +163,11 @@ class Accounts:
                 )
             return await factors.offer(connected, user, given.user, host)
 
-    async def change_password(self, caller: Caller, old: str, new: str, address: str) -> None:
-        """Set a new password and end all other sign-ins of the caller; raises Denied(FORBIDDEN), Refused(BUSY)."""
+    async def change_password(self, caller: Caller, old: str, new: str, address: str) -> str:
+        """Set a new password and end all other sign-ins of the caller; raises Denied(FORBIDDEN), Refused(BUSY).
+
+        Returns the e-mail address that the caller has lost by this, or "".
+        """
         charges = loginrate.login_charges(caller.user_name, address)
         await loginrate.charge(self._pool, charges)
         async with connection(self._pool) as connected:
@@ -183,14 +186,14 @@ class Accounts:
                 await _set_password(connected, caller, caller.user, hashed)
                 await epochs.raise_spaces_of_caller(connected, caller.user)
                 await audit.record(connected, caller, ACCOUNTS, "password.change", caller.user_name)
-                return
-        await self.change_password(caller, old, new, address)  # changed meanwhile: check again
+                return await addresses.distrust(connected, caller)
+        return await self.change_password(caller, old, new, address)  # changed meanwhile: check again
 
-    async def reset_password(self, caller: Caller, name: str, new: str) -> None:
+    async def reset_password(self, caller: Caller, name: str, new: str) -> str:
         """Set the password of another user, for an administrator. Ends all sign-ins of that user.
 
         Only the caller's own sign-in continues. Single sign-on ends for the user, with the rights from groups. Raises
-        Denied(FORBIDDEN), Refused(NOT_FOUND).
+        Denied(FORBIDDEN), Refused(NOT_FOUND). Returns the same as ``change_password``.
         """
         hashed = await self._passwords.hash_new(new, name)
         async with transaction(self._pool) as connected:
@@ -204,6 +207,7 @@ class Accounts:
                 await members.follow_user(connected, user)
             detail = f"{name}, whose single sign-on ends" if had_sso else name
             await audit.record(connected, caller, ACCOUNTS, "password.reset", detail)
+            return await addresses.distrust(connected, caller) if user == caller.user else ""
 
     async def display_name(self, user: UserId) -> str:
         """The name that the user has chosen for others to see; "": none."""

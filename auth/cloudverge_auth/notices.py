@@ -1,4 +1,4 @@
-"""Notices of new shares, memberships and uploads.
+"""Notices of new shares, memberships and uploads, and of the loss of an e-mail address.
 
 A notice only refers to a right. Its names are read from that right whenever it is shown, counted or mailed. So it
 disappears with the right, however that ends.
@@ -33,7 +33,7 @@ class Notice(msgspec.Struct, frozen=True):
     """
 
     id: int
-    kind: Literal["folder", "file", "team", "space", "upload"]
+    kind: Literal["folder", "file", "team", "space", "upload", "mail"]
     at: datetime
     is_read: bool
     by: str
@@ -50,6 +50,8 @@ class Notice(msgspec.Struct, frozen=True):
     def text(self) -> str:
         """One sentence, for the page and for mail."""
         who, what = person(self.by, self.by_display_name), f"the {self.kind} “{self.name}”"
+        if self.kind == "mail":
+            return "Your e-mail address was removed for safety when you changed your password: add it again."
         if self.kind == "upload":
             return f"{count_in_words(self.files, 'file')} arrived in “{self.name}” through your link for uploads."
         if self.kind in ("folder", "file"):
@@ -80,6 +82,11 @@ async def of_member(
 async def of_handover(connected: "PoolConnectionProxy", space: SpaceId, user: UserId, by: UserId) -> None:
     """The same for the new owner of a leaver's space."""
     await connected.execute(_OF_MEMBER, timedelta(), space, user, by, "handover")
+
+
+async def of_lost_address(connected: "PoolConnectionProxy", user: UserId) -> None:
+    """Tell a user that a new password has removed the e-mail address. It is shown until there is one again."""
+    await connected.execute(_OF_LOST_ADDRESS, user)
 
 
 async def of_upload(pool: asyncpg.Pool, token: str) -> None:
@@ -124,6 +131,10 @@ _OF_MEMBER = f"""
 insert into notices (user_id, kind, by_user, space_id, mail_at)
 select u.id, $5, $4, $2, {_MAIL_AT} from users u where u.id = $3 and u.id is distinct from $4::bigint
 """  # noqa: S608  # our own text
+_OF_LOST_ADDRESS = """
+insert into notices (user_id, kind, space_id)
+select $1, 'mail', id from spaces where owner_id = $1 and kind = 'personal'
+"""
 _OF_UPLOAD = f"""
 insert into notices as n (user_id, kind, grant_id, mail_at)
 select u.id, 'upload', g.id, {_MAIL_AT}
@@ -137,11 +148,12 @@ from notices n left join grants g on g.id = n.grant_id left join users b on b.id
 join spaces s on s.id = coalesce(n.space_id, g.space_id) and s.deleted_at is null
 where n.user_id = $1 and case n.kind
     when 'share' then exists (select from received_grants r where r.id = n.grant_id and r.user_id = $1)
+    when 'mail' then not exists (select from emails where user_id = $1)
     else exists (select from members m where m.space_id = s.id and m.user_id = $1) end
 """
 _LIST = f"""
 select n.id, n.at, n.is_read, n.files, coalesce(b.name, '') as by, coalesce(b.display_name, '') as by_display_name,
-    case when n.kind = 'upload' then 'upload' when g.id is null then replace(s.kind, 'personal', 'space')
+    case when n.kind in ('upload', 'mail') then n.kind when g.id is null then replace(s.kind, 'personal', 'space')
         when g.kind = 'file' then 'file' else 'folder' end as kind,
     coalesce(substring(g.path from '([^/]+)/*$'), s.name) as name,
     coalesce((select name from spaces where id = g.to_team), '') as team, n.kind = 'handover' as is_handover,

@@ -343,3 +343,21 @@ async def test_a_message_about_one_share_names_the_team_and_links_to_the_share(s
     (notice,) = await site.bob.get("/v1/notices")
     assert notice["text"] == "ann shared the folder “Plans” with your team “crew”."
     assert site.box.link(BOB) == f"{URL}/notices/{notice['id']}"
+
+
+@pytest.mark.parametrize("as_administrator", [False, True])
+async def test_a_new_password_removes_the_address_of_another_sign_in_and_says_so(site, as_administrator):
+    ann, thief = site.ann, await site.auth.log_in("ann")
+    assert thief.device == ann.device
+    await site.confirm(thief, OTHER)
+    if as_administrator:
+        await ann.do("PUT", "/v1/admin/users/ann/password", new=NEW)
+    else:
+        await ann.do("POST", "/v1/password", old=PASSWORD, new=NEW)
+    await site.forget("ann")
+    (subject,) = [each["Subject"] for each in site.box.messages if each["To"] == OTHER]
+    assert "add your e-mail address again" in subject
+    assert "address was removed" in (await texts_of(ann))[0]
+    await site.confirm(ann, ANN)
+    await ann.do("POST", "/v1/password", old=NEW, new=PASSWORD)
+    assert ((await ann.get("/v1/email"))["address"], await texts_of(ann)) == (ANN, [])

@@ -115,7 +115,7 @@ class ResetFinish(LinkSecret):
 
 
 class NoticeOut(BaseModel):
-    """``kind``: folder, file, team, space or upload. ``root``: the inode of the grant."""
+    """``kind``: folder, file, team, space, upload or mail. ``root``: the inode of the grant."""
 
     id: int
     kind: str

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Literal
 import asyncpg
 import msgspec
 
-from cloudverge_auth import audit, signins
+from cloudverge_auth import audit, notices, signins
 from cloudverge_auth.audit import ACCOUNTS
 from cloudverge_auth.mail import texts
 from cloudverge_auth.mail.mailer import Mailer
@@ -81,7 +81,7 @@ async def confirm(mailer: Mailer, caller: Caller, secret: str) -> None:
                 f"this link was used, has expired, or is not for the account {caller.user_name}: ask for a new one",
             )
         before = await connected.fetchval("select address from emails where user_id = $1", caller.user)
-        await connected.execute(_SET, caller.user, address, caller.device)
+        await connected.execute(_SET, caller.user, address, caller.device, caller.family)
         await audit.record(connected, caller, ACCOUNTS, "email.confirm", caller.user_name)
     if before not in (None, address):
         await mailer.tell(before, texts.changed(mailer.url, caller.user_name, "e-mail address"))
@@ -108,6 +108,24 @@ async def clear(connected: "PoolConnectionProxy", user: UserId) -> str:
     return await connected.fetchval("delete from emails where user_id = $1 returning address", user) or ""
 
 
+async def distrust(connected: "PoolConnectionProxy", caller: Caller) -> str:
+    """With a new password, remove an address that another sign-in has confirmed; returns it, or "".
+
+    A thief could undo the change by mail. The device proves nothing, because he can sign in under its name.
+    """
+    address: str = await connected.fetchval(_DISTRUST, caller.user, caller.family) or ""
+    if address:
+        await notices.of_lost_address(connected, caller.user)
+        await audit.record(connected, caller, ACCOUNTS, "email.remove", caller.user_name)
+    return address
+
+
+async def tell_distrusted(mailer: Mailer, caller: Caller, address: str) -> None:
+    """After the commit, tell the address that ``distrust`` has returned, if any."""
+    if address:
+        await mailer.tell(address, texts.distrusted(mailer.url, caller.user_name))
+
+
 async def want_notices(pool: asyncpg.Pool, user: UserId, is_wanted: bool) -> None:
     """Decide whether notices are mailed. Raises Refused(NOT_FOUND)."""
     async with connection(pool) as connected:
@@ -129,7 +147,9 @@ _USE_LINK = """
 delete from mail_links where user_id = $1 and kind = 'confirmation' and hash = $2 and until > now() returning address
 """
 _SET = """
-insert into emails (user_id, address, device_id) values ($1, $2, $3)
-on conflict (user_id) do update set address = excluded.address, device_id = excluded.device_id, confirmed_at = now()
+insert into emails (user_id, address, device_id, family_id) values ($1, $2, $3, $4)
+on conflict (user_id) do update set address = excluded.address, device_id = excluded.device_id,
+    family_id = excluded.family_id, confirmed_at = now()
 """
+_DISTRUST = "delete from emails where user_id = $1 and device_id <> 0 and family_id <> $2 returning address"
 _WANT = "update emails set wants_notices = $2 where user_id = $1 returning true"

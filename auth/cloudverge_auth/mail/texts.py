@@ -73,6 +73,18 @@ def changed(url: str, user: str, what: str) -> Message:
     return Message("security", f"Your {what} was changed", paragraphs)
 
 
+def distrusted(url: str, user: str) -> Message:
+    """To an address that a new password has removed."""
+    paragraphs = (
+        f"The password of the account {user} was changed. This address was removed from the account, because "
+        "anybody who knew the old password could have added it.",
+        "To get notices and links for a forgotten password, sign in and add it again:",
+        f"{url}/email",
+        "If you did not change the password, ask your administrator for a new one at once.",
+    )
+    return Message("security", "Your password was changed: add your e-mail address again", paragraphs)
+
+
 def digest(url: str, user: str, sentences: Mapping[int, str]) -> Message:
     """One or more notices, by their ids."""
     subject, link = f"You have {len(sentences)} new notices", f"{url}/notices"

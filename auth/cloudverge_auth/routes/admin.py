@@ -16,6 +16,7 @@ from cloudverge_auth.bodies.rights import Ticket
 from cloudverge_auth.bodies.spaces import LogOut
 from cloudverge_auth.expiry import moment_of, seconds_of
 from cloudverge_auth.invites import Invite
+from cloudverge_auth.mail import addresses
 from cloudverge_auth.routes.requests import caller_of_request, refusals
 from cloudverge_auth.routes.rights import signed_ticket
 from cloudverge_auth.routes.spaces import ENTRIES, shown_log
@@ -118,7 +119,9 @@ def _add_users(router: APIRouter, services: Services) -> None:
     async def reset_password(request: Request, user: PathUser, body: bodies.NewPassword) -> Fine:
         """Set a user's password; ends all sign-ins of that user, but not your own."""
         new = body.new.get_secret_value()
-        await services.accounts.reset_password(caller_of_request(request), user, new)
+        caller = caller_of_request(request)
+        lost = await services.accounts.reset_password(caller, user, new)
+        await addresses.tell_distrusted(services.mailer, caller, lost)
         return Fine()
 
     @router.get("/spaces")

@@ -5,6 +5,7 @@ from fastapi import APIRouter, Request
 from cloudverge_auth import devices, invites, signins
 from cloudverge_auth.bodies import people as bodies
 from cloudverge_auth.bodies.fields import Fine
+from cloudverge_auth.mail import addresses
 from cloudverge_auth.routes.entry import signed_in
 from cloudverge_auth.routes.requests import address_of, caller_of_request, refusals
 from cloudverge_auth.services import Services
@@ -41,9 +42,9 @@ def make_people_routes(services: Services) -> APIRouter:
     async def change_password(request: Request, body: bodies.PasswordChange) -> Fine:
         """Set a new password; ends all your other sign-ins."""
         old, new = body.old.get_secret_value(), body.new.get_secret_value()
-        await services.accounts.change_password(
-            caller_of_request(request), old, new, address_of(services, request)
-        )
+        caller = caller_of_request(request)
+        lost = await services.accounts.change_password(caller, old, new, address_of(services, request))
+        await addresses.tell_distrusted(services.mailer, caller, lost)
         return Fine()
 
     @router.post("/v1/claim", responses=refusals(403, 409))

@@ -12,6 +12,7 @@ create table emails (
     address text not null,
     wants_notices boolean not null default true,
     device_id bigint not null default 0,          -- that confirmed it; 0: an invitation did
+    family_id bigint not null default 0,          -- the sign-in of that device; 0: unknown
     confirmed_at timestamptz not null default now()
 );
 create index emails_by_address on emails (lower(address));
@@ -32,7 +33,7 @@ alter table invites add column mailed_to text not null default '';         -- se
 create table notices (
     id bigint generated always as identity primary key,
     user_id bigint not null references users on delete cascade,
-    kind text not null check (kind in ('share', 'member', 'handover', 'upload')),
+    kind text not null check (kind in ('share', 'member', 'handover', 'upload', 'mail')),
     by_user bigint,                               -- no reference: checking it would lock a user after a space
     grant_id bigint references grants on delete cascade,    -- the share, or the token of the link for uploads
     space_id bigint,                              -- for the kinds without a grant
