@@ -30,7 +30,7 @@ _END_FAMILY: Final = (
 _END_GRANT: Final = "update grants set ended_at = clock_timestamp(), end_reason = 'revoked' where id = $1"
 _END_GIVEN: Final = """
     update grants set ended_at = clock_timestamp(), end_reason = 'membership'
-    where space_id = $1 and given_by = $2 and ended_at is null
+    where space_id = $1 and given_by = $2 and ended_at is null and id <> all($3)
 """
 _MAKE_OWNER: Final = """
     insert into members (space_id, user_id, role) values ($1, $2, 'owner')
@@ -63,6 +63,13 @@ class Witness:
             for row in restored.tables["auth.spaces"]
             if row["kind"] == "personal" and self.rows["spaces"].get(row["id"], row)["kind"] == "team"
         }
+        self.inherited: dict[tuple[str, str], list[int]] = {}  # by space and giver
+        for row in restored.tables["auth.grants"]:
+            key, later = (row["space_id"], row["given_by"]), self.rows["grants"].get(row["id"])
+            may_give = key in self.members and self.members[key]["role"] != "reader"
+            # Only a handover lets a grant outlast its giver's role. ``given_by`` would not show that after a restore.
+            if later and not later["ended_at"] and not may_give:
+                self.inherited.setdefault(key, []).append(int(row["id"]))
         heads = {row["space_id"]: row for row in restored.tables["auth.audit_heads"]}
         self._lacked, self._told = set(heads), set[tuple[str, str, str]]()
         for line in rights.tables["auth.audit"]:
@@ -130,18 +137,23 @@ class Revocations:
     def _later_user(self, user: Row, kind: str = "user") -> Row:
         return self._latest("users", user, ACCOUNTS, kind, user["name"])
 
-    def _is_deleted_since(self, space: Row) -> bool:
+    def _is_deleted_team(self, space: Row) -> bool:
+        """Whether it was deleted since, as a team. A handover may have made it one."""
         later = self._latest("spaces", space, space["id"], "space", space["name"].partition(" ")[0])
-        return bool(later["deleted_at"] and not space["deleted_at"])
+        is_back = not space["deleted_at"] or space["kind"] == "personal"  # ``handovers`` keeps the latter
+        return bool(later["kind"] == "team" and later["deleted_at"] and is_back)
 
     def _of_user(self, user: Row) -> Iterator[Step]:
         later, name, number = self._later_user(user), user["name"], int(user["id"])
-        if later["disabled_at"] and not user["disabled_at"]:
-            why = f", who was deleted since. The files stay until cv admin user delete {name}"
-            if any(user["id"] in each.leavers for each in self._witnesses):
-                why = ""  # that command would delete them; ``handovers`` names the right one
+        is_leaver = any(user["id"] in each.leavers for each in self._witnesses)
+        if (later["disabled_at"] or is_leaver) and not user["disabled_at"]:
+            why = ""
+            if not later["disabled_at"]:
+                why = ", who would have the files again. After the handover, restore and enable this user"
+            elif later["deleted_at"] and not is_leaver:  # for a leaver, ``handovers`` names the command
+                why = f", who was deleted since. The files stay until cv admin user delete {name}"
             yield Step(
-                f"disabled the user {name}{why if later['deleted_at'] else ''}",
+                f"disabled the user {name}{why}",
                 [("update users set disabled_at = now() where id = $1", number), (_END_SIGN_INS, number)],
                 (ACCOUNTS, "user.change", f"{name}: disabled true"),
             )
@@ -193,8 +205,7 @@ class Revocations:
         states = self._states("grants", grant)
         # The end of a space can be undone, and ends its grants only so long.
         if any(each["ended_at"] and each["end_reason"] != "space" for each in states) or any(
-            each["kind"] == "team" and self._is_deleted_since(each)
-            for each in (space, self._spaces.get(grant["to_team"], space))
+            self._is_deleted_team(each) for each in (space, self._spaces.get(grant["to_team"], space))
         ):
             line = (space["id"], f"{noun}.end", f"{number}: {grant['path']}")
             yield Step(f"ended {which}", [(_END_GRANT, int(number))], line)
@@ -204,10 +215,11 @@ class Revocations:
             yield Step(f"limited {which}: {told}", list(limits.values()), line)
 
     def _of_space(self, space: Row, members: dict[str, Row]) -> Iterator[Step]:
-        if space["kind"] == "team" and self._is_deleted_since(space):
+        if self._is_deleted_team(space):
+            when = " after the handover" if space["kind"] == "personal" else ""
             yield Step(
                 f"the space {space['name']} was deleted since, and is back for its members: "
-                f"cv space delete {space['id']} deletes it"
+                f"cv space delete {space['id']} deletes it{when}"
             )
         roles = {user: self._later_role(space, row) for user, row in members.items()}
         payer = space["owner_id"]
@@ -234,7 +246,9 @@ class Revocations:
             roles.pop(heir or payer, None)
         for user, role in roles.items():
             if role != members[user]["role"]:
-                yield _lowering(space, self._users[user], members[user]["role"], role)
+                key = (space["id"], user)
+                spared = [grant for each in self._witnesses for grant in each.inherited.get(key, [])]
+                yield _lowering(space, self._users[user], members[user]["role"], role, spared)
 
     def _later_role(self, space: Row, member: Row) -> str:
         """Never a higher one. "": none."""
@@ -312,9 +326,10 @@ def narrowed(grant: Row, later: Row) -> dict[str, Statement]:
     return limits
 
 
-def _lowering(space: Row, user: Row, before: str, role: str) -> Step:
+def _lowering(space: Row, user: Row, before: str, role: str, spared: list[int]) -> Step:
+    """The ``spared`` grants only pause, until they are handed over again."""
     numbers, name = (int(space["id"]), int(user["id"])), user["name"]
-    given: list[Statement] = [] if role == "editor" else [(_END_GIVEN, *numbers)]
+    given: list[Statement] = [] if role == "editor" else [(_END_GIVEN, *numbers, spared)]
     if not role:
         return Step(
             f"removed {name} from the space {space['name']}",

@@ -11,6 +11,9 @@ from cloudverge_auth.mail import digests, rounds
 from cloudverge_auth.mail.alerts import LOOKS_UNTIL_OVER, Alerts
 from cloudverge_auth.mail.health import Health, problems_in
 from cloudverge_auth.services import sweep
+from cloudverge_offsite.revocations import Witness
+from cloudverge_offsite.rights import Rights, rights_in
+from cloudverge_offsite.waysin import steps_for
 from tests.auth.conftest import PASSWORD, User
 from tests.auth.smtpserver import SMTP_PASSWORD, mailbox
 
@@ -314,3 +317,47 @@ async def test_the_rounds_go_on_after_a_failure_and_send_alerts(site, monkeypatc
     finally:
         running.cancel()
         await asyncio.wait([running])
+
+
+async def test_restoring_a_version_without_mail_says_that_mail_is_off(site):
+    later = await rights_in(site.auth.services.pool, "later")
+    lacked = {"auth.emails": [], "auth.mail_server": []}
+    backup = Rights("backup", later.tables | lacked, frozenset(lacked))
+    (step,) = steps_for(backup, [Witness(later, backup)])
+    assert "Mail is off" in step.words
+
+
+async def test_who_knows_only_the_address_is_told_to_sign_in_with_the_user_name(site):
+    await site.forget(BOB)
+    assert site.box.take(BOB, "for bob").startswith("Your user name is “bob”.")
+    (said,) = {
+        (await site.auth.post("/v1/login", user=each, password=PASSWORD)).text for each in (BOB, OTHER)
+    }
+    assert "enter the user name" in said
+
+
+async def test_a_message_about_one_share_names_the_team_and_links_to_the_share(site):
+    team = await site.bob.team(ann="reader")
+    await site.share(team=team)
+    await site.mail_notices()
+    (notice,) = await site.bob.get("/v1/notices")
+    assert notice["text"] == "ann shared the folder “Plans” with your team “crew”."
+    assert site.box.link(BOB) == f"{URL}/notices/{notice['id']}"
+
+
+@pytest.mark.parametrize("as_administrator", [False, True])
+async def test_a_new_password_removes_the_address_of_another_sign_in_and_says_so(site, as_administrator):
+    ann, thief = site.ann, await site.auth.log_in("ann")
+    assert thief.device == ann.device
+    await site.confirm(thief, OTHER)
+    if as_administrator:
+        await ann.do("PUT", "/v1/admin/users/ann/password", new=NEW)
+    else:
+        await ann.do("POST", "/v1/password", old=PASSWORD, new=NEW)
+    await site.forget("ann")
+    (subject,) = [each["Subject"] for each in site.box.messages if each["To"] == OTHER]
+    assert "add your e-mail address again" in subject
+    assert "address was removed" in (await texts_of(ann))[0]
+    await site.confirm(ann, ANN)
+    await ann.do("POST", "/v1/password", old=NEW, new=PASSWORD)
+    assert ((await ann.get("/v1/email"))["address"], await texts_of(ann)) == (ANN, [])

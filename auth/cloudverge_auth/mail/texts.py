@@ -1,6 +1,6 @@
 """What the messages say. Pure. They are plain text, and ``url`` is always the configured address of the page."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Final, Literal, NamedTuple
 
@@ -51,29 +51,48 @@ def invitation(url: str, by: str, team: str, secret: str, until: datetime | None
 def reset(url: str, user: str, secret: str) -> Message:
     """To a user who has forgotten the password."""
     paragraphs = (
-        f"To set a new password for the account {user}, open this link within 30 minutes. It works once.",
+        _user_name(user),
+        "To set a new password, open this link within 30 minutes. It works once.",
         f"{url}/reset?secret={secret}",
         "If you did not ask for this, ignore this message. Your password stays as it is.",
     )
-    return Message("reset", "Set a new password", paragraphs)
+    return Message("reset", f"Set a new password for {user}", paragraphs)
+
+
+def _user_name(user: str) -> str:
+    return f"Your user name is “{user}”. You need this name to sign in."
 
 
 def changed(url: str, user: str, what: str) -> Message:
     """So that the owner of an account notices a thief."""
     paragraphs = (
         f"The {what} of the account {user} at {url} was changed.",
+        *([_user_name(user)] if what == "password" else []),
         "If you did not do this, ask your administrator for a new password at once.",
     )
     return Message("security", f"Your {what} was changed", paragraphs)
 
 
-def digest(url: str, user: str, sentences: Sequence[str]) -> Message:
-    """One or more notices."""
-    subject = (
-        sentences[0].removesuffix(".") if len(sentences) == 1 else f"You have {len(sentences)} new notices"
+def distrusted(url: str, user: str) -> Message:
+    """To an address that a new password has removed."""
+    paragraphs = (
+        f"The password of the account {user} was changed. This address was removed from the account, because "
+        "anybody who knew the old password could have added it.",
+        "To get notices and links for a forgotten password, sign in and add it again:",
+        f"{url}/email",
+        "If you did not change the password, ask your administrator for a new one at once.",
     )
+    return Message("security", "Your password was changed: add your e-mail address again", paragraphs)
+
+
+def digest(url: str, user: str, sentences: Mapping[int, str]) -> Message:
+    """One or more notices, by their ids."""
+    subject, link = f"You have {len(sentences)} new notices", f"{url}/notices"
+    if len(sentences) == 1:
+        ((number, sentence),) = sentences.items()
+        subject, link = sentence.removesuffix("."), f"{link}/{number}"
     end = f"This message is for the account {user}. You can turn such messages off at {url}/email"
-    return Message("notice", subject, (*sentences, f"{url}/notices", end))
+    return Message("notice", subject, (*sentences.values(), link, end))
 
 
 def alert(url: str, problems: Sequence[str]) -> Message:
