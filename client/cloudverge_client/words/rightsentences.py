@@ -16,7 +16,7 @@ _GIVEN: Final = rf"\d+: (?P<path>.*) to (the team .*|\S+), {_TERMS}"
 _FOR_UPLOADS: Final = rf"\d+: (?P<path>.*) for {UPLOADS}, {_TERMS}"
 _FOR_MACHINE: Final = rf"\d+: (?P<path>.*) for (.*), {_TERMS}"
 _LINKED: Final = rf"\d+: (?P<path>.*), {_TERMS}"
-_DOWNLOADS: Final = re.compile(r"(?<=[,:] )(\d+ downloads?)(?=(, with a password)?$)")  # a limit, not a count
+_DOWNLOADS: Final = re.compile(r"(?<=[,:] )(\d+ downloads?)$")  # a limit, not a count
 _ALL: Final = "(.*)"
 
 # For each action, the forms of its detail with their words. The first form that fits counts.
