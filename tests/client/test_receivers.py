@@ -2,9 +2,15 @@
 
 import pytest
 
-from cloudverge_client.account.answers import Space
-from cloudverge_client.account.receivers import Receiver, receiver_of, text_for_team, texts_for_users
-from cloudverge_protocol.errors import Refused
+from cloudverge_client.account.answers import Person, Space
+from cloudverge_client.account.receivers import (
+    Receiver,
+    give_to_named,
+    receiver_of,
+    text_for_team,
+    texts_for_users,
+)
+from cloudverge_protocol.errors import Code, Refused
 
 NAMES = ("Firm", "Müller, Sons", "Twin", "twin ", "1", "team:Firm")
 TEAMS = [Space(number, name, kind="team") for number, name in enumerate(NAMES, 1)]
@@ -28,3 +34,24 @@ def test_a_bare_name_finds_a_team_but_no_personal_space():
 def test_an_unclear_name_is_refused(text, said):
     with pytest.raises(Refused, match=said):
         receiver_of(text, TEAMS)
+
+
+async def meant_by(text):
+    names = {"bob": "Bob Miller", "eve": "Twin", "a": "Al", "b": "Al", "c": "Cy", "d": "bob@example.org"}
+
+    async def give(receiver):
+        if not receiver.team and receiver.name not in (*names, "twin"):
+            raise Refused(Code.NOT_FOUND, "invite them")
+
+    return str((await give_to_named(text, TEAMS, give, [Person(*each) for each in names.items()]))[1])
+
+
+async def test_a_user_name_wins_over_teams_and_display_names():
+    found = [await meant_by(each) for each in ("Twin", "firm", "bob miller ", "Cy")]
+    assert found == ["twin", "the team Firm", "bob", "c"]
+
+
+@pytest.mark.parametrize(("text", "said"), [("Al", "a or b"), ("bob@example.org", "their user name")])
+async def test_an_address_or_the_display_name_of_two_users_is_refused(text, said):
+    with pytest.raises(Refused, match=said):
+        await meant_by(text)

@@ -16,7 +16,7 @@ from cloudverge_cli.commands.tables import say, show, show_json
 from cloudverge_cli.commands.terminal import clean
 from cloudverge_client.account.answers import Grant, NewGrant, NewLink
 from cloudverge_client.account.client import run
-from cloudverge_client.account.receivers import receiver_of
+from cloudverge_client.account.receivers import give_to_named, teams_called, text_for_team
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.words.loglines import shared_path
 from cloudverge_client.words.reach import UPLOADS, holder_of
@@ -34,7 +34,7 @@ Receiver = Annotated[
     typer.Option(
         "--to",
         metavar="NAME",
-        help="The user or team that gets access. If both have the name: user:NAME or team:NAME.",
+        help="The user who gets access, or team:NAME for one of your teams.",
         show_default=False,
     ),
 ]
@@ -43,7 +43,7 @@ Restricted = Annotated[
     typer.Option(
         "--to",
         metavar="NAME",
-        help="Only this user or team can open it, after signing in. It is a grant then.",
+        help="Only this user or team:NAME can open it, after signing in. It is a grant then.",
     ),
 ]
 Changed = Annotated[
@@ -103,7 +103,7 @@ def grant(
     path = _required(path)
     if bool(to) == bool(token):
         raise Refused(
-            Code.INVALID, "name who gets access: --to USER, --to TEAM, or --token LABEL for a machine"
+            Code.INVALID, "name who gets access: --to USER, --to team:NAME, or --token LABEL for a machine"
         )
     if token_file is not None and not token:
         raise Refused(Code.INVALID, "--token-file can only be used with --token")
@@ -168,15 +168,20 @@ async def _give_to(
 ) -> tuple[NewGrant, str]:
     """Returns the grant, and its receiver in words."""
     _refuse_special(found)
-    receiver, kind = receiver_of(to, await people.spaces()), found.thing.kind
-    fields = receiver.fields(is_file=kind == "file", rw=rw)
+    spaces, kind = await people.spaces(), found.thing.kind
     if kind == "file" and not await people.web_url():
         raise Refused(
             Code.NOT_DIR,
             f"{found.path} is not a folder, and a shared file needs the web page, which this cluster lacks: "
             "share its folder, or use cv link for a public link",
         )
-    made = await people.grant({**_grant_body(found), **fields, **end})
+    body: Body = {**_grant_body(found), **end}
+    made, receiver = await give_to_named(
+        to, spaces, lambda whom: people.grant(body | whom.fields(is_file=kind == "file", rw=rw))
+    )
+    if not receiver.team and (teams := teams_called(to, spaces)):
+        texts = " or ".join(text_for_team(each, spaces) for each in teams)
+        say(f"this is for the user {receiver}; for the team with that name, write --to {texts}")
     # Grants add up, so a new one with fewer rights takes nothing away.
     for each in await people.grants():
         is_same = each.direction == "given" and (each.space, each.root) == (found.space, found.thing.ino)

@@ -1,14 +1,16 @@
-"""Whom the text in a share dialog, or after ``--to``, means: a user, or one of the caller's teams. Pure."""
+"""Whom the text in a share dialog, or after ``--to``, means: a user, or one of the caller's teams."""
 
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple, TypeVar
 
-from cloudverge_client.account.answers import Grant, Space
+from cloudverge_client.account.answers import Grant, Person, Space
 from cloudverge_protocol.errors import Code, Refused
-from cloudverge_protocol.typed import folded, is_user, one_user_of
+from cloudverge_protocol.typed import folded, is_user, one_user_of, user_of
 
 USER: Final = "user:"
 TEAM: Final = "team:"
+
+T = TypeVar("T")
 
 
 class Receiver(NamedTuple):
@@ -40,6 +42,38 @@ class Receiver(NamedTuple):
         return {"rw": rw, "to": self.name, "is_file": True} if is_file else {"rw": rw, "to": self.name}
 
 
+async def give_to_named(
+    text: str, spaces: Sequence[Space], give: Callable[[Receiver], Awaitable[T]], known: Sequence[Person] = ()
+) -> tuple[T, Receiver]:
+    """Call ``give`` for whom the text means, which may be the display name of one of ``known``; raises Refused.
+
+    A user name always wins, because anybody can choose the other names. Only an attempt tells whether it exists.
+    """
+    name, teams = user_of(text), teams_called(text, spaces)
+    is_plain = name and "@" not in name and not name.startswith((USER, TEAM))
+    users = [each.user for each in known if is_plain and _key(each.display_name) == name]
+    if is_user(name):
+        try:
+            return await give(Receiver(name)), Receiver(name)
+        except Refused as error:
+            if error.code == Code.NOT_FOUND and "@" in name:
+                raise Refused(
+                    Code.NOT_FOUND,
+                    f"there is no user {name!r}: type their user name instead of an e-mail address, or send them a link",
+                ) from None
+            if error.code != Code.NOT_FOUND or not (teams or users):
+                raise
+    if users and len(choices := users + [text_for_team(each, spaces) for each in teams]) > 1:
+        raise Refused(Code.INVALID, f"{text.strip()!r} can mean {' or '.join(choices)}: write one of these")
+    receiver = Receiver(users[0]) if users else receiver_of(text, spaces)
+    return await give(receiver), receiver
+
+
+def teams_called(name: str, spaces: Sequence[Space]) -> list[Space]:
+    """Case and accents do not count."""
+    return [each for each in spaces if each.kind == "team" and _key(each.name) == _key(name)]
+
+
 def receiver_of(text: str, spaces: Sequence[Space]) -> Receiver:
     """From NAME, user:NAME, team:NAME or team:NUMBER; raises Refused."""
     text = text.strip()
@@ -50,7 +84,7 @@ def receiver_of(text: str, spaces: Sequence[Space]) -> Receiver:
     teams = [each for each in spaces if each.kind == "team"]
     # The number comes first, because anybody can give a team the number of another one as its name.
     found = [each for each in teams if is_team and name == str(each.id)]
-    found = found or [each for each in teams if _key(each.name) == _key(name)]
+    found = found or teams_called(name, spaces)
     if len(found) > 1:
         choices = " or ".join(f"{TEAM}{each.id} (of {each.owner})" for each in found)
         raise Refused(Code.INVALID, f"several teams are called {name}: write {choices}")
@@ -67,7 +101,7 @@ def receiver_of(text: str, spaces: Sequence[Space]) -> Receiver:
 
 def text_for_team(team: Space, spaces: Sequence[Space]) -> str:
     """A text that ``receiver_of`` takes for this team and no other."""
-    namesakes = sum(each.kind == "team" and _key(each.name) == _key(team.name) for each in spaces)
+    namesakes = len(teams_called(team.name, spaces))
     return f"{TEAM}{team.id if namesakes > 1 or team.name.strip().isdigit() else team.name}"
 
 

@@ -37,6 +37,14 @@ def test_a_grant_is_read_only_by_default(cv, enter, people):
     assert abs(sent["until"] - time.time() - 7 * 86_400) < 60
 
 
+def test_a_bare_name_means_the_user_although_a_team_has_it(cv, enter, people):
+    enter("ann")
+    assert cv("space", "create", "Bob") == 0
+    assert cv("grant", "ann:photos", "--to", "bob") == 0
+    assert cv.out == "grant 1: bob may read photos\n"
+    assert "team:Bob" in cv.err
+
+
 def test_stdout_or_a_private_file_contains_only_the_machine_token(cv, enter, people, tmp_path):
     enter("ann")
     assert cv("grant", "ann:photos", "--token", "camera", "--rw") == 0

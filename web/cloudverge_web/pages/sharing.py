@@ -8,7 +8,7 @@ from typing import Any, Final
 from fastapi import Request
 
 from cloudverge_client.account.answers import Grant
-from cloudverge_client.account.receivers import receiver_of
+from cloudverge_client.account.receivers import Receiver, give_to_named
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.api.files import Files, Path
 from cloudverge_client.words.loglines import shared_path
@@ -125,17 +125,18 @@ async def _share_with(visit: Visit, place: Place, inode: Inode, body: Body, form
     if not (inode.is_dir or inode.is_file):
         raise Refused(Code.INVALID, "only files and folders can be shared")
     people, wanted = visit.device.people, (visit.who.user, inode.ino)
-    receiver = receiver_of(form.text("to"), await people.spaces())
-    body = body | {"root": inode.ino} | receiver.fields(is_file=inode.is_file, rw=bool(form.text("rw")))
-    earlier = [
-        each
-        for each in await given_in(people, place)
-        if receiver.has(each) and (each.by, each.root) == wanted
-    ]
-    for each in earlier:
-        await people.change_grant(each.id, {"rw": body["rw"], "until": body.get("until", 0)})
-    if not earlier:
-        await people.grant(body)
+    own = [each for each in await given_in(people, place) if (each.by, each.root) == wanted]
+    rw = bool(form.text("rw"))
+
+    async def give(receiver: Receiver) -> None:
+        fields = receiver.fields(is_file=inode.is_file, rw=rw)
+        earlier = [each for each in own if receiver.has(each)]
+        for each in earlier:
+            await people.change_grant(each.id, {"rw": rw, "until": body.get("until", 0)})
+        if not earlier:
+            await people.grant(body | {"root": inode.ino} | fields)
+
+    await give_to_named(form.text("to"), await people.spaces(), give, await people.suggested())
 
 
 def _changes_in(form: Form) -> Body:
