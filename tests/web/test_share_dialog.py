@@ -7,6 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.fixtures.cluster import wait_until
+from tests.web.apps import App
 from tests.web.browsing import Visitor, mount_of
 from tests.web.tour import Tour
 
@@ -145,3 +146,17 @@ def test_a_shared_file_survives_a_save_by_rename(cluster, ann, bob):
     (mount / "plan.tmp").replace(mount / "plan.txt")
     mount.sync()
     wait_until(lambda: bob.get(f"{address}/file").text == "second", 20, "Bob gets the new contents")
+
+
+def test_a_folder_that_is_shared_twice_is_shown_once_with_the_higher_right(ann, bob):
+    team = ann.post("/teams", data={"do": "create", "name": bob.name}).url.path
+    ann.post(team, data={"do": "add", "user": bob.name, "role": "reader"})
+    ann.upload("Offers/a.txt", b"1")
+    ann.share("Offers", f"team:{bob.name}")
+    weaker = re.search(r"/files/g\d+", bob.get("/shared/with-me").text)[0]
+    ann.share("Offers", bob.name, rw="1")
+    pages, name = bob.get("/shared/with-me").text + bob.get("/recent").text, f"Offers ({ann.name})"
+    assert set(re.findall(r"/files/g\d+", pages)) == {bob.enter(name).home}
+    assert bob.get(weaker).url.path == bob.home != weaker
+    with App(bob) as app:
+        assert [app.put(f"/{each}/b", content=b"1").status_code for each in (name, f"{name} 2")] == [403, 201]

@@ -21,7 +21,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from cloudverge_client.account.answers import Grant, Space, Who
 from cloudverge_client.account.authserver import Ticket
 from cloudverge_client.api.files import Files, Path
-from cloudverge_client.words.placenames import names_of
+from cloudverge_client.words.placenames import names_of, strongest
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.typed import user_of
@@ -150,7 +150,7 @@ class Visit:
         self.device.listed_s = float("-inf")
 
     async def places(self) -> Sequence[tuple[Place, Space | Grant]]:
-        """The spaces of the user, and the folders that others have shared."""
+        """The spaces of the user, and the folders that others have shared, the writable ones first."""
         now, device = trio.current_time(), self.device
         is_trusted = now <= device.listed_s + TRUST_S
         if now > device.listed_s + FRESH_S and not (is_trusted and device.is_auth_away):
@@ -161,17 +161,29 @@ class Visit:
                     raise
             else:
                 received = sorted(
-                    (each for each in grants if each.direction == "received"), key=lambda each: each.id
+                    (each for each in grants if each.direction == "received"),
+                    key=lambda each: (not each.rw, each.id),
                 )
                 found: list[Space | Grant] = [*spaces, *received]
                 device.places = [(Place.of(each), each) for each in found]
                 device.given, device.listed_s = [each for each in grants if each.direction == "given"], now
         return device.places
 
+    async def shown_places(self) -> dict[Place, Space | Grant]:
+        """The same with each folder once. Apps keep all shares, because they delete what a list lacks."""
+        places = await self.places()
+        best = strongest([each for _, each in places if isinstance(each, Grant)])
+        return {
+            place: each
+            for place, each in places
+            if isinstance(each, Space) or (best[each.space, each.root] is each and not each.is_to_giver)
+        }
+
     async def named_places(self) -> dict[Place, str]:
-        """The same with their names on the page."""
-        places = dict(await self.places())
-        return dict(zip(places, names_of(list(places.values()), self.who.user), strict=True))
+        """The names of all places on the page. Only those that are shown need different ones."""
+        shown, user = await self.shown_places(), self.who.user
+        names = dict(zip(shown, names_of(list(shown.values()), user), strict=True))
+        return {place: names.get(place) or names_of([each], user)[0] for place, each in await self.places()}
 
     async def name_of(self, place: Place) -> str:
         """The name of a space or of a shared folder."""

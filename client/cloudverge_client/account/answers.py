@@ -146,6 +146,16 @@ class Grant(msgspec.Struct, frozen=True):
     to_name: str = ""  # display names
     by_name: str = ""
 
+    @property
+    def is_to_giver(self) -> bool:
+        """Its receiver has inherited it from a deleted user, and has access as a member."""
+        return self.to == self.by
+
+    @property
+    def is_used_up(self) -> bool:
+        """It is a link that allows no more downloads."""
+        return 0 < (self.max_downloads or 0) <= (self.downloads or 0)
+
 
 class Person(msgspec.Struct, frozen=True):
     """A user who is suggested for sharing."""

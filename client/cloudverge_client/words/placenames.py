@@ -22,6 +22,12 @@ def names_of(places: Sequence[Space | Grant], user: str, *, bare_teams: bool = F
     return names
 
 
+def strongest(received: Sequence[Grant]) -> dict[tuple[int, int], Grant]:
+    """One share for each space and root: the oldest with the highest right."""
+    ordered = sorted(received, key=lambda each: (each.rw, -each.id))
+    return {(each.space, each.root): each for each in ordered}
+
+
 def _forms(place: Space | Grant, user: str, bare_teams: bool) -> tuple[str, str, str, str]:
     if isinstance(place, Space):
         owned = place.name if place.owner in ("", user) else f"{place.name} ({place.owner})"

@@ -8,6 +8,7 @@ from starlette.responses import RedirectResponse, Response
 from cloudverge_client.account.answers import Grant, Listed
 from cloudverge_client.api.files import Files, Path, names_in
 from cloudverge_client.words.pendingwork import size_in_words
+from cloudverge_client.words.placenames import strongest
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.devices import Place
@@ -136,9 +137,14 @@ def watch_url(place: Place, files: Files) -> str:
 
 
 async def _own_address(visit: Visit, place: Place, path: Path) -> str:
-    """The user's address for one that an owner or a guest has sent; empty if there is no other one."""
+    """The user's address for one that an owner or a guest has sent, or for a weaker share; else empty."""
     places = dict(await visit.places())
-    if place in places:
+    if isinstance(found := places.get(place), Grant) and not found.rw:
+        best = strongest([each for each in places.values() if isinstance(each, Grant)])[
+            found.space, found.root
+        ]
+        return url_of("files", Place.of(best), path) if best.rw else ""
+    if found:
         return ""
     for own, grant in places.items():
         if isinstance(grant, Grant) and grant.space == place.space:

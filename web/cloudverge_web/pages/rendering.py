@@ -173,7 +173,7 @@ class Pages:
         **values: Any,  # noqa: ANN401
     ) -> HTMLResponse:
         """A page for a signed-in user. ``place``: the current space."""
-        places, names = dict(await visit.places()), await visit.named_places()
+        places, names = await visit.shown_places(), await visit.named_places()
         spaces = [
             {
                 "place": str(each),

@@ -10,6 +10,7 @@ from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.account.answers import Grant
 from cloudverge_client.api.files import Path, names_in, unless_gone
+from cloudverge_client.words.placenames import strongest
 from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.ids import InodeId
@@ -48,7 +49,8 @@ def make_share_list_routes(pages: Pages) -> APIRouter:
         visit = visit_of(request)
         visit.forget_places()  # so that the sidebar agrees with the list
         found = await visit.device.people.grants(files=True)
-        grants, older = _page_of([each for each in found if each.direction == "received"], before)
+        best = strongest([each for each in found if each.direction == "received" and not each.is_to_giver])
+        grants, older = _page_of(sorted(best.values(), key=lambda each: -each.id), before)
         rows = [_received(each) for each in grants]
         return await pages.page(
             visit, "sharedwithme.html", section="with-me", rows=rows, older=older, **notice_in(request)
