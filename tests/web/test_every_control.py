@@ -189,7 +189,7 @@ def use_sharing(tour, ann, bob):
     link = page.evaluate("navigator.clipboard.readText()")
     page.keyboard.press("Escape")
     expect(dialog).to_have_count(0, timeout=PATIENCE_MS)
-    tour.follow("Share")
+    tour.act("Trip", "Share")
     assert bob.enter(f"Trip ({ann.name})").listed() == ["Beach"]
     for button in (f"Stop sharing with {bob.name}", "Delete the link for uploads"):
         dialog.locator("li", has_text=button).locator("summary").click()

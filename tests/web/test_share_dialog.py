@@ -23,9 +23,12 @@ def test_a_user_shares_with_a_team_and_a_colleague_changes_it_and_ends_it(
     tour = Tour(browser, web_url, "desktop", "light")
     with tour.context:
         tour.enter(ann)
+        tour.page.goto(start := f"{ann.home}?sort=size&page=1")
         tour.act("Offers", "Share")
         share_with_the_team(tour, ann, bob)
         change_a_link(tour)
+        tour.follow("Close")
+        expect(tour.page).to_have_url(start)
         tour.page.goto(f"{ann.home}/Offers/Contract.txt?share")
         tour.fill(to=bob.name)
         tour.press("Share")

@@ -18,7 +18,7 @@ from cloudverge_web.pages.listing import SORTED_MAX, listing_of, remember_view
 from cloudverge_web.pages.past import versions_of
 from cloudverge_web.pages.previews import preview_of
 from cloudverge_web.pages.rendering import Pages, notice_in
-from cloudverge_web.pages.sharing import sharing_of
+from cloudverge_web.pages.sharing import sharing_of, way_back
 from cloudverge_web.sharemarks import marks_in
 from cloudverge_web.thumbnails import Thumbnails, picture
 from cloudverge_web.views import crumbs, in_order, place_of, row_of, shown, url_of, where
@@ -65,6 +65,8 @@ class Browser:
             "sharing": await sharing_of(visit, place, files, path, is_open=is_sharing)
             if is_sharing or not is_list
             else {},
+            "share_origin": asked.get("share", ""),
+            "way_back": way_back(asked.get("share", ""), place, path),
             "link": link,
             "starred": starred,
             "is_favourite": inode.ino in starred,

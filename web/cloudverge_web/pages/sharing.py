@@ -20,7 +20,7 @@ from cloudverge_web.devices import Place
 from cloudverge_web.pages.forms import Form
 from cloudverge_web.pages.sharerows import MAY, person, share_row, suggestions
 from cloudverge_web.uploadlinks import UploadLink, UploadLinks
-from cloudverge_web.views import shown
+from cloudverge_web.views import shown, url_of
 from cloudverge_web.visits import Visit, own_address, visit_of
 
 SHARING: Final = ("share", "change-share", "link", "upload-link")  # what the forms of the dialog do
@@ -64,6 +64,16 @@ async def sharing_of(
         "suggestions": suggestions(known, teams, spaces),
         "is_complete": any(each.user == user and each.role == "owner" for each in members),
     }
+
+
+def way_back(origin: str, place: Place, path: Path) -> str:
+    """Where closing the dialog leads. ``origin``: "list" or "by-me", with the query of that page.
+
+    It is no address, because htmx would show whatever a forged one returns as a part of our page.
+    """
+    name, mark, query = origin.partition("?")
+    lists = {"list": url_of("files", place, path[:-1]), "by-me": "/shared/by-me"}
+    return lists[name] + mark + query if name in lists else url_of("files", place, path)
 
 
 def _row(grant: Grant, user: str, reason: str, url: str, *, is_own: bool) -> dict[str, Any]:

@@ -7,7 +7,7 @@
 
   // --- each new page -----------------------------------------------------------------------------------
 
-  let shown = location.pathname;
+  let shown = location.pathname, left = {}, hadDialog = false;  // left: the last page without a dialog
   function prepare() {
     const dialog = find("dialog[open]");
     if (dialog) {
@@ -16,8 +16,9 @@
       dialog.scrollTop = 0;
       dialog.querySelector(".note button")?.focus();
     } else if (shown !== location.pathname) {
-      scrollTo(0, 0);
+      scrollTo(0, hadDialog && left.path === location.pathname ? left.y : 0);
     }
+    hadDialog = Boolean(dialog);
     shown = location.pathname;
     for (const each of all("img[data-icon], img.preview")) if (each.complete && !each.naturalWidth && each.currentSrc) failed(each);
     for (const each of all("video.preview, audio.preview")) if (each.error) failed(each);
@@ -27,6 +28,7 @@
   document.addEventListener("htmx:after:swap", prepare);
   // The browser would keep the rest of the page inert if htmx only removed the attribute "open".
   document.addEventListener("htmx:before:swap", () => {
+    if (!hadDialog) left = {path: shown, y: scrollY};
     find("dialog[open]")?.close();
     for (const each of all(":popover-open")) each.hidePopover();
   });
