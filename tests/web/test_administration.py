@@ -46,9 +46,13 @@ def test_links_that_are_in_use_work_on_after_a_handover(cluster, boss, ann, bob)
         wait_until(lambda: httpx.get(f"{to_folder}/raw/{name}", timeout=60).text == "new", 20, "it is shown")
 
     use_links("before")
+    bob.share("offers", ann.name)
     admin(boss, "user", "delete", bob.name, "--transfer-to", ann.name, "--yes")
     assert ann.enter(f"Files of {bob.name}").read("offers/offer.txt").text == "12345"
     use_links("after")
+    assert "/files/g" not in ann.get("/shared/with-me").text
+    assert "Stop sharing" not in ann.get("/shared/by-me").text
+    assert "its address is not stored" in ann.get(f"{ann.home}/offers?share").text
     assert ann.name in httpx.get(inbox, timeout=60).text
     used = {
         each["user"]: each["used_bytes"] for each in json.loads(admin(boss, "user", "list", "--json").stdout)

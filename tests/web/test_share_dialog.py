@@ -98,12 +98,12 @@ def use_the_lists(tour, ann, bob):
     assert bob.get(address).status_code == 404
     tour.enter(ann)
     tour.follow("Shared by me")
-    tour.open("for the team Firm")
+    tour.open("Manage Offers")
     tour.check_everywhere("shared-by-me")
     tour.follow("Change access")
     tour.says("Who has access")
-    tour.page.goto("/shared/by-me")
-    tour.open("for the team Firm")
+    tour.follow("Close")
+    tour.open("Manage Offers")
     tour.press("Stop sharing with the team Firm")
     assert "Offers" not in bob.get("/shared/with-me").text
 
@@ -121,7 +121,7 @@ def test_a_user_is_suggested_and_listed_only_while_the_share_lasts(ann, bob):
     assert sees_her() == {True}
     ann.do("move", "letter.txt", folder="/", name="a\\x41.txt")
     page = ann.get("/shared/by-me").text
-    assert f'{ann.home}/a%5Cx41.txt?share"' in page
+    assert f'{ann.home}/a%5Cx41.txt?share=by-me"' in page
     ann.post("/shared/by-me", data={"grant": re.search(r'name="grant" value="(\d+)"', page)[1]})
     assert sees_her() == {False}
 
@@ -163,3 +163,14 @@ def test_a_folder_that_is_shared_twice_is_shown_once_with_the_higher_right(ann, 
     assert bob.get(weaker).url.path == bob.home != weaker
     with App(bob) as app:
         assert [app.put(f"/{each}/b", content=b"1").status_code for each in (name, f"{name} 2")] == [403, 201]
+
+
+def test_the_owner_sees_the_true_state_of_each_share_under_one_entry(ann, bob):
+    ann.upload("old.txt", b"1")
+    httpx.get(f"{ann.link('old.txt', max_downloads='1')}/file", timeout=60)
+    ann.share("old.txt", bob.name)
+    assert "shared as" not in ann.get("/shared/by-me").text
+    ann.do("move", "old.txt", name="new.txt")
+    assert ann.get("/shared/by-me").text.count('id="given-') == 1
+    for url in ("/shared/by-me", f"{ann.home}/new.txt?share"):
+        assert re.search(f"(?s){bob.name}.*shared as “old.txt”.*used up", ann.get(url).text)

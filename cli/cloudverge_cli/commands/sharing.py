@@ -198,7 +198,7 @@ async def _change(people: People, number: int, changes: Body, flags: str, *, as_
         show_json({"id": number})
     elif now := next((each for each in await people.grants() if each.id == number), None):
         told = [
-            "read and write" if now.rw else "read only",
+            _right_of(now, "read only"),
             f"until {show_when(now.until)}" if now.until else "no end",
         ]
         told += ["with a password"] if now.has_password else []
@@ -303,7 +303,7 @@ def grants(server: Server = "", cluster: Cluster = None, user: User = "", as_jso
             "": lambda each: each.direction,
             "PATH": _path_of,
             "TO": lambda each: each.to or (UPLOADS if each.label == UPLOADS else f"machine {each.label}"),
-            "RIGHT": lambda each: "read and write" if each.rw else "read",
+            "RIGHT": lambda each: _right_of(each, "read"),
             "BY": lambda each: each.by,
             "UNTIL": _end_in_words,
         }
@@ -372,6 +372,12 @@ def _described(found: Grant) -> str:
     if found.label == UPLOADS:
         return f"link {found.id} for uploads to {_path_of(found)}"
     return f"token {found.id} ({found.label}) for {_path_of(found)}"
+
+
+def _right_of(found: Grant, reading: str) -> str:
+    if not found.rw:
+        return reading
+    return "add files" if found.label == UPLOADS else "read and write"
 
 
 def _path_of(found: Grant) -> str:

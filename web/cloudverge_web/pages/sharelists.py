@@ -18,7 +18,7 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_web.devices import Place
 from cloudverge_web.pages.forms import form_of
 from cloudverge_web.pages.rendering import Pages, notice_in, notice_url
-from cloudverge_web.pages.sharerows import person, share_row
+from cloudverge_web.pages.sharerows import people_first, person, share_row
 from cloudverge_web.views import PAGE_ROWS, kind_of, name_of, shown, time_of, url_of
 from cloudverge_web.visits import Visit, visit_of
 
@@ -31,16 +31,30 @@ def make_share_list_routes(pages: Pages) -> APIRouter:
 
     @router.get("/shared/by-me")
     async def by_me(request: Request, before: int = 0) -> Response:
-        """The shares and links that the user has made."""
+        """The shares and links that the user has made, by item."""
         visit = visit_of(request)
-        own = [each for each in await visit.device.people.grants() if each.by == visit.who.user]
-        grants, older = _page_of(own, before)
+        items: dict[tuple[int, int], list[Grant]] = {}
+        for each in await visit.device.people.grants():
+            if each.by == visit.who.user and not each.is_to_giver:
+                items.setdefault((each.space, each.root), []).append(each)
+        grants, older = _page_of([shares[0] for shares in items.values()], before)
         paths, names = await _paths_of(visit, grants), await visit.named_places()
         rows = [
-            _given(each, paths.get(each.id), names.get(Place(each.space), each.space_name)) for each in grants
+            _given(
+                items[each.space, each.root],
+                paths.get(each.id),
+                names.get(Place(each.space), each.space_name),
+            )
+            for each in grants
         ]
         return await pages.page(
-            visit, "sharedbyme.html", section="by-me", rows=rows, older=older, **notice_in(request)
+            visit,
+            "sharedbyme.html",
+            section="by-me",
+            before=before,
+            rows=rows,
+            older=older,
+            **notice_in(request),
         )
 
     @router.get("/shared/with-me")
@@ -94,7 +108,6 @@ async def _paths_of(visit: Visit, grants: Sequence[Grant]) -> dict[int, Path]:
 def _item(grant: Grant, name: str, url: str) -> dict[str, Any]:
     is_file = grant.kind in ("link", "file") and not grant.is_folder
     return {
-        "share": share_row(grant),
         "name": name,
         "url": url,
         "kind": kind_of(name.encode(), _A_FILE) if is_file else "folder",
@@ -102,14 +115,30 @@ def _item(grant: Grant, name: str, url: str) -> dict[str, Any]:
     }
 
 
-def _given(grant: Grant, path: Path | None, space_name: str) -> dict[str, Any]:
+def _given(grants: Sequence[Grant], path: Path | None, space_name: str) -> dict[str, Any]:
+    """``grants``: those of one item, the newest first."""
+    grant, shares = (
+        grants[0],
+        [share_row(each, shown(path[-1]) if path else "") for each in people_first(grants)],
+    )
     if path is None:
-        return _item(grant, name_of(grant), "") | {"folder": f"deleted from {space_name}"}
+        return _item(grant, name_of(grant), "") | {
+            "id": grant.id,
+            "shares": shares,
+            "folder": f"deleted from {space_name}",
+        }
     *above, name = space_name, *map(shown, path)
     folder = f"in {' / '.join(above)}" if above else "all files"
-    return _item(grant, name, url_of("files", Place(grant.space), path)) | {"folder": folder}
+    return _item(grant, name, url_of("files", Place(grant.space), path)) | {
+        "id": grant.id,
+        "shares": shares,
+        "folder": folder,
+    }
 
 
 def _received(grant: Grant) -> dict[str, Any]:
     url = f"/file/{grant.id}" if grant.kind == "file" else url_of("files", Place.of(grant))
-    return _item(grant, name_of(grant), url) | {"by": person(grant.by, grant.by_name)}
+    return _item(grant, name_of(grant), url) | {
+        "share": share_row(grant),
+        "by": person(grant.by, grant.by_name),
+    }

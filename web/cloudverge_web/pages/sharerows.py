@@ -5,10 +5,11 @@ from typing import Final, NamedTuple
 
 from cloudverge_client.account.answers import Grant, Person, Space
 from cloudverge_client.account.receivers import text_for_team, texts_for_users
+from cloudverge_client.words.loglines import shared_path
 from cloudverge_client.words.reach import UPLOADS, holder_of
 from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.plurals import count_in_words
-from cloudverge_web.views import time_of
+from cloudverge_web.views import name_of, time_of
 
 MAY: Final = {"owner": "owns it", "editor": "may change it", "reader": "may read it"}
 _ICONS: Final = {"team": "team", "link": "link", "token": "server"}
@@ -33,15 +34,28 @@ def person(user: str, display_name: str) -> str:
     return f"{display_name} ({user})" if display_name else user
 
 
-def share_row(grant: Grant) -> ShareRow:
-    """For a grant, a token or a link."""
+def is_link(grant: Grant) -> bool:
+    """A public link, or one for uploads."""
+    return grant.kind == "link" or grant.label == UPLOADS
+
+
+def people_first(grants: Sequence[Grant]) -> list[Grant]:
+    """The shares to show: people and teams, machines, then links; the oldest of each first."""
+    shown = (each for each in grants if not each.is_to_giver)
+    return sorted(shown, key=lambda each: (is_link(each), not each.to, each.id))
+
+
+def share_row(grant: Grant, name: str = "") -> ShareRow:
+    """For a grant, a token or a link. ``name``: of its item now. Receivers still see the first one."""
     until_s, is_for_uploads = seconds_of(grant.until), grant.label == UPLOADS
+    may = "may add files" if is_for_uploads else MAY["editor" if grant.rw else "reader"]
+    is_renamed = name and shared_path(name) != name_of(grant)
     return ShareRow(
         grant,
         who=person(holder_of(grant), grant.to_name),
         icon="upload" if is_for_uploads else _ICONS.get(grant.kind, ""),
-        may="may add files" if is_for_uploads else MAY["editor" if grant.rw else "reader"],
-        limits=_limits_of(grant),
+        may="used up" if grant.is_used_up else may,
+        limits=_limits_of(grant) + ([f"shared as “{name_of(grant)}”"] if is_renamed else []),
         until=time_of(until_s) if until_s else "",
         last_day=time_of(until_s - 1)[:10] if until_s else "",
         end=_end_in_words(grant),

@@ -18,7 +18,7 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.typed import parse_count
 from cloudverge_web.devices import Place
 from cloudverge_web.pages.forms import Form
-from cloudverge_web.pages.sharerows import MAY, person, share_row, suggestions
+from cloudverge_web.pages.sharerows import MAY, is_link, people_first, person, share_row, suggestions
 from cloudverge_web.uploadlinks import UploadLink, UploadLinks
 from cloudverge_web.views import shown, url_of
 from cloudverge_web.visits import Visit, own_address, visit_of
@@ -44,10 +44,11 @@ async def sharing_of(
         return {}
     inodes, urls = await files.chain(path), (await visit.remembered.of(visit.who.key)).links
     chain, now_s, rows = [each.ino for each in inodes], time.time(), []
-    for each in reversed(grants):
+    for each in people_first(grants):
         is_own, reason = each.root == chain[-1], why_not(each, members, chain, now_s)
         if is_own or not (reason or (each.label == UPLOADS and inodes[-1].is_file)):
-            rows.append(_row(each, user, reason, urls.get(each.id, ""), is_own=is_own))
+            name = shown(path[-1]) if is_own and path else ""
+            rows.append(_row(each, user, reason, urls.get(each.id, ""), name, is_own=is_own))
     names, how = {each.user: each.display_name for each in known}, f"member of {await visit.name_of(place)}"
     names[user] = visit.who.display_name
     teams = [each for each in spaces if each.kind == "team" and each.id != place.space and inodes[-1].is_dir]
@@ -76,9 +77,9 @@ def way_back(origin: str, place: Place, path: Path) -> str:
     return lists[name] + mark + query if name in lists else url_of("files", place, path)
 
 
-def _row(grant: Grant, user: str, reason: str, url: str, *, is_own: bool) -> dict[str, Any]:
+def _row(grant: Grant, user: str, reason: str, url: str, name: str, *, is_own: bool) -> dict[str, Any]:
     """``is_own``: it is for this item, not for a folder above. ``reason``: why it gives no access."""
-    row, by = share_row(grant), "you" if grant.by == user else grant.by
+    row, by = share_row(grant, name), "you" if grant.by == user else grant.by
     origin = f"shared by {by}" + ("" if is_own else f" with the folder {grant.path}")
     return {
         "share": row._replace(may="no access") if reason else row,
@@ -86,6 +87,7 @@ def _row(grant: Grant, user: str, reason: str, url: str, *, is_own: bool) -> dic
         "is_own": is_own,
         "may_change": not reason and (grant.by == user or bool(grant.to)),
         "url": "" if reason else url,
+        "lacks_url": is_link(grant) and not (reason or url),
     }
 
 

@@ -17,6 +17,10 @@
     }
   }
 
+  document.addEventListener("toggle", ({target}) => {
+    if (target.matches("#holders [open]")) target.scrollIntoView({block: "nearest"});
+  }, true);
+
   prepare();
   document.addEventListener("htmx:after:swap", prepare);
 })();
