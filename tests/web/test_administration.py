@@ -96,6 +96,7 @@ def hand_over(tour, ann, bob):
     tour.check_everywhere("admin-accounts")
     tour.open("Change", row)
     tour.press("Delete…", within=row)
+    assert tour.page.locator("select:invalid").count() == 1
     tour.page.get_by_label("Hand the files over to").select_option(ann.name)
     tour.check("admin-receiver")
     tour.press("Continue")
@@ -130,6 +131,7 @@ def test_an_administrator_sees_who_uses_the_space_and_hands_it_over(
         tour.open("Ann <b>Miller")
         tour.follow("Administration")
         tour.says("chunkserver-1")
+        assert "All is well" not in tour.page.content()
         tour.check_everywhere("admin-overview")
         hand_over(tour, ann, bob)
         tour.follow("Invitations")
@@ -137,6 +139,7 @@ def test_an_administrator_sees_who_uses_the_space_and_hands_it_over(
         assert boss.ask("GET", "/v1/admin/invites")[0]["until"]
         tour.check_everywhere("admin-invitations")
         tour.follow("Settings")
+        tour.says("Mail is off")
         tour.page.get_by_label("Suggest all users").check()
         tour.press("Save who is suggested")
         assert boss.ask("GET", "/v1/admin/directory")["is_open"]

@@ -273,6 +273,7 @@ def use_administration(tour, ann, cluster):
     tour.open("Change", row)
     tour.check("administration")
     tour.press("Delete…", within=row)
+    tour.page.get_by_label("Hand the files over to").select_option(label="nobody: delete the files")
     tour.press("Continue")
     tour.check("delete-user")
     tour.press(f"Delete {name}")

@@ -1,5 +1,6 @@
 """The pages for administrators: health and disks, accounts, teams, invitations, settings, and the account log."""
 
+import re
 import time
 from typing import Any, Final
 
@@ -19,6 +20,7 @@ from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_web.pages.forms import Form, form_of, outdated
 from cloudverge_web.pages.overview import overview_of
 from cloudverge_web.pages.rendering import Pages, note_for
+from cloudverge_web.pages.sharerows import person
 from cloudverge_web.views import time_of
 from cloudverge_web.visits import Visit, own_address, visit_of
 
@@ -29,6 +31,7 @@ CHANGES: Final[dict[str, dict[str, object]]] = {
     "demote": {"admin": False},
 }
 LOG_LINES: Final = 100
+_COMMAND: Final = re.compile(r"\b(cv (?:offsite )?[a-z-]+(?: DIR| --[a-z-]+)*)")
 _TAB_AFTER: Final = {  # all other forms are about accounts
     **dict.fromkeys(("invite", "revoke"), "invitations"),
     **dict.fromkeys(("sign-up", "factors", "directory"), "settings"),
@@ -88,7 +91,7 @@ def _moment(at: Moment) -> str:
 async def _values_of(people: People, tab: str, before: int) -> dict[str, Any]:
     match tab:
         case "":
-            return await overview_of(people)
+            return await overview_of(people) | {"split_at_commands": _COMMAND.split}
         case "accounts":
             users = with_usage(await people.users(), await measured_spaces(people))
             return {"users": users, "without_factor": set((await people.factor_policy()).without)}
@@ -106,6 +109,7 @@ async def _values_of(people: People, tab: str, before: int) -> dict[str, Any]:
         case "settings":
             return {
                 "sign_up": (await people.policy()).sign_up,
+                "mail": await people.mail.settings(),
                 "factors": await people.factor_policy(),
                 "is_directory_open": await people.is_directory_open(),
             }
@@ -117,12 +121,14 @@ async def _values_of(people: People, tab: str, before: int) -> dict[str, Any]:
 async def _deletion(people: People, form: Form) -> dict[str, Any]:
     """The receiver is chosen in a step of its own, so that the warning is always about what its button does."""
     name, to, users = form.text("user"), form.text("to"), await people.users()
+    labels = {each.user: person(each.user, each.display_name) for each in users}
+    common = {"name": name, "labels": labels}
     if not form.has("to"):
         others = [each for each in users if each.user != name and not (each.disabled or each.suspended)]
-        return {"name": name, "others": others, "paragraphs": []}
+        return common | {"others": others, "paragraphs": []}
     plan = await people.deletion_of(name, to)
     warning = quota_warning(plan, users, await measured_spaces(people)) if to else ""
-    return {"name": name, "to": to, "paragraphs": list(consequences(name, plan)), "warning": warning}
+    return common | {"to": to, "paragraphs": list(consequences(name, plan)), "warning": warning}
 
 
 async def _invite(people: People, form: Form) -> NewInvite | None:
