@@ -30,7 +30,7 @@ def test_a_user_shares_with_a_team_and_a_colleague_changes_it_and_ends_it(
         tour.follow("Close")
         expect(tour.page).to_have_url(start)
         tour.page.goto(f"{ann.home}/Offers/Contract.txt?share")
-        tour.fill(to=bob.name)
+        tour.fill(to="Bob <b>Miller")
         tour.press("Share")
         tour.says(f"Bob <b>Miller ({bob.name})")
         tour.check("share-file")
@@ -42,6 +42,9 @@ def test_a_user_shares_with_a_team_and_a_colleague_changes_it_and_ends_it(
         tour.open("4 people")
         tour.says(f"{ann.name}-3")
         tour.check("share-members")
+        tour.page.goto(team)
+        tour.says(f"Bob <b>Miller ({bob.name})")
+        assert "group:NAME" not in tour.page.content()
     assert tour.faults == []
 
 

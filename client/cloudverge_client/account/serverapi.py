@@ -10,7 +10,7 @@ from urllib.parse import quote
 from cloudverge_client.account import answers as a
 from cloudverge_client.account.authserver import AuthClient, Ticket, Tokens
 from cloudverge_client.account.clusteraddress import Endpoints
-from cloudverge_client.account.entrance import PROVIDER_WITHIN_S
+from cloudverge_client.account.entrance import PROVIDER_WITHIN_S, Entrance
 from cloudverge_client.account.mailroutes import MailRoutes
 from cloudverge_client.account.metaroutes import HEALTH_WITHIN_S as HEALTH_WITHIN_S  # released here
 from cloudverge_client.account.metaroutes import PLACES_AT_ONCE as PLACES_AT_ONCE
@@ -50,6 +50,10 @@ class People(MetaRoutes):
     async def web_url(self) -> str:
         """The address of the web page; "": the cluster has none."""
         return (await self._auth.keys()).web_url
+
+    async def offers_sso(self) -> bool:
+        """Whether the cluster has single sign-on."""
+        return bool((await Entrance(self._auth).methods()).sso)
 
     async def _ask(
         self, method: str, path: str, reply: type[T], body: Body | None = None, **params: object

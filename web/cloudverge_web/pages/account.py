@@ -5,13 +5,14 @@ from typing import Any
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
-from cloudverge_client.account.answers import Space
+from cloudverge_client.account.answers import Space, Who
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.words.units import quota_in_words, seconds_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_web.download import status_for
 from cloudverge_web.pages.forms import Form, form_of, outdated
 from cloudverge_web.pages.rendering import Pages, note_for, notice_in, notice_url
+from cloudverge_web.pages.sharerows import person
 from cloudverge_web.views import time_of
 from cloudverge_web.visits import visit_of
 
@@ -63,7 +64,7 @@ def _add_teams(router: APIRouter, pages: Pages) -> None:
             if found is None:
                 raise Refused(Code.NOT_FOUND, "you are no member of such a space")
             return await pages.page(
-                visit, "team.html", status, **common, **await _team(people, found, visit.who.user)
+                visit, "team.html", status, **common, **await _team(people, found, visit.who)
             )
         deleted = [(each, time_of(seconds_of(each.until) or 0)) for each in await people.deleted_spaces()]
         return await pages.page(visit, "teams.html", status, **common, teams=spaces, deleted=deleted)
@@ -89,13 +90,19 @@ def _add_teams(router: APIRouter, pages: Pages) -> None:
         )
 
 
-async def _team(people: People, space: Space, user: str) -> dict[str, Any]:
+async def _team(people: People, space: Space, who: Who) -> dict[str, Any]:
     members = await people.members_and_groups(space.id)
+    known = await people.suggested()
+    names = {each.user: each.display_name for each in known} | {who.user: who.display_name}
+    labels = {each.user: person(each.user, names.get(each.user, "")) for each in members}
     return {
+        "labels": labels,
+        "suggestions": [each for each in known if each.user not in labels],
+        "has_groups": await people.offers_sso(),
         "team": space,
         "members": members,
         "quota": quota_in_words(space.quota_bytes, space.quota_inodes),
-        "must_accept": any(each.user == user and not each.accepted for each in members),
+        "must_accept": any(each.user == who.user and not each.accepted for each in members),
         "roles": ("owner", "editor", "reader") if space.kind == "team" else ("editor", "reader"),
     }
 
