@@ -46,12 +46,14 @@ async def meant_by(text):
     return str((await give_to_named(text, TEAMS, give, [Person(*each) for each in names.items()]))[1])
 
 
+@pytest.mark.trio
 async def test_a_user_name_wins_over_teams_and_display_names():
     found = [await meant_by(each) for each in ("Twin", "firm", "bob miller ", "Cy")]
     assert found == ["twin", "the team Firm", "bob", "c"]
 
 
 @pytest.mark.parametrize(("text", "said"), [("Al", "a or b"), ("bob@example.org", "their user name")])
+@pytest.mark.trio
 async def test_an_address_or_the_display_name_of_two_users_is_refused(text, said):
     with pytest.raises(Refused, match=said):
         await meant_by(text)

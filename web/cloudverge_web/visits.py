@@ -166,7 +166,8 @@ class Visit:
                 )
                 found: list[Space | Grant] = [*spaces, *received]
                 device.places = [(Place.of(each), each) for each in found]
-                device.given, device.listed_s = [each for each in grants if each.direction == "given"], now
+                device.given = [each for each in grants if each.direction == "given" and not each.is_used_up]
+                device.listed_s = now
         return device.places
 
     async def shown_places(self) -> dict[Place, Space | Grant]:

@@ -59,7 +59,7 @@ async def give_to_named(
             if error.code == Code.NOT_FOUND and "@" in name:
                 raise Refused(
                     Code.NOT_FOUND,
-                    f"there is no user {name!r}: type their user name instead of an e-mail address, or send them a link",
+                    f"there is no user {name!r}: type their user name instead of an e-mail address, or send a link",
                 ) from None
             if error.code != Code.NOT_FOUND or not (teams or users):
                 raise

@@ -33,10 +33,7 @@ def make_share_list_routes(pages: Pages) -> APIRouter:
     async def by_me(request: Request, before: int = 0) -> Response:
         """The shares and links that the user has made, by item."""
         visit = visit_of(request)
-        items: dict[tuple[int, int], list[Grant]] = {}
-        for each in await visit.device.people.grants():
-            if each.by == visit.who.user and not each.is_to_giver:
-                items.setdefault((each.space, each.root), []).append(each)
+        items = _by_item(await visit.device.people.grants(), visit.who.user)
         grants, older = _page_of([shares[0] for shares in items.values()], before)
         paths, names = await _paths_of(visit, grants), await visit.named_places()
         rows = [
@@ -47,15 +44,8 @@ def make_share_list_routes(pages: Pages) -> APIRouter:
             )
             for each in grants
         ]
-        return await pages.page(
-            visit,
-            "sharedbyme.html",
-            section="by-me",
-            before=before,
-            rows=rows,
-            older=older,
-            **notice_in(request),
-        )
+        values = notice_in(request) | {"rows": rows, "before": before, "older": older}
+        return await pages.page(visit, "sharedbyme.html", section="by-me", **values)
 
     @router.get("/shared/with-me")
     async def with_me(request: Request, before: int = 0) -> Response:
@@ -80,6 +70,15 @@ def make_share_list_routes(pages: Pages) -> APIRouter:
         return RedirectResponse(notice_url(request.url.path, "share-end"), 303)
 
     return router
+
+
+def _by_item(grants: Sequence[Grant], user: str) -> dict[tuple[int, int], list[Grant]]:
+    """What the user has shared with others, by space and root."""
+    items: dict[tuple[int, int], list[Grant]] = {}
+    for each in grants:
+        if each.by == user and not each.is_to_giver:
+            items.setdefault((each.space, each.root), []).append(each)
+    return items
 
 
 def _page_of(grants: Sequence[Grant], before: int) -> tuple[list[Grant], int]:
