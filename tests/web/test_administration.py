@@ -46,9 +46,13 @@ def test_links_that_are_in_use_work_on_after_a_handover(cluster, boss, ann, bob)
         wait_until(lambda: httpx.get(f"{to_folder}/raw/{name}", timeout=60).text == "new", 20, "it is shown")
 
     use_links("before")
+    bob.share("offers", ann.name)
     admin(boss, "user", "delete", bob.name, "--transfer-to", ann.name, "--yes")
     assert ann.enter(f"Files of {bob.name}").read("offers/offer.txt").text == "12345"
     use_links("after")
+    assert "/files/g" not in ann.get("/shared/with-me").text
+    assert "Stop sharing" not in ann.get("/shared/by-me").text
+    assert "its address is not stored" in ann.get(f"{ann.home}/offers?share").text
     assert ann.name in httpx.get(inbox, timeout=60).text
     used = {
         each["user"]: each["used_bytes"] for each in json.loads(admin(boss, "user", "list", "--json").stdout)
@@ -92,6 +96,7 @@ def hand_over(tour, ann, bob):
     tour.check_everywhere("admin-accounts")
     tour.open("Change", row)
     tour.press("Delete…", within=row)
+    assert tour.page.locator("select:invalid").count() == 1
     tour.page.get_by_label("Hand the files over to").select_option(ann.name)
     tour.check("admin-receiver")
     tour.press("Continue")
@@ -126,6 +131,7 @@ def test_an_administrator_sees_who_uses_the_space_and_hands_it_over(
         tour.open("Ann <b>Miller")
         tour.follow("Administration")
         tour.says("chunkserver-1")
+        assert "All is well" not in tour.page.content()
         tour.check_everywhere("admin-overview")
         hand_over(tour, ann, bob)
         tour.follow("Invitations")
@@ -133,6 +139,7 @@ def test_an_administrator_sees_who_uses_the_space_and_hands_it_over(
         assert boss.ask("GET", "/v1/admin/invites")[0]["until"]
         tour.check_everywhere("admin-invitations")
         tour.follow("Settings")
+        tour.says("Mail is off")
         tour.page.get_by_label("Suggest all users").check()
         tour.press("Save who is suggested")
         assert boss.ask("GET", "/v1/admin/directory")["is_open"]

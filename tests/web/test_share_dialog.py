@@ -7,6 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.fixtures.cluster import wait_until
+from tests.web.apps import App
 from tests.web.browsing import Visitor, mount_of
 from tests.web.tour import Tour
 
@@ -22,11 +23,14 @@ def test_a_user_shares_with_a_team_and_a_colleague_changes_it_and_ends_it(
     tour = Tour(browser, web_url, "desktop", "light")
     with tour.context:
         tour.enter(ann)
+        tour.page.goto(start := f"{ann.home}?sort=size&page=1")
         tour.act("Offers", "Share")
         share_with_the_team(tour, ann, bob)
         change_a_link(tour)
+        tour.follow("Close")
+        expect(tour.page).to_have_url(start)
         tour.page.goto(f"{ann.home}/Offers/Contract.txt?share")
-        tour.fill(to=bob.name)
+        tour.fill(to="Bob <b>Miller")
         tour.press("Share")
         tour.says(f"Bob <b>Miller ({bob.name})")
         tour.check("share-file")
@@ -38,6 +42,9 @@ def test_a_user_shares_with_a_team_and_a_colleague_changes_it_and_ends_it(
         tour.open("4 people")
         tour.says(f"{ann.name}-3")
         tour.check("share-members")
+        tour.page.goto(team)
+        tour.says(f"Bob <b>Miller ({bob.name})")
+        assert "group:NAME" not in tour.page.content()
     assert tour.faults == []
 
 
@@ -94,12 +101,12 @@ def use_the_lists(tour, ann, bob):
     assert bob.get(address).status_code == 404
     tour.enter(ann)
     tour.follow("Shared by me")
-    tour.open("for the team Firm")
+    tour.open("Manage Offers")
     tour.check_everywhere("shared-by-me")
     tour.follow("Change access")
     tour.says("Who has access")
-    tour.page.goto("/shared/by-me")
-    tour.open("for the team Firm")
+    tour.follow("Close")
+    tour.open("Manage Offers")
     tour.press("Stop sharing with the team Firm")
     assert "Offers" not in bob.get("/shared/with-me").text
 
@@ -117,7 +124,7 @@ def test_a_user_is_suggested_and_listed_only_while_the_share_lasts(ann, bob):
     assert sees_her() == {True}
     ann.do("move", "letter.txt", folder="/", name="a\\x41.txt")
     page = ann.get("/shared/by-me").text
-    assert f'{ann.home}/a%5Cx41.txt?share"' in page
+    assert f'{ann.home}/a%5Cx41.txt?share=by-me"' in page
     ann.post("/shared/by-me", data={"grant": re.search(r'name="grant" value="(\d+)"', page)[1]})
     assert sees_her() == {False}
 
@@ -145,3 +152,28 @@ def test_a_shared_file_survives_a_save_by_rename(cluster, ann, bob):
     (mount / "plan.tmp").replace(mount / "plan.txt")
     mount.sync()
     wait_until(lambda: bob.get(f"{address}/file").text == "second", 20, "Bob gets the new contents")
+
+
+def test_a_folder_that_is_shared_twice_is_shown_once_with_the_higher_right(ann, bob):
+    team = ann.post("/teams", data={"do": "create", "name": bob.name}).url.path
+    ann.post(team, data={"do": "add", "user": bob.name, "role": "reader"})
+    ann.upload("Offers/a.txt", b"1")
+    ann.share("Offers", f"team:{bob.name}")
+    weaker = re.search(r"/files/g\d+", bob.get("/shared/with-me").text)[0]
+    ann.share("Offers", bob.name, rw="1")
+    pages, name = bob.get("/shared/with-me").text + bob.get("/recent").text, f"Offers ({ann.name})"
+    assert set(re.findall(r"/files/g\d+", pages)) == {bob.enter(name).home}
+    assert bob.get(weaker).url.path == bob.home != weaker
+    with App(bob) as app:
+        assert [app.put(f"/{each}/b", content=b"1").status_code for each in (name, f"{name} 2")] == [403, 201]
+
+
+def test_the_owner_sees_the_true_state_of_each_share_under_one_entry(ann, bob):
+    ann.upload("old.txt", b"1")
+    httpx.get(f"{ann.link('old.txt', max_downloads='1')}/file", timeout=60)
+    ann.share("old.txt", bob.name)
+    assert "shared as" not in ann.get("/shared/by-me").text
+    ann.do("move", "old.txt", name="new.txt")
+    assert ann.get("/shared/by-me").text.count('id="given-') == 1
+    for url in ("/shared/by-me", f"{ann.home}/new.txt?share"):
+        assert re.search(f"(?s){bob.name}.*shared as “old.txt”.*used up", ann.get(url).text)

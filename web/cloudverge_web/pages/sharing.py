@@ -8,7 +8,7 @@ from typing import Any, Final
 from fastapi import Request
 
 from cloudverge_client.account.answers import Grant
-from cloudverge_client.account.receivers import receiver_of
+from cloudverge_client.account.receivers import Receiver, give_to_named
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.api.files import Files, Path
 from cloudverge_client.words.loglines import shared_path
@@ -18,9 +18,9 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.typed import parse_count
 from cloudverge_web.devices import Place
 from cloudverge_web.pages.forms import Form
-from cloudverge_web.pages.sharerows import MAY, person, share_row, suggestions
+from cloudverge_web.pages.sharerows import MAY, is_link, people_first, person, share_row, suggestions
 from cloudverge_web.uploadlinks import UploadLink, UploadLinks
-from cloudverge_web.views import shown
+from cloudverge_web.views import shown, url_of
 from cloudverge_web.visits import Visit, own_address, visit_of
 
 SHARING: Final = ("share", "change-share", "link", "upload-link")  # what the forms of the dialog do
@@ -44,10 +44,11 @@ async def sharing_of(
         return {}
     inodes, urls = await files.chain(path), (await visit.remembered.of(visit.who.key)).links
     chain, now_s, rows = [each.ino for each in inodes], time.time(), []
-    for each in reversed(grants):
+    for each in people_first(grants):
         is_own, reason = each.root == chain[-1], why_not(each, members, chain, now_s)
         if is_own or not (reason or (each.label == UPLOADS and inodes[-1].is_file)):
-            rows.append(_row(each, user, reason, urls.get(each.id, ""), is_own=is_own))
+            name = shown(path[-1]) if is_own and path else ""
+            rows.append(_row(each, user, reason, urls.get(each.id, ""), name, is_own=is_own))
     names, how = {each.user: each.display_name for each in known}, f"member of {await visit.name_of(place)}"
     names[user] = visit.who.display_name
     teams = [each for each in spaces if each.kind == "team" and each.id != place.space and inodes[-1].is_dir]
@@ -66,9 +67,19 @@ async def sharing_of(
     }
 
 
-def _row(grant: Grant, user: str, reason: str, url: str, *, is_own: bool) -> dict[str, Any]:
+def way_back(origin: str, place: Place, path: Path) -> str:
+    """Where closing the dialog leads. ``origin``: "list" or "by-me", with the query of that page.
+
+    It is no address, because htmx would show whatever a forged one returns as a part of our page.
+    """
+    name, mark, query = origin.partition("?")
+    lists = {"list": url_of("files", place, path[:-1]), "by-me": "/shared/by-me"}
+    return lists[name] + mark + query if name in lists else url_of("files", place, path)
+
+
+def _row(grant: Grant, user: str, reason: str, url: str, name: str, *, is_own: bool) -> dict[str, Any]:
     """``is_own``: it is for this item, not for a folder above. ``reason``: why it gives no access."""
-    row, by = share_row(grant), "you" if grant.by == user else grant.by
+    row, by = share_row(grant, name), "you" if grant.by == user else grant.by
     origin = f"shared by {by}" + ("" if is_own else f" with the folder {grant.path}")
     return {
         "share": row._replace(may="no access") if reason else row,
@@ -76,6 +87,7 @@ def _row(grant: Grant, user: str, reason: str, url: str, *, is_own: bool) -> dic
         "is_own": is_own,
         "may_change": not reason and (grant.by == user or bool(grant.to)),
         "url": "" if reason else url,
+        "lacks_url": is_link(grant) and not (reason or url),
     }
 
 
@@ -125,17 +137,18 @@ async def _share_with(visit: Visit, place: Place, inode: Inode, body: Body, form
     if not (inode.is_dir or inode.is_file):
         raise Refused(Code.INVALID, "only files and folders can be shared")
     people, wanted = visit.device.people, (visit.who.user, inode.ino)
-    receiver = receiver_of(form.text("to"), await people.spaces())
-    body = body | {"root": inode.ino} | receiver.fields(is_file=inode.is_file, rw=bool(form.text("rw")))
-    earlier = [
-        each
-        for each in await given_in(people, place)
-        if receiver.has(each) and (each.by, each.root) == wanted
-    ]
-    for each in earlier:
-        await people.change_grant(each.id, {"rw": body["rw"], "until": body.get("until", 0)})
-    if not earlier:
-        await people.grant(body)
+    own = [each for each in await given_in(people, place) if (each.by, each.root) == wanted]
+    rw = bool(form.text("rw"))
+
+    async def give(receiver: Receiver) -> None:
+        fields = receiver.fields(is_file=inode.is_file, rw=rw)
+        earlier = [each for each in own if receiver.has(each)]
+        for each in earlier:
+            await people.change_grant(each.id, {"rw": rw, "until": body.get("until", 0)})
+        if not earlier:
+            await people.grant(body | {"root": inode.ino} | fields)
+
+    await give_to_named(form.text("to"), await people.spaces(), give, await people.suggested())
 
 
 def _changes_in(form: Form) -> Body:
