@@ -166,7 +166,7 @@ class Revocations:
         hashed = self._later_user(user, "password")["password_hash"]
         if hashed and user["password_hash"] not in ("", hashed):
             yield Step(
-                f"ended the old password of {name}: the one that was set since is valid",
+                f"ended the old password of {name}, if it was changed: the last one is valid",
                 [("update users set password_hash = $2 where id = $1", number, hashed)],
                 (ACCOUNTS, "password.reset", name),
             )

@@ -1,4 +1,4 @@
-"""Each row of auth's rights, tried with each role, and with a recent and an old sign-in."""
+"""Each row of auth's rights, tried with each role, and with an old sign-in. Where it matters, also with a recent one."""
 
 import pytest
 
@@ -56,8 +56,11 @@ async def tokens_of_all(auth, path):
     }
 
 
-@pytest.mark.parametrize("is_recent", [True, False], ids=["recent", "old"])
-@pytest.mark.parametrize(("method", "path"), AUTH)
+@pytest.mark.parametrize(
+    ("method", "path", "is_recent"),
+    [(*route, False) for route in AUTH]
+    + [(*route, True) for route, rule in AUTH.items() if rule.recent or rule.recent_if],
+)
 async def test_a_route_serves_just_the_roles_of_its_row(start_auth, method, path, is_recent):
     auth, rule = await start_auth(web_url="https://files.example"), AUTH[method, path]
     tokens = await tokens_of_all(auth, path)

@@ -36,7 +36,7 @@ class Email(msgspec.Struct, frozen=True):
 
 
 class Notice(msgspec.Struct, frozen=True):
-    """``kind``: folder, file, team, space or upload. ``root``: the inode of the grant."""
+    """``kind``: folder, file, team, space, upload or mail. ``root``: the inode of the grant."""
 
     id: int
     kind: str

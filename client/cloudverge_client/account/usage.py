@@ -15,6 +15,8 @@ async def measured_spaces(people: People) -> list[AnySpace]:
     try:
         spaces = await people.all_spaces()
     except Refused:  # an earlier server
+        spaces = []
+    if not spaces:
         return []
     try:
         used = {each.space: (each.used_bytes, each.used_inodes) for each in (await people.usage()).spaces}

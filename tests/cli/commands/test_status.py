@@ -140,5 +140,5 @@ def test_the_devices_that_share_a_space_are_named(monkeypatch, capsys):
     monkeypatch.setattr(status, "status_of", lambda record: shared)
     status.status()
     lines = [line.split() for line in capsys.readouterr().out.splitlines()]
-    assert ["shared", "with", "desktop"] in lines
+    assert ["in", "use", "also", "on", "the", "device", "desktop"] in lines
     assert ["waits", "for", "phone"] in lines
