@@ -1,4 +1,4 @@
-"""Each row of auth's rights, tried with each role, and with an old sign-in. Where it matters, also with a recent one."""
+"""Each row of auth's rights, tried with each role and an old sign-in. Where it matters, also with a recent one."""
 
 import pytest
 
