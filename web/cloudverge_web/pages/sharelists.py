@@ -44,7 +44,7 @@ def make_share_list_routes(pages: Pages) -> APIRouter:
             )
             for each in grants
         ]
-        values = notice_in(request) | {"rows": rows, "before": before, "older": older}
+        values: dict[str, Any] = notice_in(request) | {"rows": rows, "before": before, "older": older}
         return await pages.page(visit, "sharedbyme.html", section="by-me", **values)
 
     @router.get("/shared/with-me")
