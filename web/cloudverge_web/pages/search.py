@@ -27,7 +27,9 @@ def make_search_routes(pages: Pages) -> APIRouter:
         if len(text) > TEXT_CHARS:
             raise Refused(Code.INVALID, f"a search has at most {TEXT_CHARS} characters: use fewer words")
         places = (
-            dict(sorted(await visit.places(), key=lambda each: each[0] != first)) if words_of(text) else {}
+            dict(sorted((await visit.shown_places()).items(), key=lambda each: each[0] != first))
+            if words_of(text)
+            else {}
         )
         names, people = await visit.named_places(), visit.device.people
         answers = await ask_everywhere(
