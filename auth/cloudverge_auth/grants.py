@@ -308,7 +308,6 @@ _LIST = f"""
     from grants g join spaces s on s.id = g.space_id and s.deleted_at is null join users b on b.id = g.given_by
     left join users t on t.id = g.to_user left join spaces team on team.id = g.to_team
     where g.ended_at is null and (g.until is null or g.until > clock_timestamp()) and g.to_user is distinct from $1
-      and t.deleted_at is null and team.deleted_at is null
       and (g.given_by = $1
            or exists (select from members m where m.space_id = g.space_id and m.user_id = $1 and m.role = 'owner'))
     order by g.id desc limit {MAX_LISTED}

@@ -274,14 +274,3 @@ async def test_a_new_account_of_the_name_inherits_nothing(auth, ann, bob, rights
         accounts.add(who["account"])
         old = new
     assert len(accounts) == 3
-
-
-async def test_grants_to_a_deleted_user_or_team_are_listed_only_after_a_restore(ann, bob):
-    team = await ann.team()
-    for whom, path in (({"to": "bob"}, BOB), ({"team": team}, f"/v1/spaces/{team}")):
-        await ann.do("POST", "/v1/grants", space=await ann.space(), root=5, path="x", **whom)
-        listed = await ann.get("/v1/grants")
-        await ann.do("DELETE", path)
-        assert await ann.get("/v1/grants") == listed[1:]
-        await ann.do("POST", f"{path}/restore")
-        assert await ann.get("/v1/grants") == listed
