@@ -7,6 +7,7 @@ from cloudverge_client.account.receivers import (
     Receiver,
     give_to_named,
     receiver_of,
+    refuse_ambiguous,
     text_for_team,
     texts_for_users,
 )
@@ -57,3 +58,12 @@ async def test_a_user_name_wins_over_teams_and_display_names():
 async def test_an_address_or_the_display_name_of_two_users_is_refused(text, said):
     with pytest.raises(Refused, match=said):
         await meant_by(text)
+
+
+@pytest.mark.parametrize(("text", "meant"), [("Sales", "team:Sales"), ("Maria", "user:bob")])
+def test_a_typed_name_that_a_stranger_could_have_is_refused(text, meant):
+    spaces, known = [Space(3, "Sales", kind="team")], [Person("bob", "Maria"), Person("eve", "Eve")]
+    with pytest.raises(Refused, match=meant):
+        refuse_ambiguous(text, spaces, known)
+    for clear in (meant, "bob", "Eve"):
+        refuse_ambiguous(clear, spaces, known)

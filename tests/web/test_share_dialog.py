@@ -54,7 +54,7 @@ def share_with_the_team(tour, ann, bob):
         "team:Firm",
         bob.name,
     ]
-    tour.fill(to="firm", until="2099-12-31")
+    tour.fill(to="team:firm", until="2099-12-31")
     tour.press("Share")
     expect(field).to_have_value("")
     assert bob.enter(f"Offers ({ann.name})").upload("new", b"x").status_code == 403

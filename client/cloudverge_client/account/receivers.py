@@ -69,6 +69,18 @@ async def give_to_named(
     return await give(receiver), receiver
 
 
+def refuse_ambiguous(text: str, spaces: Sequence[Space], known: Sequence[Person]) -> None:
+    """Raise Refused if the text names a team or a known person, but could also be the user name of a stranger."""
+    name = user_of(text)
+    others = [USER + each.user for each in known if _key(each.display_name) == name and each.user != name]
+    others += [text_for_team(each, spaces) for each in teams_called(text, spaces)]
+    if others and is_user(name):
+        raise Refused(
+            Code.INVALID,
+            f"{text.strip()!r} could also be the name of another user: write {' or '.join(others)}, or {USER}{name}",
+        )
+
+
 def teams_called(name: str, spaces: Sequence[Space]) -> list[Space]:
     """Case and accents do not count."""
     return [each for each in spaces if each.kind == "team" and _key(each.name) == _key(name)]

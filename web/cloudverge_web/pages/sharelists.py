@@ -76,7 +76,7 @@ def _by_item(grants: Sequence[Grant], user: str) -> dict[tuple[int, int], list[G
     """What the user has shared with others, by space and root."""
     items: dict[tuple[int, int], list[Grant]] = {}
     for each in grants:
-        if each.by == user and not each.is_to_giver:
+        if each.by == user and each.direction != "received" and not each.is_to_giver:
             items.setdefault((each.space, each.root), []).append(each)
     return items
 

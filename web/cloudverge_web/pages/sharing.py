@@ -8,7 +8,7 @@ from typing import Any, Final
 from fastapi import Request
 
 from cloudverge_client.account.answers import Grant
-from cloudverge_client.account.receivers import Receiver, give_to_named
+from cloudverge_client.account.receivers import Receiver, give_to_named, refuse_ambiguous
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.api.files import Files, Path
 from cloudverge_client.words.loglines import shared_path
@@ -148,7 +148,10 @@ async def _share_with(visit: Visit, place: Place, inode: Inode, body: Body, form
         if not earlier:
             await people.grant(body | {"root": inode.ino} | fields)
 
-    await give_to_named(form.text("to"), await people.spaces(), give, await people.suggested())
+    spaces, known = await people.spaces(), await people.suggested()
+    if form.has("typed"):  # in the released form, a name is a user name
+        refuse_ambiguous(form.text("to"), spaces, known)
+    await give_to_named(form.text("to"), spaces, give, known)
 
 
 def _changes_in(form: Form) -> Body:
