@@ -18,7 +18,7 @@ SERVERS = {
     "AUTH": lambda: auth_api(ANY),
     "METASERVER": lambda: metaserver_api(ANY, ANY),
     "CHUNKSERVER": lambda: chunkserver_app(dict, dict),
-    "WEB": lambda: web_app(ANY, ANY, ANY, ANY, is_secure=False, folder_links=ANY).serve._app,
+    "WEB": lambda: web_app(ANY, ANY, ANY, ANY, is_secure=False, folder_links=ANY, file_links=ANY).serve._app,
 }
 
 
