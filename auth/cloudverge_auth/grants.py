@@ -37,13 +37,17 @@ _GIVERS: Final[tuple[Role, ...]] = ("owner", "editor")
 
 
 class Wanted(msgspec.Struct, frozen=True):
-    """A new grant: the folder (for links, the file) ``root``, which is at ``path`` now."""
+    """A new grant: the folder (for links, the file) ``root``, which is at ``path`` now.
+
+    ``replaces``: an equal grant for another root, which ends. A folder has a new root when it returns from the trash.
+    """
 
     space: SpaceId
     root: InodeId
     path: str
     rw: bool
     until: datetime | None
+    replaces: int | None = None
 
 
 class Grant(msgspec.Struct, frozen=True):
@@ -143,7 +147,8 @@ async def _give(
             Code.QUOTA, f"{name} already has {MAX_FROM_ONE} grants from you, the maximum: revoke one first"
         )
     grant = await _insert(connected, caller, wanted, kind, user, "", None, team)
-    await notices.of_share(connected, grant)
+    if not wanted.replaces:
+        await notices.of_share(connected, grant)
     detail = f"{grant}: {wanted.path} to {name}, {described(wanted)}"
     await audit.record(connected, caller, wanted.space, "grant.give", detail)
     return grant
@@ -171,15 +176,22 @@ async def _insert(
     team: SpaceId | None = None,
 ) -> GrantId:
     what = (wanted.root, wanted.path, wanted.rw, wanted.until, team)
-    return GrantId(
+    grant = GrantId(
         await connected.fetchval(_INSERT, kind, wanted.space, caller.user, to, label, hashed, *what)
     )
+    if wanted.replaces:
+        if not await connected.fetchval(_END_REPLACED, wanted.replaces, grant):
+            raise Refused(Code.NOT_FOUND, "the grant to replace has ended or has changed: give a new one")
+        await epochs.raise_space(connected, wanted.space)
+        await notices.pass_on(connected, GrantId(wanted.replaces), grant)
+    return grant
 
 
 def described(wanted: Wanted) -> str:
     """The rights of a grant as text, for the log."""
     until = f" until {wanted.until:%Y-%m-%d %H:%M:%S} UTC" if wanted.until else ""
-    return ("read and write" if wanted.rw else "read only") + until
+    replaced = f", in place of {wanted.replaces}" if wanted.replaces else ""
+    return ("read and write" if wanted.rw else "read only") + until + replaced
 
 
 async def list_grants(pool: asyncpg.Pool, caller: Caller, *, with_files: bool = False) -> list[Grant]:
@@ -312,6 +324,13 @@ _LIST = f"""
            or exists (select from members m where m.space_id = g.space_id and m.user_id = $1 and m.role = 'owner'))
     order by g.id desc limit {MAX_LISTED}
 ) order by id desc, direction
+"""
+_END_REPLACED = """
+update grants g set ended_at = clock_timestamp(), end_reason = 'revoked' from grants n
+where g.id = $1 and n.id = $2 and g.id <> n.id and g.ended_at is null
+    and (g.given_by, g.space_id, g.kind, g.to_user, g.to_team, g.label, g.rw, g.until)
+    is not distinct from (n.given_by, n.space_id, n.kind, n.to_user, n.to_team, n.label, n.rw, n.until)
+returning true
 """
 _END = """
 update grants g set ended_at = clock_timestamp(), end_reason = 'revoked'

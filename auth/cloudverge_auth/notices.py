@@ -72,6 +72,11 @@ async def of_share(connected: "PoolConnectionProxy", grant: GrantId) -> None:
     await connected.execute(_OF_SHARE, timedelta(), grant)
 
 
+async def pass_on(connected: "PoolConnectionProxy", old: GrantId, new: GrantId) -> None:
+    """A grant replaces another one. The links in messages that were sent go on working."""
+    await connected.execute("update notices set grant_id = $2 where grant_id = $1", old, new)
+
+
 async def of_member(
     connected: "PoolConnectionProxy", space: SpaceId, user: UserId, by: UserId | None
 ) -> None:

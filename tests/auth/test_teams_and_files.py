@@ -169,3 +169,14 @@ async def test_an_administrator_opens_and_closes_the_list_of_users(auth, people)
     assert await suggested(bob) == ["ann"]
     await ann.do("PUT", "/v1/admin/directory", is_open=False)
     assert await suggested(bob) == []
+
+
+async def test_a_grant_replaces_only_an_equal_one_that_still_works(people):
+    ann, bob, cat = people
+    old = await give(ann, to="bob")
+    for user, other in ((ann, {"to": "cat"}), (ann, {"to": "bob", "rw": True}), (cat, {"to": "bob"})):
+        assert (await offer(user, root=10, replaces=old, **other)).status_code == 404
+    new = await give(ann, to="bob", root=10, replaces=old)
+    assert [await has_folder(bob, each) for each in (old, new)] == [False, True]
+    assert (await offer(ann, to="bob", root=11, replaces=old)).status_code == 404
+    assert [each["id"] for each in await ann.get("/v1/grants")] == [new]

@@ -47,11 +47,14 @@ def test_links_that_are_in_use_work_on_after_a_handover(cluster, boss, ann, bob)
 
     use_links("before")
     bob.share("offers", ann.name)
+    team = ann.post("/teams", data={"do": "create", "name": "Firm"}).url.path
+    ann.post(team, data={"do": "add", "user": bob.name, "role": "reader"})
+    bob.share("", "team:Firm")
     admin(boss, "user", "delete", bob.name, "--transfer-to", ann.name, "--yes")
     assert ann.enter(f"Files of {bob.name}").read("offers/offer.txt").text == "12345"
     use_links("after")
     assert "/files/g" not in ann.get("/shared/with-me").text
-    assert "Stop sharing" not in ann.get("/shared/by-me").text
+    assert re.findall(r'Stop sharing with ([^"<]*)', ann.get("/shared/by-me").text) == ["the team Firm"]
     assert "its address is not stored" in ann.get(f"{ann.home}/offers?share").text
     assert ann.name in httpx.get(inbox, timeout=60).text
     used = {

@@ -164,9 +164,14 @@ def test_undo_brings_back_the_shares_and_links(ann, bob):
     folder, file = ann.link("trip/d\u00eda 1"), ann.link("trip/d\u00eda 1/a.txt")
     uploads = re.search(r'http://[^"]+/add/[\w-]+', ann.do("upload-link", "trip").text)[0]
     assert [httpx.get(url, timeout=60).status_code for url in (folder, file, uploads)] == [200] * 3
+    (notice,) = re.findall(r"/notices/\d+", bob.get("/notices").text)
     page = ann.do("delete", "trip")
     wait_until(lambda: httpx.get(folder, timeout=60).status_code == 404, 5, "the link has ended")
-    assert "Restored." in undo(ann, page).text
+    restored, log = undo(ann, page).text, ann.get("/activity").text
+    assert "Restored." in restored and f"Shared with {bob.name}" in restored
+    assert " ended " not in log
+    assert re.findall(r"/notices/\d+", bob.get("/notices").text) == [notice]
+    assert "d\u00eda 1" in bob.get(notice).text
     assert (
         httpx.get(f"{folder}/raw/a.txt", timeout=60).text == httpx.get(f"{file}/file", timeout=60).text == "a"
     )
@@ -202,5 +207,5 @@ def test_undo_puts_nothing_into_another_folder_that_has_got_the_name(ann, action
     undo(ann, pay)
     assert (ann.listed("a"), ann.listed("old")) == (["k"], ["pay"])
     ann.do("delete", "old")
-    assert "is gone" in undo(ann, tax).text
+    assert "was deleted meanwhile" in undo(ann, tax).text
     assert ann.listed("a") == ["k"]

@@ -38,5 +38,5 @@ async def test_what_is_saved_during_an_undo_stays_where_something_was_deleted_ea
 
     monkeypatch.setattr(undoing, "undelete", restore_beside_a_writer)
     selection = Selection(Place(1), (), {}, trashed=tuple((name,) for name in earlier))
-    await undoing.undo(SimpleNamespace(files=files_of), None, selection)
+    await undoing.undo(SimpleNamespace(files=files_of, forget_places=lambda: None), None, selection)
     assert sorted(name for name, _ in await files.children(root)) == [b"changed", b"filled", b"replaced"]

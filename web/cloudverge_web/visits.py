@@ -177,7 +177,7 @@ class Visit:
         return {
             place: each
             for place, each in places
-            if isinstance(each, Space) or (best[each.space, each.root] is each and not each.is_to_giver)
+            if isinstance(each, Space) or (best[each.space, each.root] is each and each.by != self.who.user)
         }
 
     async def named_places(self) -> dict[Place, str]:

@@ -58,6 +58,7 @@ class NewGrant(Body):
     """Access to a folder, for a user (``to``), for one of your teams (``team``) or for a machine (``label``).
 
     ``is_file``: ``root`` is a file, for a user to read. ``may_mean_user``: refuse a team that has the name of a user.
+    ``replaces``: your grant with the same receiver, right and end. It ends, and the receiver gets no new notice.
     """
 
     space: Id
@@ -70,6 +71,7 @@ class NewGrant(Body):
     team: Id | None = None
     is_file: bool = False
     may_mean_user: bool = False
+    replaces: Id | None = None
 
     @model_validator(mode="after")
     def _is_for_one(self) -> "NewGrant":

@@ -81,7 +81,7 @@ def make_right_routes(services: Services) -> APIRouter:
     async def give(request: Request, body: bodies.NewGrant) -> bodies.GrantMade:
         """Share a folder with a user or a team, or a file with a user; or create a token for a machine."""
         caller, until = caller_of_request(request), moment_of(body.until)
-        wanted = Wanted(SpaceId(body.space), InodeId(body.root), body.path, body.rw, until)
+        wanted = Wanted(SpaceId(body.space), InodeId(body.root), body.path, body.rw, until, body.replaces)
         if body.to is not None:
             return bodies.GrantMade(
                 id=await grants.give(services.pool, caller, wanted, body.to, is_file=body.is_file)

@@ -47,7 +47,8 @@ async def relocated(visit: Visit, selection: Selection) -> Selection:
             )
     raise Refused(
         Code.NOT_FOUND,
-        "nothing was changed, because the folder that these items were in is gone: look for it in the trash",
+        "nothing was changed, because the folder that these items were in was deleted meanwhile:"
+        " restore them from the trash, or move them yourself",
     )
 
 

@@ -53,7 +53,9 @@ def make_share_list_routes(pages: Pages) -> APIRouter:
         visit = visit_of(request)
         visit.forget_places()  # so that the sidebar agrees with the list
         found = await visit.device.people.grants(files=True)
-        best = strongest([each for each in found if each.direction == "received" and not each.is_to_giver])
+        best = strongest(
+            [each for each in found if each.direction == "received" and each.by != visit.who.user]
+        )
         grants, older = _page_of(sorted(best.values(), key=lambda each: -each.id), before)
         rows = [_received(each) for each in grants]
         return await pages.page(

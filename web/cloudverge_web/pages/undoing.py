@@ -50,6 +50,7 @@ async def undo(visit: Visit, upload_links: UploadLinks, selection: Selection) ->
                     await files.delete(path)
         await files.store(await files.find(()))
         resumed = [await _resume(visit, upload_links, files, *each) for each in shares]
+        visit.forget_places()  # for the marks of shared items
     return sum(resumed) == len(selection.shares)
 
 
@@ -106,7 +107,7 @@ async def _resume(visit: Visit, upload_links: UploadLinks, files: Files, path: P
     people, inode = visit.device.people, await _at(files, path)
     if inode is None or grant.by != visit.who.user:
         return False
-    body: Body = {"space": grant.space, "path": path_for_auth(path), "root": inode.ino}
+    body: Body = {"space": grant.space, "path": path_for_auth(path), "root": inode.ino, "replaces": grant.id}
     with suppress(CloudVergeError):
         now = next((each for each in await people.grants() if each.id == grant.id), None)
         if now is None:  # it was revoked, or has run out
@@ -125,6 +126,5 @@ async def _resume(visit: Visit, upload_links: UploadLinks, files: Files, path: P
             await visit.remembered.add_link(visit.who.key, made.id, url)
         else:
             return False
-        await people.revoke(grant.id)
         return True
     return False
