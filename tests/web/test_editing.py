@@ -105,6 +105,9 @@ def test_a_new_file_replaces_none_and_a_repeated_save_is_no_conflict(ann):
     assert Editor(ann).save("", name="a") == Editor(ann).save("", name="a") == 200
     assert Editor(ann).save("other", name="a.txt") == 409
     assert Editor(ann).save("other", name="a/b") == 400
+    for name in (".env", "b.md", "Dr. Lee", "Plan v1.2"):
+        Editor(ann).save("", name=name)
+    assert ann.listed() == [".env", "a.txt", "b.md", "Dr. Lee.txt", "Plan v1.2.txt"]
     editor, longest = Editor(ann, "a.txt"), "ü \n" * (TEXT_BYTES // 4)
     assert editor.save(longest) == 200
     assert editor.save(longest + "!") != 200

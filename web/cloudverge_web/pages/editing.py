@@ -5,6 +5,7 @@ there is no such answer.
 """
 
 import os
+import re
 from typing import Final, NamedTuple
 from urllib.parse import unquote_to_bytes
 
@@ -31,6 +32,7 @@ CHANGED: Final = (
     "this file was changed since you opened it. If you replace it, it stays as an earlier version"
 )
 GONE: Final = "this file was moved or deleted since you opened it"
+_EXTENSION: Final = re.compile(rb"^\.|\.[A-Za-z][\w+-]*$")  # "Plan v1.2" and "Dr. Lee" have none
 
 
 class Draft(NamedTuple):
@@ -100,7 +102,7 @@ async def _saved(visit: Visit, files: Files, draft: Draft, form: Form) -> Draft:
 
 def _new_name(typed: str) -> bytes:
     name = checked_name(os.fsencode(typed.strip()))
-    return name if b"." in name else checked_name(name + b".txt")
+    return name if _EXTENSION.search(name) else checked_name(name + b".txt")
 
 
 def _too_long() -> Refused:
