@@ -13,7 +13,7 @@ from playwright.sync_api import expect
 from cloudverge_wire.sharedfiles import secret_of
 from tests.fixtures.cluster import wait_until
 from tests.web.browsing import picture
-from tests.web.tour import SIZES, Tour
+from tests.web.tour import Tour
 
 PASSWORD, REST = "olé: three herons", {"range": "bytes=4-"}
 
@@ -125,13 +125,6 @@ def sound():
     return written.getvalue()
 
 
-def look(tour, name):
-    for size, scheme in (("phone", "dark"), ("desktop", "light")):
-        tour.page.set_viewport_size(SIZES[size])
-        tour.page.emulate_media(color_scheme=scheme)
-        tour.check(f"link-{name}-{size}-{scheme}")
-
-
 @pytest.mark.slow
 def test_a_visitor_unlocks_views_and_downloads_in_a_browser(ann, browser, cluster, web_url):
     notes = b"# Kitchen\n\nOak, as agreed.\n\n![the plan](plan.jpg)"
@@ -142,23 +135,29 @@ def test_a_visitor_unlocks_views_and_downloads_in_a_browser(ann, browser, cluste
     page = tour.page
     for name, server in (("plain", cluster.server("metaserver-1")["url"]), ("file", web_url)):
         page.goto(link_at(server, ann, "Offer/call.wav", password=PASSWORD))
-        look(tour, f"{name}-password")
+        tour.check_everywhere(f"link-{name}-password")
         tour.fill(password=PASSWORD)
         tour.press("Open")
         tour.says(f"Shared by {ann.name}")
         expect(page.locator("audio")).to_have_js_property("duration", 1)
         assert tour.download("Download") == sound()
-        look(tour, name)
+        tour.check_everywhere(f"link-{name}")
     page.goto(link_at(web_url, ann, "Offer/scan.tiff"))
     expect(page.get_by_alt_text("scan.tiff")).to_have_js_property("naturalWidth", 600)
     page.goto(ann.link("Offer"))
-    look(tour, "folder")
+    tour.check_everywhere("link-folder")
     tour.follow("notes.md")
     expect(page.get_by_alt_text("the plan")).to_have_js_property("naturalWidth", 600)
     assert tour.download("Download") == notes
-    look(tour, "markdown")
+    tour.check_everywhere("link-markdown")
     page.goto(re.search(r'href="([^"]*/add/[^"]*)"', ann.do("upload-link", "Offer").text)[1])
     page.locator("#files").set_input_files({"name": "yes.txt", "mimeType": "text/plain", "buffer": b"yes"})
+    tour.says("1 of 1 file uploaded")
+    tour.check_everywhere("link-upload")
     tour.press("Close")
     assert ann.read("Offer/yes.txt").content == b"yes"
+    tour.expected_status = 404
+    page.goto(ann.link("Offer") + "x")
+    tour.check_everywhere("link-ended")
+    tour.context.close()
     assert tour.faults == []
