@@ -9,6 +9,8 @@ from typing import Final
 
 import trio
 
+from cloudverge_client.account.answers import Grant
+from cloudverge_client.account.everywhere import ask_each
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.moments import at_moment, moment_of, present
@@ -28,7 +30,7 @@ async def favourites_in(visit: Visit, place: Place) -> frozenset[int]:
             await current_favourites(visit, place)
             if seq is not None:
                 followed[key] = seq
-    return frozenset(await _stored(visit, place))
+    return frozenset(await _stored(visit, place, *await _others_in_space(visit, place)))
 
 
 async def current_favourites(visit: Visit, place: Place) -> list[int]:
@@ -46,6 +48,11 @@ async def set_favourite(visit: Visit, place: Place, ino: int, *, is_favourite: b
     """Mark a file or folder, or remove its mark. Raises CloudVergeError."""
     if not is_favourite:
         await current_favourites(visit, place)  # the mark may still be on an earlier number
+        others = await _others_in_space(visit, place) if ino != ROOT_INODE else []  # each has its own top
+        await ask_each(others, lambda each: current_favourites(visit, each))
+        await visit.remembered.renumber_favourites(
+            visit.who.key, {at_moment(ino, each.number): 0 for each in others}
+        )
     elif len((await visit.remembered.of(visit.who.key)).favourites) >= FAVOURITES_MAX:
         await _forget_gone(visit)
     await visit.remembered.set_favourite(
@@ -53,9 +60,17 @@ async def set_favourite(visit: Visit, place: Place, ino: int, *, is_favourite: b
     )
 
 
-async def _stored(visit: Visit, place: Place) -> list[int]:
-    numbers = (await visit.remembered.of(visit.who.key)).favourites
-    return sorted(present(each) for each in numbers if moment_of(each) == place.number)
+async def _others_in_space(visit: Visit, place: Place) -> list[Place]:
+    """The user may have marked the same file through one of these."""
+    spaces = {
+        each: found.space if isinstance(found, Grant) else each.space for each, found in await visit.places()
+    }
+    return [each for each, space in spaces.items() if each != place and space == spaces.get(place)]
+
+
+async def _stored(visit: Visit, *places: Place) -> list[int]:
+    numbers, wanted = (await visit.remembered.of(visit.who.key)).favourites, {each.number for each in places}
+    return sorted(present(each) for each in numbers if moment_of(each) in wanted)
 
 
 async def _forget_gone(visit: Visit) -> None:
