@@ -1,4 +1,4 @@
-"""The rows of a folder: their menu, marks, renaming in place, dragging, and undoing a move."""
+"""The rows of a list: their menu, marks, renaming in place, dragging, and undoing a move."""
 
 import io
 import re
@@ -66,6 +66,38 @@ def test_the_menu_acts_on_its_row_or_on_the_selection_that_has_the_row(tour, ann
     tour.enter(bob.enter(f"Trip ({ann.name})"))
     tour.follow("Actions for plan.txt")
     expect(page.get_by_role("menuitem")).to_have_text(["Download", "Add to favourites", "Copy", "Details"])
+
+
+def test_other_lists_have_the_menu_and_the_share_dialog_returns_to_each(tour, ann, bob):
+    fill(ann, f"Trip/{ODD}")
+    fill(bob, "Work/offer.txt")
+    bob.share("Work", ann.name)
+    tour.enter(ann)
+    page = tour.page
+    tour.follow("Recent")
+    page.set_viewport_size({"width": 1280, "height": 200})
+    tour.act(ODD, "Add to favourites")
+    expect(page.get_by_role("img", name="Favourite")).to_be_in_viewport()
+    page.set_viewport_size(SIZES["desktop"])
+    page.locator("tr", has_text="offer.txt").click(button="right")
+    expect(page.get_by_role("menuitem")).to_have_text(
+        ["Open", "Download", "Add to favourites", "Show in its folder"]
+    )
+    tour.check_everywhere("recent")
+    assert tour.download("Download", "menuitem") == b"Work/offer.txt"
+    for url in (f"{ann.home}/Trip", "/recent", "/favourites", f"/search/{ann.space}?name=%24%26+txt"):
+        page.goto(url)
+        tour.act(ODD, "Share")
+        tour.press("Make a public link")
+        page.keyboard.press("Escape")
+        expect(page).to_have_url(url)
+    tour.act(ODD, "Remove from favourites")
+    expect(page.get_by_role("img", name="Favourite")).to_have_count(0)
+    tour.act(ODD, "Show in its folder")
+    expect(page).to_have_url(f"{ann.home}/Trip")
+    tour.follow("Recent")
+    tour.act("offer.txt", "Open")
+    tour.says("Work/offer.txt")
 
 
 def test_the_keyboard_renames_in_place_and_a_name_in_use_is_refused(tour, ann):

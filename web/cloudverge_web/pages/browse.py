@@ -1,5 +1,6 @@
 """Shows folders and files, and sends their contents."""
 
+import re
 from typing import Annotated, Any, Final
 
 from fastapi import APIRouter, Query, Request
@@ -28,6 +29,7 @@ from cloudverge_web.workers import Worker
 from cloudverge_web.zipstream import Zip
 
 PNG_MAX: Final = 256
+_SHORTLIST: Final = re.compile(r"recent|favourites|search(/g?\d+)?\?.*")
 
 
 class Browser:
@@ -54,7 +56,7 @@ class Browser:
         inode = await files.find(path)
         is_sharing = is_sharing or bool(link) or "share" in asked
         is_list = inode.is_dir and not (has_details or "details" in asked)
-        starred = await favourites_in(visit, place)
+        starred, origin = await favourites_in(visit, place), asked.get("share", "")
         common = notice_in(request) | {
             "crumbs": crumbs(place, await visit.name_of(place), path),
             "message": message,
@@ -65,8 +67,8 @@ class Browser:
             "sharing": await sharing_of(visit, place, files, path, is_open=is_sharing)
             if is_sharing or not is_list
             else {},
-            "share_origin": asked.get("share", ""),
-            "way_back": way_back(asked.get("share", ""), place, path),
+            "share_origin": origin,
+            "way_back": f"/{origin}" if _SHORTLIST.fullmatch(origin) else way_back(origin, place, path),
             "link": link,
             "starred": starred,
             "is_favourite": inode.ino in starred,

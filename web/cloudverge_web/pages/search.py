@@ -1,6 +1,7 @@
 """The page with the results of a search, from all spaces and shared folders of the user."""
 
 from typing import Final
+from urllib.parse import urlencode
 
 from fastapi import APIRouter, Request
 from starlette.responses import Response
@@ -9,7 +10,8 @@ from cloudverge_client.account.everywhere import ask_everywhere
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.typed import words_of
 from cloudverge_web.pages.rendering import Pages
-from cloudverge_web.views import PAGE_ROWS, inode_of, natural, place_of, row_of, shown, url_of
+from cloudverge_web.pages.shortlists import Found, rows_of
+from cloudverge_web.views import PAGE_ROWS, natural, place_of
 from cloudverge_web.visits import visit_of
 
 TEXT_CHARS: Final = 255
@@ -36,25 +38,16 @@ def make_search_routes(pages: Pages) -> APIRouter:
             people, list(places.values()), lambda ticket: people.matches(ticket, text)
         )
         found = [
-            (each, file)
+            Found(each, file, file.mtime_ns / 1e9)
             for each, answer in zip(places, answers, strict=True)
             for file in sorted(
                 answer.files if answer else (), key=lambda file: natural(b"/".join(file.names))
             )
         ]
-        rows = [
-            {
-                "row": row_of(file.names[-1], inode_of(file)),
-                "path": shown(b"/".join(file.names)),
-                "url": url_of("files", each, file.names),
-                "thumb": url_of("thumb", each, file.names),
-                "place": names.get(each, ""),
-                "folder": url_of("files", each, file.names[:-1]),
-            }
-            for each, file in found[:PAGE_ROWS]
-        ]
+        rows = await rows_of(visit, found[:PAGE_ROWS])
         return await pages.page(
             visit, "search.html", place=first if first in names else None, searched=text, rows=rows,
+            origin=f"{request.url.path[1:]}?{urlencode({'name': text})}",
             is_cut=len(found) > len(rows) or any(answer and not answer.is_complete for answer in answers),
             failed=[names.get(each, "") for each, answer in zip(places, answers, strict=True) if answer is None],
         )  # fmt: skip

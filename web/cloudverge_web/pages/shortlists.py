@@ -16,7 +16,7 @@ from cloudverge_web.devices import Place
 from cloudverge_web.favourites import current_favourites, favourites_in, set_favourite
 from cloudverge_web.pages.forms import form_of
 from cloudverge_web.pages.rendering import Pages
-from cloudverge_web.views import inode_of, natural, row_of, shown, time_of, url_of, where
+from cloudverge_web.views import inode_of, key_of, may_write, natural, row_of, shown, time_of, url_of, where
 from cloudverge_web.visits import Visit, own_address, visit_of
 
 RECENT: Final = 100
@@ -44,7 +44,7 @@ def make_shortlist_routes(pages: Pages) -> APIRouter:
             return await visit.device.people.recent(await visit.ticket(place), RECENT)
 
         found, failed = await _find(visit, ask)
-        rows = await _rows(visit, sorted(found, key=lambda each: -each.at_s)[:RECENT])
+        rows = await rows_of(visit, sorted(found, key=lambda each: -each.at_s)[:RECENT])
         return await pages.page(visit, "shortlist.html", section="recent", rows=rows, failed=failed)
 
     @router.get("/favourites")
@@ -57,7 +57,7 @@ def make_shortlist_routes(pages: Pages) -> APIRouter:
             return await visit.device.people.inodes(await visit.ticket(place), inos) if inos else Listed([])
 
         found, failed = await _find(visit, ask)
-        rows = await _rows(visit, await sorted_in_turns(found, _folders_first))
+        rows = await rows_of(visit, await sorted_in_turns(found, _folders_first))
         return await pages.page(visit, "shortlist.html", section="favourites", rows=rows, failed=failed)
 
     @router.post("/favourite/{place}/{path:path}")
@@ -94,16 +94,19 @@ async def _find(visit: Visit, ask: Callable[[Place], Awaitable[Listed]]) -> tupl
     return list(found.values()), [names.get(place, "") for place in places if answers[place] is None]
 
 
-async def _rows(visit: Visit, found: Sequence[Found]) -> list[dict[str, Any]]:
+async def rows_of(visit: Visit, found: Sequence[Found]) -> list[dict[str, Any]]:
+    """The rows for ``foundrows.html``."""
     names = await visit.named_places()
+    shareable = {place for place, each in await visit.places() if may_write(each) and not place.grant}
     starred = {place: await favourites_in(visit, place) for place in {each.place for each in found}}
     return [
         {
-            "row": row_of(file.names[-1], inode_of(file))._replace(time=time_of(at_s)),
-            "folder": " / ".join((names.get(place, ""), *map(shown, file.names[:-1]))),
-            "folder_url": url_of("files", place, file.names[:-1]),
+            "row": row_of(file.names[-1], inode_of(file))._replace(
+                key="/".join((str(place), *map(key_of, file.names))), time=time_of(at_s)
+            ),
+            "folders": [names.get(place, ""), *map(shown, file.names[:-1])],
             "is_favourite": file.ino in starred[place],
-            **{area: url_of(area, place, file.names) for area in ("files", "thumb", "favourite")},
+            "may_share": place in shareable,
         }
         async for place, file, at_s in paced(found)
     ]

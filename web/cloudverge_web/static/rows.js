@@ -1,4 +1,4 @@
-// The rows of a folder: their menu, renaming in place, and dragging. Without this script, the three dots lead to a page with the same actions.
+// The rows of a list: their menu, and in a folder renaming in place and dragging. Without this script, the three dots lead to a page with the same actions.
 (() => {
   "use strict";
   const EDGE_PIXELS = 8, ROWS_TYPE = "application/x-cloudverge-rows";
@@ -8,12 +8,13 @@
   const rowAt = (target) => find("#row-menu") && !target.closest?.(".renaming") && target.closest?.("#list tbody tr");
   const boxOf = (row) => row.querySelector("[name=item]");
   const linkOf = (row) => row.querySelector(".name a");
-  const nameOf = (row) => linkOf(row).textContent;
+  const nameOf = (row) => (row.querySelector("bdi") ?? linkOf(row)).textContent;
   const rowWith = (key) => rows().find((row) => boxOf(row).value === key);
   const unmark = (name) => all(`.${name}`).forEach((each) => each.classList.remove(name));
 
   // A selected row stands for the whole selection.
   function selectionOf(row) {
+    if (!boxOf(row)) return {isOne: true, title: nameOf(row)};
     const {checked} = boxOf(row), chosen = checked ? rows().filter((each) => boxOf(each).checked) : [row];
     if (checked && find("[name=everything]:checked")) return {chosen, title: "All items in this folder", fields: [["everything", "1"]]};
     const isOne = chosen.length === 1;
@@ -30,6 +31,7 @@
   let menuKey = "";
   const openMenu = () => find("#row-menu:popover-open");
   const entries = () => all("#row-menu [role=menuitem]:not([hidden])");
+  const addressOf = (entry) => entry.dataset.url.replace("*", menuKey).replace(/\/[^/]*\/\.\.$/, "");  // "*/.." is the folder
 
   function showMenu(row, point) {
     closeMenu();
@@ -37,11 +39,12 @@
     const traits = !isOne ? ["many"] : [
       "one", linkOf(row).matches(".folder") && "folder", row.querySelector(".size").textContent && "file",
       row.querySelector(".starred") ? "starred" : "plain", "editable" in row.dataset && "editable",
+      row.querySelector(".quick") && "shareable",
     ];
-    menuKey = boxOf(row).value;
-    fill(find("#row-form"), fields);
+    menuKey = row.dataset.key ?? boxOf(row).value;
+    if (fields) fill(find("#row-form"), fields);
     for (const each of all("[data-for]", menu)) each.hidden = !traits.includes(each.dataset.for);
-    for (const each of all("[data-url]", menu)) each.setAttribute(each.href ? "href" : "action", each.dataset.url.replace("*", menuKey));
+    for (const each of all("[data-url]", menu)) each.setAttribute(each.href ? "href" : "action", addressOf(each));
     menu.ariaLabel = menu.firstElementChild.textContent = title;
     row.classList.add("chosen");
     dots.ariaExpanded = "true";
@@ -81,6 +84,11 @@
     if (!row || event.shiftKey) return closeMenu();  // Shift gives the browser's own menu
     event.preventDefault();
     showMenu(row, event.button === 2 ? [event.clientX, event.clientY] : null);
+  });
+
+  // After a star was set, htmx would scroll to the top of the list.
+  document.addEventListener("htmx:config:request", ({detail: {ctx}}) => {
+    if (ctx.sourceElement.matches("#row-menu form")) ctx.swap += " show:none";
   });
 
   function keyInMenu(key) {
