@@ -7,9 +7,11 @@ from pathlib import Path
 import pytest
 
 import cloudverge_auth
-from cloudverge_client.account.answers import LogEntry
+from cloudverge_client.account.answers import LogEntry, Person
 from cloudverge_client.words import rightsentences
+from cloudverge_client.words.rightsentences import Naming, people_named
 from cloudverge_client.words.sentences import sentences_of
+from cloudverge_client.words.units import show_when
 from cloudverge_protocol.moments import at_moment
 
 
@@ -77,6 +79,33 @@ def test_changes_of_rights_name_the_share_instead_of_its_number():
         "link.end||3: a": "ended a public link to a",
         "user.change||bob: disabled true, quota_bytes 0": "disabled the account bob and removed the quota of bob",
         "of.tomorrow||x": "made a change (of.tomorrow): x",
+    }
+    found = sentences_of((), entries("; ".join(said)))
+    assert [each.text for each in reversed(found)] == [f"ann {each}." for each in said.values()]
+
+
+def test_people_have_both_names_and_a_team_is_called_so():
+    chosen = {"ann": "Ann Lee", "bob": "Ann Lee", "eve": "Ann Lee (ann)", "kim": "ann left. Kim"}
+    naming = Naming(people_named(Person(*each) for each in chosen.items()), is_team=True)
+    said = {
+        "space.create||the space": "created the team the space",
+        "grant.give||7: bob to bob, read only": "shared bob with Ann Lee (bob) (read only)",
+        "grant.give||8: / to eve, read only": "shared all files of the team with eve (read only)",
+        "member.add||bob as editor": "added Ann Lee (bob) as editor",
+        "space.transfer||kim to bob": "handed the team over from kim to Ann Lee (bob)",
+        "member.remove||ann": "left the team",
+    }
+    found = sentences_of((), entries("; ".join(said)), naming)
+    assert [each.text for each in reversed(found)] == [f"Ann Lee (ann) {each}." for each in said.values()]
+
+
+def test_the_end_of_a_share_is_in_local_time_but_a_name_stays_as_it_is():
+    utc, local = "until 1970-01-02 00:00:00 UTC", f"until {show_when(86400)}"
+    said = {
+        f"grant.give||1: {utc} to bob, read only {utc}": f"shared {utc} with bob (read only {local})",
+        f"link.change||2: {utc}, no password": f"changed a public link: {local}, no password",
+        f"link.make||3: {utc}, read only": f"made a public link to {utc}",
+        f"link.end||4: {utc}": f"ended a public link to {utc}",
     }
     found = sentences_of((), entries("; ".join(said)))
     assert [each.text for each in reversed(found)] == [f"ann {each}." for each in said.values()]

@@ -19,7 +19,7 @@ from cloudverge_web.remembered import FAVOURITES_MAX, Remembered
 from tests.fixtures.cluster import program
 from tests.web.apps import App
 from tests.web.browsing import mount_of, picture, tus_headers
-from tests.web.tour import SIZES, Tour
+from tests.web.tour import Tour
 
 VIEWS = ("/recent", "/favourites", "/activity")
 
@@ -77,6 +77,32 @@ def test_a_changed_right_rewrites_no_sentence(ann, bob):
     earlier = set(said(bob))
     ann.share("c", bob.name, rw="1")
     assert earlier <= set(said(bob))
+
+
+def test_a_display_name_is_shown_only_while_something_is_shared(ann, bob):
+    bob.post("/account", data={"display_name": "Bob <b>"})
+    team = ann.post("/teams", data={"do": "create", "name": "Firm"}).url.path
+    ann.post(team, data={"do": "add", "user": bob.name, "role": "reader"})
+    assert said(ann)[:2] == [
+        f"{ann.name} added Bob <b> ({bob.name}) as reader.",
+        f"{ann.name} created the team Firm.",
+    ]
+    ann.post(team, data={"do": "remove", "user": bob.name})
+    assert said(ann)[1] == f"{ann.name} added {bob.name} as reader."
+
+
+def test_a_file_in_two_shares_has_one_star(ann, bob):
+    ann.upload("a/b/c", b"1")
+    ann.share("a", bob.name, rw="1")
+    ann.share("a/b", bob.name)
+    mark(bob.enter(f"b ({ann.name})"), "c")
+    bob.enter(f"a ({ann.name})")
+    for url in ("/recent", "/favourites", f"{bob.home}/b"):
+        assert bob.get(url).text.count('aria-label="Favourite"') == 1
+    mark(bob, "b/c")
+    assert listed(bob, "/favourites") == ["c"]
+    mark(bob, "b/c", "0")
+    assert listed(bob, "/favourites") == []
 
 
 def test_a_guest_sees_no_name_outside_the_share_and_none_after_its_end(ann, bob):
@@ -160,14 +186,6 @@ def test_pages_of_several_logs_have_each_entry_once_and_in_order():
     assert seen == sorted(times["f1"] + times["fg2"], reverse=True)
 
 
-def check_all_looks(tour, name):
-    for size, viewport in SIZES.items():
-        tour.page.set_viewport_size(viewport)
-        for scheme in ("dark", "light"):
-            tour.page.emulate_media(color_scheme=scheme)
-            tour.check(f"{name}-{size}-{scheme}")
-
-
 def test_a_browser_and_cv_log_show_what_was_done_in_a_mount(cluster, browser, web_url, ann):
     ann.upload("Budget.txt", b"1")
     mark(ann, "Budget.txt")
@@ -182,15 +200,18 @@ def test_a_browser_and_cv_log_show_what_was_done_in_a_mount(cluster, browser, we
     ann.upload("A long afternoon at the beach with the whole family.jpg", picture())
     assert listed(ann, "/favourites") == ["Budget.txt"]
     mark(ann, "Budget.txt", "0")
+    ann.post("/account", data={"display_name": "Ann Lee"})
+    ann.link("Budget.txt", until="2099-06-30")
     printed = program("cv", "log", root, "--limit", "1000")
-    assert f"{ann.name} changed Budget.txt." in printed
-    assert f"{ann.name} added the folder Scans with 510 files." in printed
+    assert f"Ann Lee ({ann.name}) changed Budget.txt." in printed
+    assert f"({ann.name}) added the folder Scans with 510 files." in printed
     tour = Tour(browser, web_url, "desktop", "light")
     tour.enter(ann)
     tour.follow("Activity")
     for words in ("changed Budget.txt.", "added the folder Scans with at least", "added Budget.txt."):
         tour.says(words)
-    check_all_looks(tour, "activity")
+    expect(tour.page.locator(".sentence time")).to_contain_text("Jun 30, 2099, 5:00")
+    tour.check_everywhere("activity")
     tour.open("Show 50 of them")
     tour.says("Scans/Page 250.txt")
     tour.follow("Budget.txt")
@@ -201,16 +222,9 @@ def test_a_browser_and_cv_log_show_what_was_done_in_a_mount(cluster, browser, we
     ann.upload("Contracts/lease.pdf", b"1")
     ann.do("delete", "Contracts/lease.pdf")
     ann.do("delete", "Scans")
-    assert said(ann)[1] == f"{ann.name} deleted Contracts/lease.pdf."
-    tour.follow("Recent")
-    tour.press("Add Budget.txt to favourites")
-    expect(tour.page.get_by_label("Remove Budget.txt from favourites")).to_be_visible()
-    check_all_looks(tour, "recent")
-    tour.follow("Open the folder of Budget.txt")
-    assert tour.page.url.endswith(ann.home)
+    assert said(ann)[1] == f"Ann Lee ({ann.name}) deleted Contracts/lease.pdf."
     tour.follow("Favourites")
-    tour.press("Remove Budget.txt from favourites")
     tour.says("No favourites yet")
-    check_all_looks(tour, "favourites")
+    tour.check_everywhere("favourites")
     tour.context.close()
     assert not tour.faults

@@ -1,6 +1,7 @@
 """``cv who``, ``cv why`` and ``cv log``: the users who can reach a path, the rules for that, and its history."""
 
 import time
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Annotated
 
@@ -18,6 +19,7 @@ from cloudverge_client.account.serverapi import People
 from cloudverge_client.words.loglines import concerns, merged
 from cloudverge_client.words.reach import Reach, Verdict, who_reaches, why_not
 from cloudverge_client.words.reach import why as why_reaches
+from cloudverge_client.words.rightsentences import Naming, people_named
 from cloudverge_client.words.sentences import sentences_of
 from cloudverge_client.words.units import show_when
 from cloudverge_protocol.errors import Code, Refused
@@ -136,9 +138,8 @@ def log(
             show_json({"entries": merged(files, rights, found.path, reaching, limit), "intact": intact})
         else:
             numbers = {each.id for each in reaching}
-            _show_sentences(
-                files, [each for each in rights.entries if concerns(each, found.path, numbers)], limit
-            )
+            wanted = [each for each in rights.entries if concerns(each, found.path, numbers)]
+            _show_sentences(files, wanted, limit, await _naming(people, found.space))
         _say_if_broken(files, rights)
 
     run(wish_for(located, wish_of(server, cluster, user)), ask)
@@ -183,11 +184,23 @@ _LOG_COLUMNS = {
 }
 
 
-def _show_sentences(files: Log, rights: list[LogEntry], limit: int) -> None:
+async def _naming(people: People, space: int) -> Naming:
+    names = {}
+    with suppress(Refused):  # an older server has no display names
+        names = people_named([*await people.suggested(), await people.whoami()])
+    return Naming(names, any(each.id == space and each.kind == "team" for each in await people.spaces()))
+
+
+def _show_sentences(files: Log, rights: list[LogEntry], limit: int, naming: Naming) -> None:
     entries = files.entries
     if entries and files.next is not None:
         entries = [*entries[:-1], replace(entries[-1], is_cut=True)]
-    show(sentences_of(entries, rights)[:limit], _LOG_COLUMNS, as_json=False, none="there are no changes")
+    show(
+        sentences_of(entries, rights, naming)[:limit],
+        _LOG_COLUMNS,
+        as_json=False,
+        none="there are no changes",
+    )
     if len(entries) == ENTRIES_MAX and files.next is not None:
         say(
             f"only the last {ENTRIES_MAX} changes of files were read: name a path further down to see older ones"

@@ -4,33 +4,37 @@ The stored entries cannot be reworded, because hashes cover them. So this module
 """
 
 import re
+import unicodedata
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
-from cloudverge_client.account.answers import LogEntry
+from cloudverge_client.account.answers import LogEntry, Person, Who
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.reach import UPLOADS
 
 _TERMS: Final = r"(read only|read and write)(.*)"
-_GIVEN: Final = rf"\d+: (?P<path>.*) to (the team .*|\S+), {_TERMS}"
+_GIVEN: Final = rf"\d+: (?P<path>.*) to (?P<user>the team .*|\S+), {_TERMS}"
 _FOR_UPLOADS: Final = rf"\d+: (?P<path>.*) for {UPLOADS}, {_TERMS}"
 _FOR_MACHINE: Final = rf"\d+: (?P<path>.*) for (.*), {_TERMS}"
 _LINKED: Final = rf"\d+: (?P<path>.*), {_TERMS}"
 _DOWNLOADS: Final = re.compile(r"(?<=[,:] )(\d+ downloads?)$")  # a limit, not a count
+_UNTIL: Final = re.compile(r" until (\d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC)(, (?!read )[\w ]+)*$")
+_FROM_TO: Final = r"(?P<user>\S+) to (?P<heir>\S+)"
+_MEMBER: Final = r"(?P<user>[^\s,]*)(.*)"
 _ALL: Final = "(.*)"
 
 # For each action, the forms of its detail with their words. The first form that fits counts.
 _FORMS: Final[dict[str, dict[str, str]]] = {
     "grant.give": {
         _GIVEN: "shared {0} with {1} ({2}{3})",
-        r"\d+: (.*) to (the team .*|\S+)": "shared {0} with {1}",
+        r"\d+: (.*) to (?P<user>the team .*|\S+)": "shared {0} with {1}",
     },
     "grant.change": {r"\d+: (.*)": "changed a share: {0}"},
     "grant.end": {
         r"[\d, ]+: all of a revoked device": "ended the shares and links that a signed-out device had made",
         r"\d+: (?P<path>.*)": "ended a share of {0}",
     },
-    "grant.transfer": {r"(\S+) to (\S+)": "handed the shares and links of {0} over to {1}"},
+    "grant.transfer": {_FROM_TO: "handed the shares and links of {0} over to {1}"},
     "token.make": {
         _FOR_UPLOADS: "made a link for uploads to {0}{2}",
         _FOR_MACHINE: "made the machine token {1} for {0} ({2}{3})",
@@ -40,18 +44,21 @@ _FORMS: Final[dict[str, dict[str, str]]] = {
     "link.make": {_LINKED: "made a public link to {0}{2}"},
     "link.change": {r"\d+: (.*)": "changed a public link: {0}"},
     "link.end": {r"\d+: (?P<path>.*)": "ended a public link to {0}"},
-    "member.add": {r"\S+ as (\w+), by invitation \d+": "joined as {0}, by invitation", _ALL: "added {0}"},
+    "member.add": {
+        r"\S+ as (\w+), by invitation \d+": "joined as {0}, by invitation",
+        _MEMBER: "added {0}{1}",
+    },
     "member.accept": {_ALL: "agreed to be an owner"},
-    "member.role": {_ALL: "changed the role of {0}"},
-    "member.remove": {_ALL: "removed the member {0}"},
+    "member.role": {_MEMBER: "changed the role of {0}{1}"},
+    "member.remove": {_MEMBER: "removed the member {0}{1}"},
     "group.set": {_ALL: "added the group {0}"},
     "group.remove": {_ALL: "removed the group {0}"},
     "space.create": {_ALL: "created the space {0}"},
     "space.delete": {_ALL: "deleted the space {0}"},
     "space.restore": {_ALL: "restored the space {0}"},
     "space.purge": {_ALL: "deleted the space for good"},
-    "space.owner": {r"counts for (\S+) now": "moved the space to the quota of {0}"},
-    "space.transfer": {r"(\S+) to (\S+)": "handed the space over from {0} to {1}"},
+    "space.owner": {r"counts for (?P<user>\S+) now": "moved the space to the quota of {0}"},
+    "space.transfer": {_FROM_TO: "handed the space over from {0} to {1}"},
     "user.create": {_ALL: "created the account {0}"},
     "user.delete": {_ALL: "deleted the account {0}"},
     "user.restore": {_ALL: "restored the account {0}"},
@@ -60,7 +67,7 @@ _FORMS: Final[dict[str, dict[str, str]]] = {
         r"(\S+): ": "removed the display name of {0}",
         r"(\S+): (.*)": "set the display name of {0} to {1}",
     },
-    "user.transfer": {r"(\S+) to (\S+)": "handed the files of {0} over to {1}"},
+    "user.transfer": {_FROM_TO: "handed the files of {0} over to {1}"},
     "admin.claim": {_ALL: "became an administrator, by invitation"},
     "invite.make": {r"(\d+): (.*)": "made invitation {0} {1}"},
     "invite.revoke": {_ALL: "revoked invitation {0}"},
@@ -114,16 +121,55 @@ _SETTINGS: Final = {
 }
 
 
-def subjects_in(entries: Iterable[LogEntry]) -> dict[str, str]:
+class Naming(NamedTuple):
+    """What the reader calls the people in a log, by their user names, and whether its space is a team."""
+
+    people: Mapping[str, str] = {}
+    is_team: bool = False
+
+    @property
+    def space(self) -> str:
+        """The words for the space."""
+        return "the team" if self.is_team else "the space"
+
+    def person(self, user: str) -> str:
+        """The words for a user."""
+        return self.people.get(user, user)
+
+
+AS_LOGGED: Final = Naming()
+
+
+def people_named(known: Iterable[Person | Who]) -> dict[str, str]:
+    """Display names, each with its user name. One that seems to give a user name itself is left out."""
+    names = {each.user: each.display_name for each in known}
+    return {
+        user: f"{name} ({user})"
+        for user, name in names.items()
+        if name
+        and names.keys().isdisjoint(name.split())
+        and "Ps" not in map(unicodedata.category, name)  # brackets
+    }
+
+
+def until_in(entry: LogEntry) -> str:
+    """The end that an entry gives to a share or a link, as its sentence has it; else empty."""
+    found = _UNTIL.search(str(entry.detail))
+    return found[1] if found and entry.action.endswith((".give", ".make", ".change")) else ""
+
+
+def subjects_in(entries: Iterable[LogEntry], naming: Naming) -> dict[str, str]:
     """Words for the shares and links that these entries made, by their numbers. Later entries have only the number."""
     return {
         str(each.detail).partition(":")[0]: words
         for each in entries
-        if (words := _filled(_SUBJECTS.get(each.action, {}), str(each.detail)))
+        if (words := _filled(_SUBJECTS.get(each.action, {}), str(each.detail), naming))
     }
 
 
-def sentence_of(entry: LogEntry, subjects: Mapping[str, str] | None = None) -> str:
+def sentence_of(
+    entry: LogEntry, subjects: Mapping[str, str] | None = None, naming: Naming = AS_LOGGED
+) -> str:
     """Who did what. An action of a newer server is shown as it is."""
     detail = str(entry.detail)
     first, _, rest = detail.partition(": ")
@@ -136,25 +182,30 @@ def sentence_of(entry: LogEntry, subjects: Mapping[str, str] | None = None) -> s
         case ["user", "change"]:
             words = " and ".join(_setting(each, first) for each in rest.split(", "))
         case ["space", "quota"]:
-            words = " and ".join(_setting(each, "the space") for each in detail.split(", "))
+            words = " and ".join(_setting(each, naming.space) for each in detail.split(", "))
         case ["member", "remove"] if detail == entry.user:
-            words = "left the space"
+            words = f"left {naming.space}"
         case _:
             words = (
-                _filled(_FORMS.get(entry.action, {}), detail) or f"made a change ({entry.action}): {detail}"
+                _filled(_FORMS.get(entry.action, {}), detail, naming)
+                or f"made a change ({entry.action}): {detail}"
             )
     if entry.action in ("link.make", "link.change"):
         words = _DOWNLOADS.sub(r"for at most \1", words)
-    return f"{entry.user or 'The server'} {words.removesuffix(': ')}."
+    return f"{naming.person(entry.user) or 'The server'} {words.removesuffix(': ')}."
 
 
-def _filled(forms: Mapping[str, str], detail: str) -> str:
+def _filled(forms: Mapping[str, str], detail: str, naming: Naming) -> str:
     for form, words in forms.items():
         if found := re.fullmatch(form, detail, re.DOTALL):
             parts = list(found.groups())
             if "path" in found.groupdict():
-                parts[0] = found["path"].strip("/") or "the whole space"
-            return words.format(*parts)
+                parts[0] = found["path"].strip("/") or (
+                    "all files of the team" if naming.is_team else "the whole space"
+                )
+            for name in found.groupdict().keys() - {"path"}:
+                parts[found.re.groupindex[name] - 1] = naming.person(found[name])
+            return words.replace("the space", naming.space).format(*parts)
     return ""
 
 

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 from cloudverge_client.account.answers import LogEntry
 from cloudverge_client.words.filesteps import TOGETHER_S, Step, steps_of
 from cloudverge_client.words.reach import UPLOADS
-from cloudverge_client.words.rightsentences import sentence_of, subjects_in
-from cloudverge_client.words.units import seconds_of
+from cloudverge_client.words.rightsentences import AS_LOGGED, Naming, sentence_of, subjects_in, until_in
+from cloudverge_client.words.units import seconds_of, show_when
 from cloudverge_protocol.ids import ID_MAX
 
 _TOKEN: Final = re.compile(r"(\S+) \(token: (.*)\)", re.DOTALL)
@@ -31,6 +31,7 @@ class Sentence(NamedTuple):
     """``name``: the part that stands for a file or folder, which is ``ino`` if that is not 0.
 
     ``at``: when it began, so that ``cv undo --since`` includes all of it. ``paths``: of several files and folders.
+    ``until``: a time before ``end``, which each reader sees in their own time zone.
     """
 
     at: float
@@ -41,14 +42,17 @@ class Sentence(NamedTuple):
     end: str = ""
     ino: int = 0
     paths: tuple[str, ...] = ()
+    until: float | None = None
 
     @property
     def text(self) -> str:
         """The whole sentence."""
-        return self.start + self.name + self.end
+        return self.start + self.name + show_when(self.until) + self.end
 
 
-def sentences_of(files: Sequence[LogEntry], rights: Sequence[LogEntry]) -> list[Sentence]:
+def sentences_of(
+    files: Sequence[LogEntry], rights: Sequence[LogEntry], naming: Naming = AS_LOGGED
+) -> list[Sentence]:
     """The sentences for the entries of both logs. All are the newest first."""
     devices = defaultdict[tuple[str, str], list[LogEntry]](list)
     for entry in reversed(files):
@@ -59,15 +63,20 @@ def sentences_of(files: Sequence[LogEntry], rights: Sequence[LogEntry]) -> list[
         steps = steps_of(entries)
         after_cuts = {next((each.entry.seq for each in steps if each.entry.seq >= cut), 0) for cut in cuts}
         found += [
-            _of_group(group, any(each.entry.seq in after_cuts for each in group))
+            _of_group(group, any(each.entry.seq in after_cuts for each in group), naming)
             for group in _grouped(steps, turns, after_cuts)
         ]
-    subjects = subjects_in(rights)
-    found += [
-        Sentence(seconds_of(each.at) or 0.0, each.device, "shared", sentence_of(each, subjects))
-        for each in reversed(rights)
-    ]
+    subjects = subjects_in(rights, naming)
+    found += [_of_right(each, sentence_of(each, subjects, naming)) for each in reversed(rights)]
     return sorted(found, key=lambda each: each.at)[::-1]
+
+
+def _of_right(entry: LogEntry, text: str) -> Sentence:
+    whole, until = Sentence(seconds_of(entry.at) or 0.0, entry.device, "shared", text), until_in(entry)
+    if (until_s := seconds_of(until.replace(" UTC", "Z"))) is None:
+        return whole
+    start, _, end = text.rpartition(until)
+    return whole._replace(start=start, until=until_s, end=end)
 
 
 def _kind(step: Step) -> str:
@@ -113,7 +122,7 @@ def _folder(steps: Sequence[Step]) -> str:
     return commonpath([each.path.strip("/").rpartition("/")[0] for each in steps])
 
 
-def _of_group(group: Sequence[Step], is_cut: bool) -> Sentence:
+def _of_group(group: Sequence[Step], is_cut: bool, naming: Naming) -> Sentence:
     steps = list({each.path: each for each in group}.values())
     top = min(steps, key=lambda each: len(each.path))
     rest = [each for each in steps if each is not top]
@@ -128,12 +137,12 @@ def _of_group(group: Sequence[Step], is_cut: bool) -> Sentence:
         name, end, ino = _counted(steps, is_cut), f" {before_folder} {folder}" if folder else "", 0
     if top.verb == "moved out":
         end += " out of the shared folder"
-    who, device = top.entry.user or "The server", top.entry.device
-    if (token := _TOKEN.fullmatch(who)) and token[2] == UPLOADS:
+    who, device = naming.person(top.entry.user) or "The server", top.entry.device
+    if (token := _TOKEN.fullmatch(top.entry.user)) and token[2] == UPLOADS:
         who, device, verb = "Someone", "", verb.replace("added", "uploaded")
-        end += f" through {token[1]}'s link"
+        end += f" through {naming.person(token[1])}'s link"
     elif token:
-        who = f"{token[1]}'s machine token {token[2]}"
+        who = f"{naming.person(token[1])}'s machine token {token[2]}"
     paths = tuple(each.path for each in steps) if rest else ()
     at_s = min(each.first_s for each in group)
     return Sentence(at_s, device, _kind(top), f"{who} {verb} ", name, f"{end}.", ino, paths)

@@ -17,6 +17,7 @@ from cloudverge_client.api.files import Path
 from cloudverge_client.pacing import paced
 from cloudverge_client.words.loglines import concerns
 from cloudverge_client.words.reach import why_not
+from cloudverge_client.words.rightsentences import Naming, people_named
 from cloudverge_client.words.sentences import Sentence, sentences_of
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.ids import ROOT_INODE
@@ -152,7 +153,7 @@ async def _page(visit: Visit, sources: Sequence[Source], before: str) -> dict[st
     answers = await ask_each(asked, lambda each: each.read(cursor[each.key]))
     logs = {each.key: log for each, log in zip(asked, answers, strict=True) if log is not None}
     shown, following = page_of(logs)
-    sentences = await _sentences(asked, shown)
+    sentences = await _sentences(visit, asked, shown)
     urls = await ask_each(list(sentences), lambda place: _urls(visit, place, sentences[place]))
     rows = [
         _row(each, place, names.get(place, ""), (found or {}).get(each.ino, ""))
@@ -168,17 +169,22 @@ async def _page(visit: Visit, sources: Sequence[Source], before: str) -> dict[st
 
 
 async def _sentences(
-    sources: Sequence[Source], shown: Mapping[str, list[LogEntry]]
+    visit: Visit, sources: Sequence[Source], shown: Mapping[str, list[LogEntry]]
 ) -> dict[Place, list[Sentence]]:
     """Each change once, also if several shares contain its file."""
     seen, found = set[tuple[int, int]](), dict[Place, list[Sentence]]()
+    people = people_named([visit.who, *await visit.device.people.suggested()])
+    teams = {place for place, each in await visit.places() if isinstance(each, Space) and each.kind == "team"}
     async for source in paced(sources):
+        naming = Naming(people, source.place in teams)
         entries, own = shown.get(source.key, []), found.setdefault(source.place, [])
         if source.is_of_files:
-            own += sentences_of([each for each in entries if (source.space, each.seq) not in seen], ())
+            own += sentences_of(
+                [each for each in entries if (source.space, each.seq) not in seen], (), naming
+            )
             seen.update((source.space, each.seq) for each in entries)
         else:
-            own += sentences_of((), entries)
+            own += sentences_of((), entries, naming)
     return found
 
 
@@ -196,6 +202,7 @@ def _row(sentence: Sentence, place: Place, name: str, url: str) -> dict[str, Any
         "url": url,
         "icon": ICONS.get(sentence.verb, "edit"),
         "time": time_of(sentence.at),
+        "until": time_of(sentence.until) if sentence.until else "",
         "place": name,
         "place_url": url_of("files", place),
         "paths": sentence.paths[:PATHS_SHOWN],
