@@ -69,6 +69,7 @@ class Grant(msgspec.Struct, frozen=True):
     team: int = 0
     to_name: str = ""
     by_name: str = ""
+    to_deleted: bool = False
 
 
 async def look_to_give(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId) -> Entered:
@@ -294,6 +295,7 @@ select g.id, g.kind, s.id as space, s.name as space_name, g.root, g.rw,
     case when g.kind = 'file' and g.to_user = $1 then substring(g.path from '[^/]*$') else g.path end as path,
     coalesce(t.name, 'team:' || team.name, '') as to, coalesce(g.to_team, 0) as team,
     coalesce(t.display_name, '') as to_name, b.display_name as by_name,
+    coalesce(t.deleted_at, team.deleted_at) is not null as to_deleted,
     b.name as by, g.label, g.until, g.created_at, g.downloads, g.max_downloads, g.is_folder,
     g.password_hash is not null as has_password
 """
@@ -308,6 +310,7 @@ _LIST = f"""
     from grants g join spaces s on s.id = g.space_id and s.deleted_at is null join users b on b.id = g.given_by
     left join users t on t.id = g.to_user left join spaces team on team.id = g.to_team
     where g.ended_at is null and (g.until is null or g.until > clock_timestamp()) and g.to_user is distinct from $1
+      and (team.deleted_at is null or team.purge_from > cluster_time())
       and (g.given_by = $1
            or exists (select from members m where m.space_id = g.space_id and m.user_id = $1 and m.role = 'owner'))
     order by g.id desc limit {MAX_LISTED}

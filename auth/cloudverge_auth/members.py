@@ -42,6 +42,7 @@ class Member(msgspec.Struct, frozen=True):
     since: datetime
     accepted: bool = True  # false: the space cannot count for the quota of this owner yet
     group: str = ""  # that gives this role; "": an owner did
+    deleted: bool = False
 
 
 class _Found(msgspec.Struct, frozen=True):
@@ -210,7 +211,8 @@ async def _leave_owners(
 
 
 _MEMBERS = """
-select u.name as user, m.role, m.since, m.accepted, m.by_group as group from members m join users u on u.id = m.user_id
+select u.name as user, m.role, m.since, m.accepted, m.by_group as group, u.deleted_at is not null as deleted
+from members m join users u on u.id = m.user_id
 where m.space_id = $1 order by m.since, u.id
 """
 _FIND = """
@@ -250,7 +252,10 @@ select id from spaces where purged_at is null and id in (
     table teams union select space_id from grants where to_team in (table teams) and ended_at is null
 ) order by id for no key update
 """
-_FACTS = "select since, accepted from members where space_id = $1 and user_id = $2"
+_FACTS = """
+select m.since, m.accepted, u.deleted_at is not null as deleted from members m join users u on u.id = m.user_id
+where m.space_id = $1 and m.user_id = $2
+"""
 _ACCEPT = """
 update members set accepted = true where space_id = $1 and user_id = $2 and not accepted returning accepted
 """

@@ -274,3 +274,17 @@ async def test_a_new_account_of_the_name_inherits_nothing(auth, ann, bob, rights
         accounts.add(who["account"])
         old = new
     assert len(accounts) == 3
+
+
+async def test_grants_to_a_deleted_user_or_team_are_marked_while_a_restore_is_possible(auth, ann, bob):
+    team = await ann.team()
+    for whom, path in (({"to": "bob"}, BOB), ({"team": team}, f"/v1/spaces/{team}")):
+        await ann.do("POST", "/v1/grants", space=await ann.space(), root=5, path="x", **whom)
+        listed = await ann.get("/v1/grants")
+        await ann.do("DELETE", path)
+        assert await ann.get("/v1/grants") == [listed[0] | {"to_deleted": True}, *listed[1:]]
+        await ann.do("POST", f"{path}/restore")
+        assert await ann.get("/v1/grants") == listed
+    await ann.do("DELETE", f"/v1/spaces/{team}")
+    await auth.sql("update spaces set purge_from = cluster_time() where id = $1", team)
+    assert [each["to"] for each in await ann.get("/v1/grants")] == ["bob"]

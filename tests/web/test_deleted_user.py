@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from cloudverge_client.words.reach import DELETED
 from cloudverge_mount.process.runningmounts import mount_at
 from tests.fixtures.accounts import PASSWORD
 from tests.fixtures.cluster import Mount, program, try_program, wait_until
@@ -71,6 +72,26 @@ def test_a_deleted_user_loses_access_at_once_and_returns_with_everything(cluster
     assert len(json.loads(program("cv", "history", mount / "letter", "--json"))) == 2
     bob.post("/sign-in", data={"user": bob.name, "password": PASSWORD, "next": "/"})
     assert bob.read("letter").text == "second"
+
+
+def test_a_deleted_user_is_marked_in_each_list_and_can_be_removed(cluster, boss, ann, bob):
+    def cv(*words):
+        return program("cv", *words, "--cluster", cluster.home, "--user", ann.name, input=PASSWORD)
+
+    cv("login", "--password-stdin")
+    team = f"/teams/{ann.space}"
+    ann.upload("offers/a", b"1")
+    ann.share("offers", bob.name)
+    ann.post(team, data={"do": "add", "user": bob.name, "role": "editor"})
+    boss.ask("DELETE", f"/v1/admin/users/{bob.name}")
+    pages = (f"{ann.home}/offers?share", f"{ann.home}/offers/a?share", "/shared/by-me", team)
+    assert [ann.get(each).text.count(DELETED) for each in pages] == [2, 2, 1, 1]
+    assert DELETED in cv("member", "list", ann.name)
+    assert bob.name not in cv("who", f"{ann.name}:offers")
+    (line,) = [each for each in cv("grants").splitlines() if DELETED in each]
+    ann.post("/shared/by-me", data={"grant": line.split()[0]})
+    ann.post(team, data={"do": "remove", "user": bob.name})
+    assert DELETED not in ann.get(pages[0]).text
 
 
 def test_a_new_user_of_the_name_inherits_no_files_locks_uploads_names_or_labels(cluster, web_url, boss, bob):

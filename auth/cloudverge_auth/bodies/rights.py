@@ -122,6 +122,7 @@ class GrantOut(BaseModel):
     """A grant, token or link. ``until`` in Unix seconds, 0: no end. ``max_downloads`` 0: no limit.
 
     For a team, ``to`` is team:NAME. ``to_name`` and ``by_name`` are display names.
+    ``to_deleted``: that user or team is deleted, and has no access unless it is restored.
     """
 
     id: int
@@ -144,6 +145,7 @@ class GrantOut(BaseModel):
     team: int = 0
     to_name: str = ""
     by_name: str = ""
+    to_deleted: bool = False
 
 
 class Person(BaseModel):

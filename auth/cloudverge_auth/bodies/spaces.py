@@ -67,6 +67,7 @@ class MemberOut(BaseModel):
     """A member of a space. ``accepted``: false for an owner who has not accepted this role yet.
 
     ``group``: the group of the sign-in provider that gives this role; "": an owner did.
+    ``deleted``: the user is deleted, and has no access unless restored.
     """
 
     user: str
@@ -74,6 +75,7 @@ class MemberOut(BaseModel):
     since: datetime
     accepted: bool
     group: str = ""
+    deleted: bool = False
 
 
 class NewGroup(Body):

@@ -14,9 +14,7 @@ from cloudverge_protocol.ids import SpaceId
 
 
 def _member(member: Member) -> bodies.MemberOut:
-    return bodies.MemberOut(
-        user=member.user, role=member.role, since=member.since, accepted=member.accepted, group=member.group
-    )
+    return bodies.MemberOut.model_validate(member, from_attributes=True)
 
 
 def make_member_routes(services: Services) -> APIRouter:

@@ -57,6 +57,7 @@ def _shown(grant: Grant) -> bodies.GrantOut:
         has_password=grant.has_password,
         team=grant.team,
         to_name=grant.to_name,
+        to_deleted=grant.to_deleted,
         by_name=grant.by_name,
     )
 

@@ -13,6 +13,7 @@ from cloudverge_cli.commands.tables import say, show, show_json
 from cloudverge_client.account.answers import DeletedSpace, Space
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import GROUP, People, group_in
+from cloudverge_client.words.reach import DELETED
 from cloudverge_client.words.units import quota_in_words, show_when
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.typed import one_user_of
@@ -208,6 +209,8 @@ def list_members(
         listed = await people.members_and_groups((await people.space(name)).id)
         if any(each.group for each in listed):
             columns["THROUGH"] = lambda each: each.group and GROUP + each.group
+        if any(each.deleted for each in listed):
+            columns["NOTE"] = lambda each: DELETED if each.deleted else ""
         show(listed, columns, as_json=as_json, none="this space has no members")
 
     run(wish_of(server, cluster, user), ask)

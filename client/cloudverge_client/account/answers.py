@@ -111,6 +111,7 @@ class Member(msgspec.Struct, frozen=True):
     since: Moment = None
     accepted: bool = True
     group: str = ""  # of the sign-in provider, if that gives the role
+    deleted: bool = False
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -145,6 +146,7 @@ class Grant(msgspec.Struct, frozen=True):
     team: int = 0  # then ``to`` is team:NAME
     to_name: str = ""  # display names
     by_name: str = ""
+    to_deleted: bool = False  # the user or team is deleted
 
     @property
     def is_to_giver(self) -> bool:

@@ -16,6 +16,7 @@ from cloudverge_protocol.plurals import count_in_words
 
 WRITERS: Final = ("owner", "editor")
 UPLOADS: Final = "link for uploads"  # the label of the machine token behind such a link
+DELETED: Final = "deleted: has no access now, and gets it back if restored"  # of a user or a team
 
 
 @dataclass(frozen=True)
@@ -50,7 +51,7 @@ def who_reaches(
     members: Sequence[Member], grants: Sequence[Grant], chain: Sequence[int], now_s: float
 ) -> list[Reach]:
     """All users and machines that can reach the end of ``chain``, members first."""
-    found = [_by_membership(member) for member in members]
+    found = [_by_membership(member) for member in members if not member.deleted]
     return found + [_by_grant(grant) for grant in grants if not why_not(grant, members, chain, now_s)]
 
 
@@ -66,6 +67,8 @@ def why(
 
     ``teams``: whether the user is a member, for the teams whose members the caller may see.
     """
+    if any(member.user == user and member.deleted for member in members):
+        return Verdict(user, (), (f"{user} is {DELETED}",))
     teams = teams or {}
     own = {
         grant.id
@@ -101,9 +104,14 @@ def why_not(grant: Grant, members: Sequence[Member], chain: Sequence[int], now_s
     giver = next((member for member in members if member.user == grant.by), None)
     if members and (giver is None or giver.role not in WRITERS):
         return f"{grant.by}, who made it, is no longer an owner or editor"
+    if giver and giver.deleted:
+        return f"{grant.by}, who made it, is deleted"
+    paused = f"{holder_of(grant)} is {DELETED}" if grant.to_deleted else ""
     if grant.kind in ("link", "file") and not grant.is_folder:
-        return "" if chain and chain[-1] == grant.root else f"it is for another file, {grant.path}"
-    return "" if grant.root in chain else f"it is for {grant.path or '/'}, which does not contain this path"
+        return paused if chain and chain[-1] == grant.root else f"it is for another file, {grant.path}"
+    return (
+        paused if grant.root in chain else f"it is for {grant.path or '/'}, which does not contain this path"
+    )
 
 
 def _by_membership(member: Member) -> Reach:

@@ -7,6 +7,7 @@ from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.account.answers import Space, Who
 from cloudverge_client.account.serverapi import People
+from cloudverge_client.words.reach import DELETED
 from cloudverge_client.words.units import quota_in_words, seconds_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_web.download import status_for
@@ -101,6 +102,7 @@ async def _team(people: People, space: Space, who: Who) -> dict[str, Any]:
         "has_groups": await people.offers_sso(),
         "team": space,
         "members": members,
+        "if_deleted": DELETED,
         "quota": quota_in_words(space.quota_bytes, space.quota_inodes),
         "must_accept": any(each.user == who.user and not each.accepted for each in members),
         "roles": ("owner", "editor", "reader") if space.kind == "team" else ("editor", "reader"),

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from cloudverge_client.account.answers import Grant, Person, Space
 from cloudverge_client.account.receivers import text_for_team, texts_for_users
 from cloudverge_client.words.loglines import shared_path
-from cloudverge_client.words.reach import UPLOADS, holder_of
+from cloudverge_client.words.reach import DELETED, UPLOADS, holder_of
 from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.plurals import count_in_words
 from cloudverge_web.views import name_of, time_of
@@ -54,7 +54,7 @@ def share_row(grant: Grant, name: str = "") -> ShareRow:
         grant,
         who=person(holder_of(grant), grant.to_name),
         icon="upload" if is_for_uploads else _ICONS.get(grant.kind, ""),
-        may="used up" if grant.is_used_up else may,
+        may="used up" if grant.is_used_up else DELETED if grant.to_deleted else may,
         limits=_limits_of(grant) + ([f"shared as “{name_of(grant)}”"] if is_renamed else []),
         until=time_of(until_s) if until_s else "",
         last_day=time_of(until_s - 1)[:10] if until_s else "",

@@ -12,7 +12,7 @@ from cloudverge_client.account.receivers import Receiver, give_to_named, refuse_
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.api.files import Files, Path
 from cloudverge_client.words.loglines import shared_path
-from cloudverge_client.words.reach import UPLOADS, why_not
+from cloudverge_client.words.reach import DELETED, UPLOADS, why_not
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.typed import parse_count
@@ -46,7 +46,8 @@ async def sharing_of(
     chain, now_s, rows = [each.ino for each in inodes], time.time(), []
     for each in people_first(grants):
         is_own, reason = each.root == chain[-1], why_not(each, members, chain, now_s)
-        if is_own or not (reason or (each.label == UPLOADS and inodes[-1].is_file)):
+        may_return = each.to_deleted and each.root in chain
+        if is_own or may_return or not (reason or (each.label == UPLOADS and inodes[-1].is_file)):
             name = shown(path[-1]) if is_own and path else ""
             rows.append(_row(each, user, reason, urls.get(each.id, ""), name, is_own=is_own))
     names, how = {each.user: each.display_name for each in known}, f"member of {await visit.name_of(place)}"
@@ -56,8 +57,8 @@ async def sharing_of(
         "members": [
             {
                 "who": person(each.user, names.get(each.user, "")),
-                "may": MAY.get(each.role, each.role),
-                "how": "you" if each.user == user else how,
+                "may": "no access" if each.deleted else MAY.get(each.role, each.role),
+                "how": "you" if each.user == user else DELETED if each.deleted else how,
             }
             for each in members
         ],
