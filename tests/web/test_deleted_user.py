@@ -160,3 +160,19 @@ def test_a_new_user_of_the_name_does_not_send_the_unsent_work_of_the_old_one(
     assert {path.read_text() for path in new.path.iterdir()} - {""} == {"sent"}
     (left,) = json.loads(try_program("cv", "status", "--json", env=env).stdout)["unmounted"]
     assert (left["folder"], left["has_unsent"]) == (str(old.cache), True)
+
+
+def test_a_restored_leaver_is_told_how_to_send_the_unsent_work_for_the_old_space(cluster, boss, bob):
+    old, space = mount_of(cluster, bob.name), bob.space
+    (old / "sent").write_text("sent")
+    old.sync()
+    os.listdir(old.path)
+    with cluster.silent():
+        (old / "thesis").write_text("the only copy")
+        old.end()
+    boss.ask("POST", f"/v1/admin/users/{bob.name}/transfer", to=boss.name)
+    boss.ask("POST", f"/v1/admin/users/{bob.name}/restore")
+    assert f"--space {space} sends them" in cluster.try_mount(bob.name, old.cache, old.path).stderr
+    add_member(boss, space, bob.name)
+    cluster.mount("--space", space, user=bob.name, cache=old.cache, path=old.path).sync()
+    assert (boss.mount("--space", space) / "thesis").read_text() == "the only copy"

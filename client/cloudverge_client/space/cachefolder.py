@@ -104,7 +104,21 @@ class CacheFolder:
         if not home.may_own(kept):
             raise Refused(
                 Code.INVALID,
-                f"{self.path} belongs to another space or user: choose another folder with --cache-dir",
+                f"{self.path} belongs to another space or user: choose another folder with --cache-dir"
+                + _about_own_space(kept, home),
             )
         if kept != f"{home}\n":
             write_atomically(path, f"{home}\n".encode())
+
+
+def _about_own_space(kept: str, home: Home) -> str:
+    """A restored user whose files were handed over has a new personal space, under the same name."""
+    match kept.split():
+        case [home.cluster, space, home.user, "whole"] if not home.grant:
+            return (
+                f". You used this one for space {space}, and are now mounting space {home.space}. Keep it, because "
+                f"it may have unsent changes: mounting it with --space {space} sends them. If your files were "
+                "handed over, first ask their new owner to make you an editor. Also look into its subfolder "
+                "recovery, where a mount without access saves its changes instead"
+            )
+    return ""
