@@ -260,7 +260,8 @@ async def test_requests_with_unknown_user_names_are_rate_limited(auth, people):
     ]
     assert answers[0].json() == {
         "code": "NOT_FOUND",
-        "message": "there is no user 'guess0': check the spelling, or ask an administrator to invite them",
+        "message": "there is no user 'guess0': type the user name, not the display name, "
+        "or ask an administrator to invite them",
     }
     assert [answer.status_code for answer in answers] == [404] * 30 + [429]
     assert int(answers[-1].headers["retry-after"]) > 0

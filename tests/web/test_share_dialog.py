@@ -177,3 +177,13 @@ def test_the_owner_sees_the_true_state_of_each_share_under_one_entry(ann, bob):
     assert ann.get("/shared/by-me").text.count('id="given-') == 1
     for url in ("/shared/by-me", f"{ann.home}/new.txt?share"):
         assert re.search(f"(?s){bob.name}.*shared as “old.txt”.*used up", ann.get(url).text)
+
+
+def test_the_last_owner_is_not_offered_to_leave_and_a_display_name_gets_advice(ann):
+    team = ann.post("/teams", data={"do": "create", "name": "Firm"})
+    assert ">Leave<" not in team.text
+    for answer in (
+        ann.post(team.url.path, data={"do": "add", "user": "Bob Miller", "role": "editor"}),
+        ann.post(ann.home, data={"do": "share", "to": "Bob Miller", "typed": "1"}),
+    ):
+        assert "choose a suggestion" in answer.text

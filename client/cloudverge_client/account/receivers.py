@@ -81,6 +81,16 @@ def refuse_ambiguous(text: str, spaces: Sequence[Space], known: Sequence[Person]
         )
 
 
+def refuse_unknown(text: str, spaces: Sequence[Space] = (), known: Sequence[Person] = ()) -> None:
+    """For a field with suggestions. Raises Refused if the text can name no user, and none of these teams and people."""
+    name = user_of(text)
+    is_known = teams_called(text, spaces) or any(_key(each.display_name) == name for each in known)
+    if not (is_user(name) or is_known or name.startswith((USER, TEAM))):
+        raise Refused(
+            Code.INVALID, f"{text.strip()!r} is not a user name: type one user name, or choose a suggestion"
+        )
+
+
 def teams_called(name: str, spaces: Sequence[Space]) -> list[Space]:
     """Case and accents do not count."""
     return [each for each in spaces if each.kind == "team" and _key(each.name) == _key(name)]

@@ -6,7 +6,8 @@ from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.account.answers import Space, Who
-from cloudverge_client.account.serverapi import People
+from cloudverge_client.account.receivers import refuse_unknown
+from cloudverge_client.account.serverapi import People, group_in
 from cloudverge_client.words.reach import DELETED
 from cloudverge_client.words.units import quota_in_words, seconds_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
@@ -96,7 +97,9 @@ async def _team(people: People, space: Space, who: Who) -> dict[str, Any]:
     known = await people.suggested()
     names = {each.user: each.display_name for each in known} | {who.user: who.display_name}
     labels = {each.user: person(each.user, names.get(each.user, "")) for each in members}
+    owners = [each.user for each in members if each.role == "owner" and each.accepted and not each.deleted]
     return {
+        "last_owner": owners[0] if len(owners) == 1 else "",
         "labels": labels,
         "suggestions": [each for each in known if each.user not in labels],
         "has_groups": await people.offers_sso(),
@@ -118,6 +121,8 @@ async def _change(people: People, own: str, space: int, form: Form) -> int:
         case "restore":
             await people.restore_space(space := form.number("space"))
         case "add":
+            if group_in(user) is None:
+                refuse_unknown(user)
             await people.add_member(space, user, role)
         case "role":
             await people.change_role(space, user, role)

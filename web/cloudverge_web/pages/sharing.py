@@ -8,7 +8,7 @@ from typing import Any, Final
 from fastapi import Request
 
 from cloudverge_client.account.answers import Grant
-from cloudverge_client.account.receivers import Receiver, give_to_named, refuse_ambiguous
+from cloudverge_client.account.receivers import Receiver, give_to_named, refuse_ambiguous, refuse_unknown
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.api.files import Files, Path
 from cloudverge_client.words.loglines import shared_path
@@ -151,6 +151,7 @@ async def _share_with(visit: Visit, place: Place, inode: Inode, body: Body, form
 
     spaces, known = await people.spaces(), await people.suggested()
     if form.has("typed"):  # in the released form, a name is a user name
+        refuse_unknown(form.text("to"), spaces, known)
         refuse_ambiguous(form.text("to"), spaces, known)
     await give_to_named(form.text("to"), spaces, give, known)
 
