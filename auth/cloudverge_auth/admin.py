@@ -42,6 +42,7 @@ class User(msgspec.Struct, frozen=True):
     suspended: bool = False  # by the sign-in provider
     display_name: str = ""
     signed_in_at: datetime | None = None  # or when a device last renewed its sign-in
+    email: str = ""  # if it is confirmed
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -163,6 +164,7 @@ _USERS = """
 select u.name as user, u.id as user_id, u.admin, u.disabled_at is not null as disabled,
     u.quota_bytes, u.quota_inodes, u.created_at, date_of(u.purge_from) as restorable_until,
     u.suspended_at is not null as suspended, u.display_name, d.signed_in_at,
+    coalesce((select address from emails e where e.user_id = u.id), '') as email,
     (select count(*) from spaces s where s.owner_id = u.id and s.deleted_at is null) as spaces
 from users u
 left join (select user_id, max(seen_at) as signed_in_at from devices group by user_id) d on d.user_id = u.id

@@ -27,7 +27,8 @@ UPLOADS: Final = "link for uploads"  # the label that the web server gives the t
 class Transfer(msgspec.Struct, frozen=True):
     """``name``: the new one of the personal space. ``teams``: those without another owner.
 
-    ``grants``: the shares and links that go on working.
+    ``grants``: the shares and links that go on working. ``shares`` and ``links`` count those that the receiver takes
+    over: not what other members have made, and no share with the receiver.
     """
 
     to: str
@@ -35,6 +36,8 @@ class Transfer(msgspec.Struct, frozen=True):
     name: str
     teams: list[SpaceId]
     grants: list[GrantId]
+    shares: int
+    links: int
 
 
 def name_for(leaver: str, taken: Container[str]) -> str:
@@ -55,7 +58,9 @@ async def plan(
         raise Refused(Code.NOT_PERMITTED, f"{to} {why}: choose another user to receive the files")
     taken = {row[0].lower() for row in await connected.fetch(_NAMES, receiver["id"])}
     kept = await connected.fetch(_KEPT, user, receiver["id"], [space, *teams], UPLOADS)
-    return Transfer(to, receiver["id"], name_for(name, taken), teams, [row["id"] for row in kept])
+    kinds = [row["kind"] for row in kept if row["given_by"] == user and row["to_user"] != receiver["id"]]
+    grants, links = [row["id"] for row in kept], kinds.count("link") + kinds.count("token")
+    return Transfer(to, receiver["id"], name_for(name, taken), teams, grants, len(kinds) - links, links)
 
 
 async def carry_out(
@@ -97,7 +102,7 @@ _NAMES = "select s.name from members m join spaces s on s.id = m.space_id where 
 # Nobody gives more than their own rights, so the leaver's grants pass only where the receiver could make them.
 # $3 begins with the personal space, where the grants of other members stay, too.
 _KEPT = """
-select id from grants g
+select id, kind, given_by, to_user from grants g
 where ended_at is null and (until is null or until > clock_timestamp()) and (
     given_by <> $1 and space_id = ($3::bigint[])[1] and to_user is distinct from $1
     or given_by = $1 and (kind <> 'token' or label = $4) and (space_id = any($3) or exists (

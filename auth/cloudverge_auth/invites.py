@@ -38,6 +38,7 @@ class Invite(msgspec.Struct, frozen=True):
     state: State
     used_by: str
     to: str = ""  # the address, if it was mailed
+    team: str = ""  # that the new user joins
 
 
 class Invitation(msgspec.Struct, frozen=True):
@@ -97,6 +98,14 @@ async def revoke(pool: asyncpg.Pool, caller: Caller, invite: int) -> None:
         if await connected.fetchval(_REVOKE, invite) is None:
             raise Refused(Code.NOT_FOUND, "there is no such open invitation")
         await audit.record(connected, caller, ACCOUNTS, "invite.revoke", str(invite))
+
+
+async def drop_unsent(pool: asyncpg.Pool, invite: int) -> None:
+    """End an invitation whose mail has failed. The log names the server, because no user has decided this."""
+    async with transaction(pool) as connected:
+        if await connected.fetchval(_REVOKE, invite):
+            detail = f"{invite}, because its mail could not be sent"
+            await audit.record(connected, OPERATOR, ACCOUNTS, "invite.revoke", detail)
 
 
 async def kind_of(pool: asyncpg.Pool, secret: str) -> Literal["user", "admin"] | None:
@@ -167,7 +176,10 @@ where m.space_id = $1 and m.user_id = $2 and m.role = 'owner'
 _JOIN = "insert into members (space_id, user_id, role) values ($1, $2, 'editor')"
 _LIST = """
 select i.id, i.admin, coalesce(m.name, '') as by, i.created_at, i.until, coalesce(u.name, '') as used_by,
-    i.mailed_to as to,
+    i.mailed_to as to, coalesce((
+        select s.name from spaces s join members o on o.space_id = s.id and o.user_id = m.id and o.role = 'owner'
+        where s.id = i.space_id and s.deleted_at is null and m.disabled_at is null
+    ), '') as team,
     case when i.used_at is not null then 'used' when i.revoked_at is not null then 'revoked'
          when i.until <= now() then 'expired' when m.deleted_at is not null then 'revoked' else 'open' end as state
 from invites i left join users m on m.id = i.made_by left join users u on u.id = i.used_by

@@ -2,10 +2,13 @@
 
 import asyncio
 
+import msgspec
 import pytest
 
 from cloudverge_auth import handover
 from cloudverge_auth.services import sweep
+from cloudverge_client.account.answers import Deletion
+from cloudverge_client.words.leaving import consequences
 from cloudverge_client.words.reach import UPLOADS
 from cloudverge_offsite.handovers import handover_steps
 from cloudverge_offsite.revocations import Revocations, Witness
@@ -65,8 +68,15 @@ async def test_files_shares_and_links_outlast_the_purge_of_the_leaver(auth, peop
     common, foreign = [await boss.team(role, bob="editor", ann=role) for role in ("editor", "reader")]
     links = [await link(bob, each, "/offer") for each in (space, alone, common, foreign)]
     share = await bob.do("POST", "/v1/grants", space=space, root=5, path="/a", to="boss")
+    await bob.do("POST", "/v1/grants", space=space, root=5, path="/a", to="ann")
+    await bob.do("POST", f"/v1/spaces/{space}/members", user="boss", role="editor")
+    await link(boss, space, "/not by bob")
     plan, epoch = await boss.get(f"{BOB}/deletion?to=ann"), await auth.epoch(space)
     assert [(each["space_name"], each["path"]) for each in plan["links"]] == [("reader", "/offer")]
+    told = str(list(consequences("bob", msgspec.convert(plan, Deletion))))
+    assert "1 share and 3 links" in told
+    assert "2 other spaces" in told
+    assert "with others stop" not in told
 
     await boss.do("POST", f"{BOB}/transfer", to="ann")
     assert not await bob.is_in()

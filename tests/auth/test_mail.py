@@ -89,6 +89,7 @@ async def test_a_server_is_used_only_if_it_is_verified_and_takes_the_test_messag
         for box in (plain, direct):
             await ann.do("PUT", "/v1/admin/mail", **box.settings)
             assert len(box.messages) == 1
+    assert "check that it is running" in (await ann.ask("PUT", "/v1/admin/mail", **plain.settings)).text
 
 
 async def test_only_its_user_confirms_an_address_and_the_earlier_one_is_told(site):
@@ -129,6 +130,10 @@ async def test_a_mailed_invitation_confirms_the_address_and_a_failed_one_is_not_
     assert "no such mailbox" in (await site.ann.ask("POST", "/v1/admin/mail/invites", address=OTHER)).text
     listed = await site.ann.get("/v1/admin/invites")
     assert [(each["to"], each["state"]) for each in listed] == [(OTHER, "revoked"), (OTHER, "used")]
+    assert [each["team"] for each in listed] == ["", "crew"]
+    assert [each["email"] for each in await site.ann.get("/v1/admin/users")] == [ANN, BOB, OTHER]
+    last = (await site.ann.get("/v1/admin/log"))["entries"][0]
+    assert (last["user"], last["detail"]) == ("", f"{listed[0]['id']}, because its mail could not be sent")
 
 
 async def test_the_answer_is_the_same_for_accounts_that_get_no_link(site):

@@ -9,7 +9,8 @@ import pytest
 
 from cloudverge_client.account.answers import AnySpace, Disk, UserAccount
 from cloudverge_client.account.usage import with_usage
-from cloudverge_web.pages.overview import problems_in
+from cloudverge_web.pages.overview import lacks_alerts, problems_in
+from tests.fixtures.accounts import PASSWORD
 from tests.fixtures.cluster import try_program, wait_until
 from tests.fixtures.sharing import Sharer
 from tests.web.browsing import tus_headers
@@ -60,6 +61,19 @@ def test_links_that_are_in_use_work_on_after_a_handover(cluster, boss, ann, bob)
     assert (used[ann.name], used[bob.name]) == (11, 0)
 
 
+def test_a_handover_waits_for_a_new_sign_in_and_keeps_the_choices(cluster, boss, ann, bob):
+    boss.ask("PATCH", f"/v1/admin/users/{ann.name}", admin=True)
+    wait_until(lambda: ann.get("/admin/log").is_success, 20, "the page knows the new administrator")
+    own = "select d.id from auth.devices d join auth.users u on u.id = d.user_id where u.name = $1"
+    cluster.sql(f"update auth.families set proved_at = 'epoch' where device_id in ({own})", ann.name)
+    choices = {"user": bob.name, "to": boss.name}
+    (url,) = {ann.post("/admin/accounts", data=choices | {"do": do}).url for do in ("ask-delete", "transfer")}
+    assert url.path == "/sign-in"
+    back = ann.post("/sign-in", data={"user": ann.name, "password": PASSWORD, **url.params})
+    assert f"{boss.name} receives" in back.text
+    assert "files are handed over" in ann.post("/admin/accounts", data=choices | {"do": "transfer"}).text
+
+
 def test_servers_on_one_disk_give_one_total_which_only_a_ticket_for_administrators_shows(cluster, boss):
     refused, shown = (
         httpx.get(
@@ -82,6 +96,12 @@ def test_the_overview_names_a_silent_server_and_a_disk_that_is_almost_full():
     silent, full = problems_in(status, [Disk("a", ["small"], 100, 5, 90), Disk("b", ["large"], 100, 50, 9)])
     assert "storage node 3 does not answer" in silent
     assert "the disk of small" in full
+
+
+def test_only_an_active_administrator_with_an_address_gets_alerts():
+    disabled = UserAccount("cy", admin=True, disabled=True, email="c@example.org")
+    assert lacks_alerts([UserAccount("ann", admin=True), UserAccount("bob", email="b@example.org"), disabled])
+    assert not lacks_alerts([UserAccount("ann", admin=True, email="a@example.org")])
 
 
 def test_a_use_that_is_not_known_is_not_shown_as_zero():

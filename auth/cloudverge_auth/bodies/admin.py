@@ -14,6 +14,7 @@ class UserOut(BaseModel):
 
     ``restorable_until``: null unless the user is deleted. Deleted users are disabled, too.
     ``signed_in_at``: when a device last signed in or renewed its sign-in; null: never.
+    ``email``: the confirmed address, or "".
     """
 
     user: str
@@ -28,6 +29,7 @@ class UserOut(BaseModel):
     suspended: bool = False
     display_name: str = ""
     signed_in_at: datetime | None = None
+    email: str = ""
 
 
 class AnySpace(BaseModel):
@@ -50,12 +52,17 @@ class Receiver(Body):
 
 
 class TransferOut(BaseModel):
-    """What ``to`` receives: the personal space as a team ``name``, the ``teams`` without another owner, and grants."""
+    """What ``to`` receives: the personal space as a team ``name``, the ``teams`` without another owner, and grants.
+
+    ``grants``: all that go on working. ``shares`` and ``links`` count those that ``to`` takes over.
+    """
 
     to: str
     name: str
     teams: list[int]
     grants: list[int]
+    shares: int
+    links: int
 
 
 class EndingLinkOut(BaseModel):
@@ -156,6 +163,7 @@ class InviteOut(BaseModel):
     state: Literal["open", "used", "revoked", "expired"]
     used_by: str
     to: str = ""
+    team: str = ""
 
 
 class Policy(Body):

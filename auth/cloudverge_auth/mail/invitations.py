@@ -22,5 +22,5 @@ async def send(
     try:
         await mailer.deliver(to, texts.invitation(mailer.url, told.by, told.team, secret, until))
     except Refused:
-        await invites.revoke(mailer.pool, caller, number)
+        await invites.drop_unsent(mailer.pool, number)
         raise

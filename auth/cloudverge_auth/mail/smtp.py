@@ -1,6 +1,8 @@
 """Hands one message to the SMTP server. Clusters without mail never import the library."""
 
 import asyncio
+import re
+import socket
 import ssl
 from email.message import EmailMessage
 from email.utils import formatdate, make_msgid
@@ -96,4 +98,9 @@ def _explained(error: Exception) -> str:
         return (
             f"has a certificate that is not trusted ({said}): check its name, or give its authority with --ca"
         )
+    if isinstance(cause := error.__cause__ or error, socket.gaierror):
+        return "was not found: check its name"
+    if isinstance(error, aiosmtplib.SMTPConnectError) and "[Errno" in str(cause):
+        return "cannot be reached: check that it is running, and that its name and port are right"
+    said = re.sub(r"\[Errno -?\d+\] ", "", said)
     return f"cannot be used ({said}): check its name, its port and --security"

@@ -40,6 +40,7 @@ def _user(user: User) -> bodies.UserOut:
         suspended=user.suspended,
         display_name=user.display_name,
         signed_in_at=user.signed_in_at,
+        email=user.email,
     )
 
 
@@ -53,6 +54,7 @@ def _invite(invite: Invite) -> bodies.InviteOut:
         state=invite.state,
         used_by=invite.used_by,
         to=invite.to,
+        team=invite.team,
     )
 
 

@@ -539,6 +539,7 @@ def list_invites(
             "MADE": lambda each: show_when(each.created_at),
             "UNTIL": lambda each: show_when(each.until or None, "no end"),
             "SENT TO": lambda each: each.to,
+            "TEAM": lambda each: each.team,
         }
         show(await people.invites(), columns, as_json=as_json, none="there are no invitations")
 

@@ -335,6 +335,7 @@ class UserAccount(msgspec.Struct, frozen=True):
     signed_in_at: Moment = None
     used_bytes: int | None = None  # see ``usage``; None: not known
     used_inodes: int | None = None
+    email: str = ""  # if it is confirmed
 
 
 class AnySpace(Space, frozen=True):
@@ -379,6 +380,8 @@ class Transfer(msgspec.Struct, frozen=True):
     name: str
     teams: list[int]
     grants: list[int]
+    shares: int = 0
+    links: int = 0
 
 
 class EndingLink(msgspec.Struct, frozen=True):
@@ -425,6 +428,7 @@ class Invite(msgspec.Struct, frozen=True):
     state: str = ""
     used_by: str = ""
     to: str = ""  # the address, if it was mailed
+    team: str = ""  # that the new user joins
 
 
 class NewInvite(msgspec.Struct, frozen=True):

@@ -20,28 +20,25 @@ class Paragraph(NamedTuple):
 def consequences(name: str, plan: Deletion) -> Iterator[Paragraph]:
     """What the deletion hands over, and what it ends."""
     transfer = plan.transfer
-    which = "that are not handed over" if transfer else f"made by {name} or in that space"
-    counts = {
-        "other members of that space": 0 if transfer else plan.guests,
-        "memberships in other spaces, whose files stay": plan.teams,
-        f"grants, tokens and links {which}": plan.given,
-        f"grants to {name}": plan.received,
-        "open invitations": plan.invitations,
-    }
-    taken = [f"{what}: {count}" for what, count in counts.items() if count]
     if transfer:
         yield _received(name, plan, transfer)
+        if transfer.shares or transfer.links:
+            yield Paragraph(
+                f"Ask {transfer.to} to review what is shared, under Shared by me, and to end what is not needed. "
+                f"{name} can still use any link whose address they know."
+            )
     else:
-        taken.insert(0, f"the personal space (number {plan.space}) with all its files and their history")
-    ending = ", and takes away:" if taken else "."
-    yield Paragraph(f"Deleting {name} signs out all devices and apps of this user{ending}", taken)
+        yield Paragraph(
+            f"The personal space (number {plan.space}) of {name} is deleted, with all its files and their history."
+        )
+    yield Paragraph(" ".join([f"{name} is signed out of all devices and apps.", *_losses(name, plan)]))
     if plan.links:
         more = [f"and {plan.more_links} more"] if plan.more_links else []
         yield Paragraph("These links and tokens stop working:", [*map(_link, plan.links), *more])
     if transfer and any(each.kind == "link" or each.label == UPLOADS for each in plan.links):
         yield Paragraph(f"To keep the links in a space, first make {transfer.to} an editor there.")
     for each in plan.handovers:
-        yield Paragraph(f"{each.name} (space {each.space}) will count for the quota of {each.to}.")
+        yield Paragraph(f"The team {each.name} will count for the quota of {each.to}.")
     yield Paragraph(
         f"The account can be restored for {plan.days} days, but what is handed over stays with {transfer.to}."
         if transfer
@@ -49,13 +46,28 @@ def consequences(name: str, plan: Deletion) -> Iterator[Paragraph]:
     )
 
 
+def _losses(name: str, plan: Deletion) -> Iterator[str]:
+    """Leaves out the teams and links that other paragraphs name."""
+    if spaces := plan.teams - len(plan.transfer.teams if plan.transfer else ()):
+        yield f"{name} loses access to {count_in_words(spaces, 'other space')}, where all files stay."
+    if plan.guests and not plan.transfer:
+        yield f"{count_in_words(plan.guests, 'other member loses', 'other members lose')} the personal space."
+    if plan.received:
+        yield f"Access to {count_in_words(plan.received, 'item')} that others shared with {name} ends."
+    if shares := plan.given - len(plan.links) - plan.more_links:
+        yield f"{count_in_words(shares, 'share with others stops', 'shares with others stop')} working."
+    if plan.invitations:
+        yield f"{count_in_words(plan.invitations, 'open invitation ends', 'open invitations end')}."
+
+
 def _received(name: str, plan: Deletion, transfer: Transfer) -> Paragraph:
     points = [f'all files of {name} with their history, as the team space "{transfer.name}"']
     points += [
         f"the team {each.name}, as an owner" for each in plan.handovers if each.space in transfer.teams
     ]
-    if transfer.grants:
-        points.append(f"shares and links, which go on working: {len(transfer.grants)}")
+    counts = {"share": transfer.shares, "link": transfer.links}
+    if kept := [count_in_words(count, noun) for noun, count in counts.items() if count]:
+        points.append(f"{' and '.join(kept)}, which will go on working")
     return Paragraph(f"{transfer.to} receives:", points)
 
 
@@ -80,7 +92,8 @@ def quota_warning(plan: Deletion, accounts: Sequence[UserAccount], spaces: Seque
     inodes = sum(each.used_inodes or 0 for each in counted)
     if not (0 < to.quota_bytes <= size or 0 < to.quota_inodes <= inodes):
         return ""
-    used = size_in_words(size) if 0 < to.quota_bytes <= size else count_in_words(inodes, "file")
+    items = count_in_words(inodes, "file or folder", "files and folders")
+    used = size_in_words(size) if 0 < to.quota_bytes <= size else items
     return (
         f"{quota}, and {used} would count for it. No file is lost, but nothing can be added to the spaces of "
         f"{to.user} until you raise the quota."

@@ -3,9 +3,10 @@
 import re
 import time
 from typing import Any, Final
+from urllib.parse import urlencode
 
 from fastapi import APIRouter, Request
-from starlette.responses import Response
+from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.account.answers import Moment, NewInvite
 from cloudverge_client.account.serverapi import People
@@ -17,8 +18,9 @@ from cloudverge_client.words.rightsentences import sentence_of
 from cloudverge_client.words.units import parse_size, quota_in_words, seconds_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.refusals import SignInStep, step_after
+from cloudverge_web.pages.entering import proof_url
 from cloudverge_web.pages.forms import Form, form_of, outdated
-from cloudverge_web.pages.overview import overview_of
+from cloudverge_web.pages.overview import lacks_alerts, overview_of
 from cloudverge_web.pages.rendering import Pages, note_for
 from cloudverge_web.pages.sharerows import person
 from cloudverge_web.views import time_of
@@ -31,7 +33,7 @@ CHANGES: Final[dict[str, dict[str, object]]] = {
     "demote": {"admin": False},
 }
 LOG_LINES: Final = 100
-_COMMAND: Final = re.compile(r"\b(cv (?:offsite )?[a-z-]+(?: DIR| --[a-z-]+)*)")
+_COMMAND: Final = re.compile(r"\b(cv (?:offsite |admin mail )?[a-z-]+(?: DIR| --[a-z-]+)*)")
 _TAB_AFTER: Final = {  # all other forms are about accounts
     **dict.fromkeys(("invite", "revoke"), "invitations"),
     **dict.fromkeys(("sign-up", "factors", "directory"), "settings"),
@@ -55,6 +57,8 @@ def make_admin_routes(pages: Pages) -> APIRouter:
     @router.get("/admin/{tab}")
     async def look(request: Request, tab: str = "", before: int = 0) -> Response:
         """One of the tabs. ``before``: where the page of the log begins."""
+        if tab == "accounts" and "to" in request.query_params:
+            return await _ask_to_delete(pages, visit_of(request), Form(request.query_params.multi_items()))
         return await page(visit_of(request), tab, before)
 
     @router.post("/admin")
@@ -66,16 +70,17 @@ def make_admin_routes(pages: Pages) -> APIRouter:
         tab = _TAB_AFTER.get(do, "accounts")
         try:
             if do == "ask-delete":
-                return await pages.page(visit, "deleteuser.html", **await _deletion(people, form))
+                return await _ask_to_delete(pages, visit, form)
             if do == "invite":
                 if made := await _invite(people, form):
-                    return await page(
-                        visit, tab, invitation=f"{own_address(request)}/sign-up?invite={made.invite}"
-                    )
+                    link = f"{own_address(request)}/sign-up?invite={made.invite}"
+                    return await page(visit, tab, invitation=link)
                 return await page(visit, tab, note="user-mailed")
             await _change(people, form)
         except CloudVergeError as error:
             if step_after(error) is SignInStep.PROOF:
+                if do == "transfer":
+                    return _to_proof(form)
                 raise
             return await page(visit, tab, message=error.message)
         visit.forget_places()  # the administrator may have received a space
@@ -110,12 +115,26 @@ async def _values_of(people: People, tab: str, before: int) -> dict[str, Any]:
             return {
                 "sign_up": (await people.policy()).sign_up,
                 "mail": await people.mail.settings(),
+                "lacks_alerts": lacks_alerts(await people.users()),
                 "factors": await people.factor_policy(),
                 "is_directory_open": await people.is_directory_open(),
             }
         case "log":
             return {"log": await people.accounts_log(LOG_LINES, before), "sentence_of": sentence_of}
     raise Refused(Code.NOT_FOUND, "there is no such page")
+
+
+async def _ask_to_delete(pages: Pages, visit: Visit, form: Form) -> Response:
+    values = await _deletion(visit.device.people, form)
+    if form.text("to") and not (await visit.device.people.factors()).is_proved:
+        return _to_proof(form)
+    return await pages.page(visit, "deleteuser.html", **values)
+
+
+def _to_proof(form: Form) -> Response:
+    """A new sign-in, which leads to the confirmation of this handover."""
+    choices = urlencode({"user": form.text("user"), "to": form.text("to")})
+    return RedirectResponse(proof_url(f"/admin/accounts?{choices}"), 303)
 
 
 async def _deletion(people: People, form: Form) -> dict[str, Any]:

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from cloudverge_client.account.answers import Disk
+from cloudverge_client.account.answers import Disk, UserAccount
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.protection import Status, backup_state, disk_warning
@@ -15,8 +15,14 @@ CLOCK_OFF_S: Final = 5.0
 
 async def overview_of(people: People) -> dict[str, Any]:
     """The values of its template. Without the metaserver, ``cluster`` is empty."""
-    trouble = (await people.mail.settings()).trouble
-    mail = [f"the last mail could not be sent: {trouble}"] if trouble else []
+    server, mail = await people.mail.settings(), []
+    if server.trouble:
+        mail.append(f"the last mail was not sent, because {server.trouble}. Then run cv admin mail test")
+    if server.host and lacks_alerts(await people.users()):
+        mail.append(
+            "nobody gets alerts, because no administrator has a confirmed address: "
+            "add yours under E-mail, in the menu with your name"
+        )
     try:
         status, usage = await people.cluster(await people.ticket("")), await people.usage()
     except CloudVergeError as error:
@@ -31,6 +37,11 @@ async def overview_of(people: People) -> dict[str, Any]:
         "backup": backup_state(status),
         "advice": ": ".join(disk_warning(status)),
     }
+
+
+def lacks_alerts(users: Sequence[UserAccount]) -> bool:
+    """Whether there is no administrator to whom an alert could be mailed."""
+    return not any(each.admin and each.email and not (each.disabled or each.suspended) for each in users)
 
 
 def problems_in(status: Status, disks: Sequence[Disk]) -> Iterator[str]:
