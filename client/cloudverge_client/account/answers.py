@@ -111,6 +111,7 @@ class Member(msgspec.Struct, frozen=True):
     since: Moment = None
     accepted: bool = True
     group: str = ""  # of the sign-in provider, if that gives the role
+    deleted: bool = False
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -145,6 +146,7 @@ class Grant(msgspec.Struct, frozen=True):
     team: int = 0  # then ``to`` is team:NAME
     to_name: str = ""  # display names
     by_name: str = ""
+    to_deleted: bool = False  # the user or team is deleted
 
     @property
     def is_to_giver(self) -> bool:
@@ -333,6 +335,7 @@ class UserAccount(msgspec.Struct, frozen=True):
     signed_in_at: Moment = None
     used_bytes: int | None = None  # see ``usage``; None: not known
     used_inodes: int | None = None
+    email: str = ""  # if it is confirmed
 
 
 class AnySpace(Space, frozen=True):
@@ -377,6 +380,8 @@ class Transfer(msgspec.Struct, frozen=True):
     name: str
     teams: list[int]
     grants: list[int]
+    shares: int = 0
+    links: int = 0
 
 
 class EndingLink(msgspec.Struct, frozen=True):
@@ -423,6 +428,7 @@ class Invite(msgspec.Struct, frozen=True):
     state: str = ""
     used_by: str = ""
     to: str = ""  # the address, if it was mailed
+    team: str = ""  # that the new user joins
 
 
 class NewInvite(msgspec.Struct, frozen=True):
