@@ -15,10 +15,12 @@ from cloudverge_wire.database import connection, transaction
 MAX_SUGGESTED: Final = 1000
 
 
-async def suggest(pool: asyncpg.Pool, caller: Caller, search: str) -> list[asyncpg.Record]:
+async def suggest(
+    pool: asyncpg.Pool, caller: Caller, search: str, *, with_caller: bool
+) -> list[asyncpg.Record]:
     """Those whose name or display name contains ``search``; the ones whom the caller knows come first."""
     async with connection(pool) as connected:
-        return await connected.fetch(_SUGGESTED, caller.user, search, MAX_SUGGESTED)
+        return await connected.fetch(_SUGGESTED, caller.user, search, MAX_SUGGESTED, with_caller)
 
 
 async def is_open(pool: asyncpg.Pool) -> bool:
@@ -46,8 +48,9 @@ with known as (
     union select given_by from received_grants where user_id = $1
     union select to_user from working_grants where given_by = $1 and to_user is not null
 )
-select u.name as user, u.display_name from users u left join known k on k.id = u.id
-where u.id <> $1 and u.disabled_at is null and (k.id is not null or exists (select from open_directory))
+select u.name as user, u.display_name, extract(epoch from u.created_at)::float as since
+from users u left join known k on k.id = u.id
+where ($4 or u.id <> $1) and u.disabled_at is null and (k.id is not null or exists (select from open_directory))
     and strpos(lower(u.name || ' ' || u.display_name), lower($2)) > 0
 order by k.id is null, u.name limit $3
 """

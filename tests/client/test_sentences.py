@@ -120,3 +120,16 @@ def test_each_action_that_auth_records_has_words():
         for action in re.findall(r"'([a-z]+\.[a-z_-]+)'", ast.unparse(call.args[3]))
     }
     assert actions - rightsentences._FORMS.keys() == {"user.change", "space.quota"}
+
+
+def test_what_a_deleted_user_did_is_not_given_to_the_next_user_with_that_name():
+    naming = Naming(people_named([Person("ann", "Ann New", since=50)]))
+    log = [LogEntry(at, at, "ann", action="member.remove", detail="ann") for at in (60, 40)]
+    said = [each.text for each in sentences_of((), log, naming)]
+    assert said == ["Ann New (ann) left the space.", "ann left the space."]
+
+
+def test_a_share_that_replaces_an_equal_one_is_renewed():
+    detail = "8: /docs to bob, read only until 2030-01-01 00:00:00 UTC, in place of 7"
+    (said,) = sentences_of((), [LogEntry(1, 1, "ann", action="grant.give", detail=detail)])
+    assert said.text == "ann renewed the share of docs with bob."

@@ -168,8 +168,11 @@ def test_undo_brings_back_the_shares_and_links(ann, bob):
     page = ann.do("delete", "trip")
     wait_until(lambda: httpx.get(folder, timeout=60).status_code == 404, 5, "the link has ended")
     restored, log = undo(ann, page).text, ann.get("/activity").text
-    assert "Restored." in restored and f"Shared with {bob.name}" in restored
+    assert "Restored." in restored
+    assert f"Shared with {bob.name}" in restored
     assert " ended " not in log
+    assert f"renewed the share of trip with {bob.name}." in log
+    assert "renewed the link for uploads to trip." in log
     assert re.findall(r"/notices/\d+", bob.get("/notices").text) == [notice]
     assert "d\u00eda 1" in bob.get(notice).text
     assert (

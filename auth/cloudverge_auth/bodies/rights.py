@@ -151,10 +151,11 @@ class GrantOut(BaseModel):
 
 
 class Person(BaseModel):
-    """A user with whom you might share."""
+    """A user with whom you might share. ``since``: when the account was made, in Unix seconds."""
 
     user: str
     display_name: str
+    since: float
 
 
 class Directory(Body):

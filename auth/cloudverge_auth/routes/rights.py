@@ -112,9 +112,12 @@ def make_right_routes(services: Services) -> APIRouter:
 
 def _add_directory(router: APIRouter, services: Services) -> None:
     @router.get("/v1/people")
-    async def people(request: Request, search: Label = "") -> list[bodies.Person]:
-        """The users with whom you share a space, a folder or a file; all users if the list is open."""
-        found = await directory.suggest(services.pool, caller_of_request(request), search)
+    async def people(request: Request, search: Label = "", me: bool = False) -> list[bodies.Person]:
+        """The users with whom you share a space, a folder or a file; all users if the list is open.
+
+        ``me``: also yourself.
+        """
+        found = await directory.suggest(services.pool, caller_of_request(request), search, with_caller=me)
         return [bodies.Person(**row) for row in found]
 
     @router.get("/v1/admin/directory", responses=refusals(403))

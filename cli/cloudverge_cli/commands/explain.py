@@ -187,7 +187,7 @@ _LOG_COLUMNS = {
 async def _naming(people: People, space: int) -> Naming:
     names = {}
     with suppress(Refused):  # an older server has no display names
-        names = people_named([*await people.suggested(), await people.whoami()])
+        names = people_named(await people.suggested(me=True))
     return Naming(names, any(each.id == space and each.kind == "team" for each in await people.spaces()))
 
 

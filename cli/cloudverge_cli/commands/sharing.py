@@ -338,7 +338,9 @@ def links(server: Server = "", cluster: Cluster = None, user: User = "", as_json
             "PATH": _path_of,
             "BY": lambda each: each.by,
             "DOWNLOADS": lambda each: (
-                f"{each.downloads or 0}" + (f" of {each.max_downloads}" if each.max_downloads else "")
+                f"{each.downloads or 0}"
+                + (f" of {each.max_downloads}" if each.max_downloads else "")
+                + (", used up" if each.is_used_up else "")
             ),
             "UNTIL": _end_in_words,
         }

@@ -160,10 +160,11 @@ class Grant(msgspec.Struct, frozen=True):
 
 
 class Person(msgspec.Struct, frozen=True):
-    """A user who is suggested for sharing."""
+    """A user who is suggested for sharing. ``since``: when the account was made, in Unix seconds."""
 
     user: str
     display_name: str = ""
+    since: float = 0.0
 
 
 class Directory(msgspec.Struct, frozen=True):

@@ -233,8 +233,10 @@ class People(MetaRoutes):
         """``files``: also the single files that the user has received."""
         return await self._ask("GET", "/v1/grants", list[a.Grant], files=files or None)
 
-    async def suggested(self, search: str = "") -> list[a.Person]:
-        return await self._ask("GET", "/v1/people", list[a.Person], search=search or None)
+    async def suggested(self, search: str = "", *, me: bool = False) -> list[a.Person]:
+        return await self._ask(
+            "GET", "/v1/people", list[a.Person], search=search or None, me="true" if me else None
+        )
 
     async def is_directory_open(self) -> bool:
         return (await self._ask("GET", "/v1/admin/directory", a.Directory)).is_open

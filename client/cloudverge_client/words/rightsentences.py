@@ -8,9 +8,10 @@ import unicodedata
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from cloudverge_client.account.answers import LogEntry, Person, Who
+from cloudverge_client.account.answers import LogEntry, Person
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.reach import UPLOADS
+from cloudverge_client.words.units import seconds_of
 
 _TERMS: Final = r"(read only|read and write)(.*)"
 _GIVEN: Final = rf"\d+: (?P<path>.*) to (?P<user>the team .*|\S+), {_TERMS}"
@@ -19,6 +20,7 @@ _FOR_MACHINE: Final = rf"\d+: (?P<path>.*) for (.*), {_TERMS}"
 _LINKED: Final = rf"\d+: (?P<path>.*), {_TERMS}"
 _DOWNLOADS: Final = re.compile(r"(?<=[,:] )(\d+ downloads?)$")  # a limit, not a count
 _UNTIL: Final = re.compile(r" until (\d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC)(, (?!read )[\w ]+)*$")
+_REPLACES: Final = re.compile(r", in place of \d+$")
 _FROM_TO: Final = r"(?P<user>\S+) to (?P<heir>\S+)"
 _MEMBER: Final = r"(?P<user>[^\s,]*)(.*)"
 _ALL: Final = "(.*)"
@@ -124,7 +126,7 @@ _SETTINGS: Final = {
 class Naming(NamedTuple):
     """What the reader calls the people in a log, by their user names, and whether its space is a team."""
 
-    people: Mapping[str, str] = {}
+    people: Mapping[str, Person] = {}
     is_team: bool = False
 
     @property
@@ -132,21 +134,24 @@ class Naming(NamedTuple):
         """The words for the space."""
         return "the team" if self.is_team else "the space"
 
-    def person(self, user: str) -> str:
-        """The words for a user."""
-        return self.people.get(user, user)
+    def person(self, user: str, entry: LogEntry) -> str:
+        """The words for a user. An entry that is older than the account is about a deleted user with that name."""
+        found = self.people.get(user)
+        return (
+            f"{found.display_name} ({user})" if found and found.since <= (seconds_of(entry.at) or 0) else user
+        )
 
 
 AS_LOGGED: Final = Naming()
 
 
-def people_named(known: Iterable[Person | Who]) -> dict[str, str]:
-    """Display names, each with its user name. One that seems to give a user name itself is left out."""
-    names = {each.user: each.display_name for each in known}
+def people_named(known: Iterable[Person]) -> dict[str, Person]:
+    """Those with a display name, by user name. One that seems to give a user name itself is left out."""
+    names = {each.user: each for each in known}
     return {
-        user: f"{name} ({user})"
-        for user, name in names.items()
-        if name
+        user: each
+        for user, each in names.items()
+        if (name := each.display_name)
         and names.keys().isdisjoint(name.split())
         and "Ps" not in map(unicodedata.category, name)  # brackets
     }
@@ -155,7 +160,8 @@ def people_named(known: Iterable[Person | Who]) -> dict[str, str]:
 def until_in(entry: LogEntry) -> str:
     """The end that an entry gives to a share or a link, as its sentence has it; else empty."""
     found = _UNTIL.search(str(entry.detail))
-    return found[1] if found and entry.action.endswith((".give", ".make", ".change")) else ""
+    is_new = entry.action.endswith((".give", ".make", ".change")) and not _REPLACES.search(str(entry.detail))
+    return found[1] if found and is_new else ""
 
 
 def subjects_in(entries: Iterable[LogEntry], naming: Naming) -> dict[str, str]:
@@ -163,7 +169,7 @@ def subjects_in(entries: Iterable[LogEntry], naming: Naming) -> dict[str, str]:
     return {
         str(each.detail).partition(":")[0]: words
         for each in entries
-        if (words := _filled(_SUBJECTS.get(each.action, {}), str(each.detail), naming))
+        if (words := _filled(_SUBJECTS.get(each.action, {}), each, naming))
     }
 
 
@@ -177,6 +183,10 @@ def sentence_of(
     match entry.action.split("."):
         case ["grant" | "token" | "link", "end"] if subject:
             words = f"ended {subject}"
+        case ["grant" | "token", "give" | "make"] if _REPLACES.search(detail):
+            words = f"renewed {_filled(_SUBJECTS.get(entry.action, {}), entry, naming)}"
+        case ["grant" | "link", "change"] if rest == "another file or folder":
+            words = f"attached {subject or 'a share or a link'} to a restored or different item"
         case ["grant" | "token" | "link", "change"] if subject:
             words = f"changed {subject}: {rest}"
         case ["user", "change"]:
@@ -187,24 +197,24 @@ def sentence_of(
             words = f"left {naming.space}"
         case _:
             words = (
-                _filled(_FORMS.get(entry.action, {}), detail, naming)
+                _filled(_FORMS.get(entry.action, {}), entry, naming)
                 or f"made a change ({entry.action}): {detail}"
             )
     if entry.action in ("link.make", "link.change"):
         words = _DOWNLOADS.sub(r"for at most \1", words)
-    return f"{naming.person(entry.user) or 'The server'} {words.removesuffix(': ')}."
+    return f"{naming.person(entry.user, entry) or 'The server'} {words.removesuffix(': ')}."
 
 
-def _filled(forms: Mapping[str, str], detail: str, naming: Naming) -> str:
+def _filled(forms: Mapping[str, str], entry: LogEntry, naming: Naming) -> str:
     for form, words in forms.items():
-        if found := re.fullmatch(form, detail, re.DOTALL):
+        if found := re.fullmatch(form, str(entry.detail), re.DOTALL):
             parts = list(found.groups())
             if "path" in found.groupdict():
                 parts[0] = found["path"].strip("/") or (
                     "all files of the team" if naming.is_team else "the whole space"
                 )
             for name in found.groupdict().keys() - {"path"}:
-                parts[found.re.groupindex[name] - 1] = naming.person(found[name])
+                parts[found.re.groupindex[name] - 1] = naming.person(found[name], entry)
             return words.replace("the space", naming.space).format(*parts)
     return ""
 

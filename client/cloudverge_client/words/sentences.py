@@ -137,12 +137,12 @@ def _of_group(group: Sequence[Step], is_cut: bool, naming: Naming) -> Sentence:
         name, end, ino = _counted(steps, is_cut), f" {before_folder} {folder}" if folder else "", 0
     if top.verb == "moved out":
         end += " out of the shared folder"
-    who, device = naming.person(top.entry.user) or "The server", top.entry.device
+    who, device = naming.person(top.entry.user, top.entry) or "The server", top.entry.device
     if (token := _TOKEN.fullmatch(top.entry.user)) and token[2] == UPLOADS:
         who, device, verb = "Someone", "", verb.replace("added", "uploaded")
-        end += f" through {naming.person(token[1])}'s link"
+        end += f" through {naming.person(token[1], top.entry)}'s link"
     elif token:
-        who = f"{naming.person(token[1])}'s machine token {token[2]}"
+        who = f"{naming.person(token[1], top.entry)}'s machine token {token[2]}"
     paths = tuple(each.path for each in steps) if rest else ()
     at_s = min(each.first_s for each in group)
     return Sentence(at_s, device, _kind(top), f"{who} {verb} ", name, f"{end}.", ino, paths)

@@ -101,6 +101,9 @@ def test_a_link_to_a_file_can_have_a_password_from_standard_input(cv, enter, peo
     assert cv("link", "ann:photos/cat.jpg", "--password") == 1  # nobody is there to type it
     assert cv("links") == 0
     assert "0 of 3" in cv.out
+    people.grants[2]["downloads"] = 3
+    assert cv("links") == 0
+    assert cv.out.count("used up") == cv.out.count("3 of 3, used up") == 1
 
 
 def test_grants_are_listed_for_both_users_and_revoked(cv, enter, people):

@@ -173,7 +173,7 @@ async def _sentences(
 ) -> dict[Place, list[Sentence]]:
     """Each change once, also if several shares contain its file."""
     seen, found = set[tuple[int, int]](), dict[Place, list[Sentence]]()
-    people = people_named([visit.who, *await visit.device.people.suggested()])
+    people = people_named(await visit.device.people.suggested(me=True))
     teams = {place for place, each in await visit.places() if isinstance(each, Space) and each.kind == "team"}
     async for source in paced(sources):
         naming = Naming(people, source.place in teams)
