@@ -81,10 +81,12 @@ async def look_to_give(connected: "PoolConnectionProxy", caller: Caller, space: 
     return await spaces.look(connected, caller, space, *_GIVERS)
 
 
-async def enter_to_give(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId) -> Entered:
-    """The same, with the space locked; raises NoRoom(QUOTA) if it has too many grants."""
+async def enter_to_give(
+    connected: "PoolConnectionProxy", caller: Caller, space: SpaceId, *, adds: bool = True
+) -> Entered:
+    """The same, with the space locked; raises NoRoom(QUOTA) if the caller ``adds`` a grant too many."""
     seen = await spaces.enter(connected, caller, space, *_GIVERS)
-    if await connected.fetchval(_COUNT, space) >= MAX_IN_SPACE:
+    if adds and await connected.fetchval(_COUNT, space) >= MAX_IN_SPACE:
         raise NoRoom(
             Code.QUOTA,
             f"{seen.name} already has {MAX_IN_SPACE} grants and links, the maximum: revoke one first",
@@ -102,7 +104,7 @@ async def give(
         raise Refused(Code.INVALID, "you have access already: name another user")
     async with userlookup.looking_up(pool, caller), transaction(pool) as connected:
         user = await userlookup.find(connected, name)
-        await enter_to_give(connected, caller, wanted.space)
+        await enter_to_give(connected, caller, wanted.space, adds=not wanted.replaces)
         return await _give(connected, caller, wanted, "file" if is_file else "user", name, user=user)
 
 
@@ -117,7 +119,7 @@ async def give_to_team(
         await connected.execute(
             _LOCK_BOTH, wanted.space, team
         )  # so that whoever leaves the team sees this grant
-        await enter_to_give(connected, caller, wanted.space)
+        await enter_to_give(connected, caller, wanted.space, adds=not wanted.replaces)
         seen = await spaces.look(connected, caller, team)
         if seen.kind != "team":
             raise Refused(Code.INVALID, f"{seen.name} is a personal space: name a team or a user")
@@ -143,7 +145,7 @@ async def _give(
     user: UserId | None = None,
     team: SpaceId | None = None,
 ) -> GrantId:
-    if await connected.fetchval(_FROM_ONE, caller.user, user, team) >= MAX_FROM_ONE:
+    if not wanted.replaces and await connected.fetchval(_FROM_ONE, caller.user, user, team) >= MAX_FROM_ONE:
         raise NoRoom(
             Code.QUOTA, f"{name} already has {MAX_FROM_ONE} grants from you, the maximum: revoke one first"
         )
@@ -159,7 +161,7 @@ async def make_token(pool: asyncpg.Pool, caller: Caller, wanted: Wanted, label: 
     """Create a token for a machine: its id and its secret, which is not shown again."""
     token = MACHINE_PREFIX + secrets.token_urlsafe(32)
     async with transaction(pool) as connected:
-        await enter_to_give(connected, caller, wanted.space)
+        await enter_to_give(connected, caller, wanted.space, adds=not wanted.replaces)
         grant = await _insert(connected, caller, wanted, "token", None, label, hash_of(token))
         detail = f"{grant}: {wanted.path} for {label}, {described(wanted)}"
         await audit.record(connected, caller, wanted.space, "token.make", detail)

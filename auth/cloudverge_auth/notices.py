@@ -48,7 +48,7 @@ class Notice(msgspec.Struct, frozen=True):
 
     @property
     def text(self) -> str:
-        """One sentence, for the page and for mail."""
+        """The text for the page and for mail."""
         who, what = person(self.by, self.by_display_name), f"the {self.kind} “{self.name}”"
         if self.kind == "mail":
             return "Your e-mail address was removed for safety when you changed your password: add it again."
@@ -58,7 +58,10 @@ class Notice(msgspec.Struct, frozen=True):
             whom = f"your team “{self.team}”" if self.team else "you"
             return f"{who} shared {what} with {whom}."
         if self.is_handover:
-            return f"You now own the files and links in “{self.name}”, which {who} handed over to you."
+            return (
+                f"You now own the files and links in “{self.name}”, which {who} handed over to you. "
+                "Review its links and shares under Shared by me."
+            )
         return f"{who} added you to {what}." if who else f"You are now a member of {what}."
 
 

@@ -39,7 +39,7 @@ async def find(connected: "PoolConnectionProxy", name: str) -> UserId:
     if user is None:
         raise Refused(
             Code.NOT_FOUND,
-            f"there is no user {name!r}: type the user name, not the display name, "
+            f"there is no user {name!r}: check the spelling of the user name, "
             "or ask an administrator to invite them",
         )
     return UserId(user)

@@ -260,7 +260,7 @@ async def test_requests_with_unknown_user_names_are_rate_limited(auth, people):
     ]
     assert answers[0].json() == {
         "code": "NOT_FOUND",
-        "message": "there is no user 'guess0': type the user name, not the display name, "
+        "message": "there is no user 'guess0': check the spelling of the user name, "
         "or ask an administrator to invite them",
     }
     assert [answer.status_code for answer in answers] == [404] * 30 + [429]

@@ -25,7 +25,7 @@ def test_the_list_is_that_of_the_library_which_is_not_imported():
 def test_common_passwords_are_recognized_in_their_usual_disguises():
     listed = read_list()
     common = ["password", "Password1!", "Summer2024", "12345678", "87654321", "ä" * 8, " " * 8, "ann.miller1"]
-    others = [PASSWORD, "a new password", "83920174", "password,12345678", "kX9f2mQz"]
+    others = [PASSWORD, "a new password", "83920174", "12345678,qwerty", "kX9f2mQz"]
     assert [each for each in common + others if is_common(each, "ann.miller", listed)] == common
 
 

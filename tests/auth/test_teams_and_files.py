@@ -171,9 +171,11 @@ async def test_an_administrator_opens_and_closes_the_list_of_users(auth, people)
     assert await suggested(bob) == []
 
 
-async def test_a_grant_replaces_only_an_equal_one_that_still_works(people):
+async def test_a_grant_replaces_only_an_equal_one_that_still_works(people, monkeypatch):
     ann, bob, cat = people
     old = await give(ann, to="bob")
+    for limit in ("MAX_FROM_ONE", "MAX_IN_SPACE"):
+        monkeypatch.setattr(f"cloudverge_auth.grants.{limit}", 1)
     for user, other in ((ann, {"to": "cat"}), (ann, {"to": "bob", "rw": True}), (cat, {"to": "bob"})):
         assert (await offer(user, root=10, replaces=old, **other)).status_code == 404
     new = await give(ann, to="bob", root=10, replaces=old)

@@ -21,7 +21,9 @@ def test_each_suggestion_means_exactly_its_user_or_team():
     for team in TEAMS:
         assert receiver_of(text_for_team(team, TEAMS), TEAMS) == Receiver(team.name, team.id)
     users = ["bob", "firm", "1"]
-    assert [receiver_of(each, TEAMS) for each in texts_for_users(users, TEAMS)] == list(map(Receiver, users))
+    assert [receiver_of(each, TEAMS) for each in texts_for_users([*map(Person, users)], TEAMS)] == list(
+        map(Receiver, users)
+    )
 
 
 def test_a_bare_name_finds_a_team_but_no_personal_space():

@@ -129,7 +129,10 @@ def test_what_a_deleted_user_did_is_not_given_to_the_next_user_with_that_name():
     assert said == ["Ann New (ann) left the space.", "ann left the space."]
 
 
-def test_a_share_that_replaces_an_equal_one_is_renewed():
+def test_a_share_that_replaces_another_one_still_names_its_terms():
     detail = "8: /docs to bob, read only until 2030-01-01 00:00:00 UTC, in place of 7"
     (said,) = sentences_of((), [LogEntry(1, 1, "ann", action="grant.give", detail=detail)])
-    assert said.text == "ann renewed the share of docs with bob."
+    assert (
+        said.text
+        == f"ann shared docs with bob (read only until {show_when(1893456000)}), in place of an earlier share."
+    )

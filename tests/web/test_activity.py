@@ -17,6 +17,7 @@ from cloudverge_web.favourites import favourites_in, set_favourite
 from cloudverge_web.pages.logpaging import cursor_in, page_of, text_of
 from cloudverge_web.remembered import FAVOURITES_MAX, Remembered
 from tests.fixtures.cluster import program
+from tests.fixtures.waiting import wait_until
 from tests.web.apps import App
 from tests.web.browsing import mount_of, picture, tus_headers
 from tests.web.tour import Tour
@@ -97,6 +98,8 @@ def test_a_file_in_two_shares_has_one_star(ann, bob):
     ann.share("a/b", bob.name)
     mark(bob.enter(f"b ({ann.name})"), "c")
     bob.enter(f"a ({ann.name})")
+    ann.do("undo", what=ann.do("delete", "a/b/c").url.params["undo"])
+    wait_until(lambda: 'aria-label="Favourite"' in bob.get(f"{bob.home}/b").text, 20, "the star has followed")
     for url in ("/recent", "/favourites", f"{bob.home}/b"):
         assert bob.get(url).text.count('aria-label="Favourite"') == 1
     mark(bob, "b/c")

@@ -79,11 +79,18 @@ def test_a_deleted_user_is_marked_in_each_list_and_can_be_removed(cluster, boss,
         return program("cv", *words, "--cluster", cluster.home, "--user", ann.name, input=PASSWORD)
 
     cv("login", "--password-stdin")
-    team = f"/teams/{ann.space}"
+    team, firm = f"/teams/{ann.space}", ann.post("/teams", data={"do": "create", "name": "Firm"}).url.path
+    ann.post(firm, data={"do": "add", "user": bob.name, "role": "reader"})
+    ann.upload("plans/a", b"1")
+    ann.share("plans", "team:Firm")
     ann.upload("offers/a", b"1")
     ann.share("offers", bob.name)
     ann.post(team, data={"do": "add", "user": bob.name, "role": "editor"})
+    ann.share("offers", bob.name, rw="1")
     boss.ask("DELETE", f"/v1/admin/users/{bob.name}")
+    assert ann.do("share", "offers", to=bob.name).status_code == 404
+    assert f"Shared with {bob.name}" not in ann.get(ann.home).text
+    assert "changed the share" in cv("log", f"{ann.name}:offers")
     pages = (f"{ann.home}/offers?share", f"{ann.home}/offers/a?share", "/shared/by-me", team)
     assert [ann.get(each).text.count(DELETED) for each in pages] == [2, 2, 1, 1]
     assert DELETED in cv("member", "list", ann.name)
@@ -92,6 +99,7 @@ def test_a_deleted_user_is_marked_in_each_list_and_can_be_removed(cluster, boss,
     ann.post("/shared/by-me", data={"grant": line.split()[0]})
     ann.post(team, data={"do": "remove", "user": bob.name})
     assert DELETED not in ann.get(pages[0]).text
+    assert "may read" not in cv("why", f"{ann.name}:plans", bob.name)
 
 
 def test_a_new_user_of_the_name_inherits_no_files_locks_uploads_names_or_labels(cluster, web_url, boss, bob):

@@ -171,8 +171,8 @@ def test_undo_brings_back_the_shares_and_links(ann, bob):
     assert "Restored." in restored
     assert f"Shared with {bob.name}" in restored
     assert " ended " not in log
-    assert f"renewed the share of trip with {bob.name}." in log
-    assert "renewed the link for uploads to trip." in log
+    assert f"shared trip with {bob.name} (read and write), in place of an earlier share." in log
+    assert "made a link for uploads to trip, in place of an earlier one." in log
     assert re.findall(r"/notices/\d+", bob.get("/notices").text) == [notice]
     assert "d\u00eda 1" in bob.get(notice).text
     assert (

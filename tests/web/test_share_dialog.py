@@ -183,7 +183,20 @@ def test_the_last_owner_is_not_offered_to_leave_and_a_display_name_gets_advice(a
     team = ann.post("/teams", data={"do": "create", "name": "Firm"})
     assert ">Leave<" not in team.text
     for answer in (
-        ann.post(team.url.path, data={"do": "add", "user": "Bob Miller", "role": "editor"}),
+        ann.post(team.url.path, data={"do": "add", "user": "Bob Miller", "role": "editor", "typed": "1"}),
         ann.post(ann.home, data={"do": "share", "to": "Bob Miller", "typed": "1"}),
     ):
         assert "choose a suggestion" in answer.text
+
+
+def test_a_typed_display_name_adds_no_stranger_to_a_team(cluster, web_url, ann, bob):
+    with Visitor(web_url, f"{bob.name}x") as stranger:
+        name = stranger.sign_up().name
+    cluster.sql("update auth.users set display_name = $2 where name = $1", bob.name, name.title())
+    ann.share("", bob.name)
+    team = ann.post("/teams", data={"do": "create", "name": "Firm"}).url.path
+    form = {"do": "add", "role": "editor", "typed": "1"}
+    assert f"write user:{bob.name}" in ann.post(team, data=form | {"user": name.title()}).text
+    assert name not in ann.get(team).text
+    assert "The member is added" in ann.post(team, data=form | {"user": f"user:{name}"}).text
+    assert f'<option value="user:{name}">' in ann.get(f"{ann.home}?share").text

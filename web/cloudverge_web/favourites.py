@@ -25,12 +25,15 @@ async def favourites_in(visit: Visit, place: Place) -> frozenset[int]:
     """The inodes that the user has marked in a space or a shared folder, for the stars in a list of files."""
     key, followed = (visit.who.key, place.number), visit.remembered.followed
     seq = next((files.seq for files, each in visit.opened.items() if each == place), None)
+    others = await _others_in_space(visit, place)
     if seq is None or followed.get(key) != seq:
         with trio.move_on_after(STARS_WAIT_S), suppress(CloudVergeError):  # the list matters more
-            await current_favourites(visit, place)
+            for each in (place, *others):
+                await current_favourites(visit, each)
             if seq is not None:
                 followed[key] = seq
-    return frozenset(await _stored(visit, place, *await _others_in_space(visit, place)))
+    elsewhere = frozenset(await _stored(visit, *others)) - {ROOT_INODE}  # each place has its own top
+    return elsewhere.union(await _stored(visit, place))
 
 
 async def current_favourites(visit: Visit, place: Place) -> list[int]:

@@ -166,7 +166,11 @@ class Visit:
                 )
                 found: list[Space | Grant] = [*spaces, *received]
                 device.places = [(Place.of(each), each) for each in found]
-                device.given = [each for each in grants if each.direction == "given" and not each.is_used_up]
+                device.given = [
+                    each
+                    for each in grants
+                    if each.direction == "given" and not (each.is_used_up or each.to_deleted)
+                ]
                 device.listed_s = now
         return device.places
 

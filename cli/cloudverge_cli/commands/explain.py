@@ -17,7 +17,7 @@ from cloudverge_client.account.answers import Grant, Log, LogEntry, Member
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.words.loglines import concerns, merged
-from cloudverge_client.words.reach import Reach, Verdict, who_reaches, why_not
+from cloudverge_client.words.reach import Reach, Verdict, who_reaches
 from cloudverge_client.words.reach import why as why_reaches
 from cloudverge_client.words.rightsentences import Naming, people_named
 from cloudverge_client.words.sentences import sentences_of
@@ -79,7 +79,7 @@ def why(
         members, grants, complete = await _rules(people, found)
         own = {each.id for each in await people.spaces()}
         teams = {
-            team: whom in [each.user for each in await people.members(team)]
+            team: whom in [each.user for each in await people.members(team) if not each.deleted]
             for team in own & {each.team for each in grants}
         }
         verdict = why_reaches(whom, members, grants, found.chain, time.time(), teams)
@@ -130,9 +130,8 @@ def log(
         found = await find(people, located, departed=True)
         files = await _files_log(people, found, limit if as_json else ENTRIES_MAX, 0 if as_json else limit)
         rights = await people.rights_log(found.space, limit=1000)
-        members, grants, _ = await _rules(people, found)
-        now_s = time.time()
-        reaching = [each for each in grants if not why_not(each, members, found.chain, now_s)]
+        _, grants, _ = await _rules(people, found)
+        reaching = [each for each in grants if each.root in found.chain]
         if as_json:
             intact = {"files": files.intact, "rights": rights.intact}
             show_json({"entries": merged(files, rights, found.path, reaching, limit), "intact": intact})

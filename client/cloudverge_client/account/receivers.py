@@ -51,7 +51,7 @@ async def give_to_named(
     """
     name, teams = user_of(text), teams_called(text, spaces)
     is_plain = name and "@" not in name and not name.startswith((USER, TEAM))
-    users = [each.user for each in known if is_plain and _key(each.display_name) == name]
+    users = _users_called(name, known) if is_plain else []
     if is_user(name):
         try:
             return await give(Receiver(name)), Receiver(name)
@@ -72,7 +72,7 @@ async def give_to_named(
 def refuse_ambiguous(text: str, spaces: Sequence[Space], known: Sequence[Person]) -> None:
     """Raise Refused if the text names a team or a known person, but could also be the user name of a stranger."""
     name = user_of(text)
-    others = [USER + each.user for each in known if _key(each.display_name) == name and each.user != name]
+    others = [USER + each for each in _users_called(name, known) if each != name]
     others += [text_for_team(each, spaces) for each in teams_called(text, spaces)]
     if others and is_user(name):
         raise Refused(
@@ -84,11 +84,15 @@ def refuse_ambiguous(text: str, spaces: Sequence[Space], known: Sequence[Person]
 def refuse_unknown(text: str, spaces: Sequence[Space] = (), known: Sequence[Person] = ()) -> None:
     """For a field with suggestions. Raises Refused if the text can name no user, and none of these teams and people."""
     name = user_of(text)
-    is_known = teams_called(text, spaces) or any(_key(each.display_name) == name for each in known)
+    is_known = teams_called(text, spaces) or _users_called(name, known)
     if not (is_user(name) or is_known or name.startswith((USER, TEAM))):
         raise Refused(
             Code.INVALID, f"{text.strip()!r} is not a user name: type one user name, or choose a suggestion"
         )
+
+
+def _users_called(display_name: str, known: Sequence[Person]) -> list[str]:
+    return [each.user for each in known if _key(each.display_name) == display_name]
 
 
 def teams_called(name: str, spaces: Sequence[Space]) -> list[Space]:
@@ -127,10 +131,11 @@ def text_for_team(team: Space, spaces: Sequence[Space]) -> str:
     return f"{TEAM}{team.id if namesakes > 1 or team.name.strip().isdigit() else team.name}"
 
 
-def texts_for_users(users: Sequence[str], spaces: Sequence[Space]) -> list[str]:
+def texts_for_users(people: Sequence[Person], spaces: Sequence[Space]) -> list[str]:
     """The same for users."""
     taken = {_key(each.name) for each in spaces if each.kind == "team"}
-    return [USER + each if each in taken else each for each in users]
+    taken |= {name for each in people if (name := _key(each.display_name)) != each.user}
+    return [USER + each.user if each.user in taken else each.user for each in people]
 
 
 def _key(name: str) -> str:

@@ -8,6 +8,8 @@ import unicodedata
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from cloudverge_client.account.answers import LogEntry, Person
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.reach import UPLOADS
@@ -160,8 +162,7 @@ def people_named(known: Iterable[Person]) -> dict[str, Person]:
 def until_in(entry: LogEntry) -> str:
     """The end that an entry gives to a share or a link, as its sentence has it; else empty."""
     found = _UNTIL.search(str(entry.detail))
-    is_new = entry.action.endswith((".give", ".make", ".change")) and not _REPLACES.search(str(entry.detail))
-    return found[1] if found and is_new else ""
+    return found[1] if found and entry.action.endswith((".give", ".make", ".change")) else ""
 
 
 def subjects_in(entries: Iterable[LogEntry], naming: Naming) -> dict[str, str]:
@@ -184,7 +185,9 @@ def sentence_of(
         case ["grant" | "token" | "link", "end"] if subject:
             words = f"ended {subject}"
         case ["grant" | "token", "give" | "make"] if _REPLACES.search(detail):
-            words = f"renewed {_filled(_SUBJECTS.get(entry.action, {}), entry, naming)}"
+            plain = replace(entry, detail=_REPLACES.sub("", detail))
+            words = f"{_filled(_FORMS.get(entry.action, {}), plain, naming)}, in place of an earlier "
+            words += "share" if entry.action == "grant.give" else "one"
         case ["grant" | "link", "change"] if rest == "another file or folder":
             words = f"attached {subject or 'a share or a link'} to a restored or different item"
         case ["grant" | "token" | "link", "change"] if subject:

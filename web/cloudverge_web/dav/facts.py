@@ -58,9 +58,11 @@ class Facts:
         for each in visit.device.given:
             if each.kind in SHARE_TYPES:
                 self._shares.setdefault((each.space, each.root), set()).add(SHARE_TYPES[each.kind])
+        starred = set[int]()
         for place in set(visit.opened.values()):
-            await favourites_in(visit, place)  # moves marks to the files that have replaced others
-        self.favourites, self.is_loaded = (await visit.remembered.of(visit.who.key)).favourites, True
+            starred.update(at_moment(ino, place.number) for ino in await favourites_in(visit, place))
+        self.favourites = (await visit.remembered.of(visit.who.key)).favourites | starred
+        self.is_loaded = True
 
     def expect(self, files: Files, inode: Inode, tag: str) -> None:
         """The size of this folder may be asked for. Then those of all folders of a space take one request."""

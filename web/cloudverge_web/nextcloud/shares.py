@@ -180,7 +180,8 @@ def _share(grant: Grant, url: str) -> dict[str, Any]:
         "uid_file_owner": grant.by,
         "displayname_file_owner": grant.by,
         "share_with": grant.to or hidden,  # for a link, it tells the desktop client that there is a password
-        "share_with_displayname": person((grant.to or "").removeprefix(TEAM), grant.to_name),
+        "share_with_displayname": person((grant.to or "").removeprefix(TEAM), grant.to_name)
+        + (" (deleted)" if grant.to_deleted else ""),
         "password": hidden,
         "stime": int(seconds_of(grant.created_at) or 0),
         "expiration": time.strftime("%Y-%m-%d 00:00:00", time.gmtime(until_s - 1)) if until_s else None,

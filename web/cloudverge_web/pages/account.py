@@ -6,7 +6,7 @@ from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.account.answers import Space, Who
-from cloudverge_client.account.receivers import refuse_unknown
+from cloudverge_client.account.receivers import USER, receiver_of, refuse_ambiguous, refuse_unknown
 from cloudverge_client.account.serverapi import People, group_in
 from cloudverge_client.words.reach import DELETED
 from cloudverge_client.words.units import quota_in_words, seconds_of
@@ -14,7 +14,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_web.download import status_for
 from cloudverge_web.pages.forms import Form, form_of, outdated
 from cloudverge_web.pages.rendering import Pages, note_for, notice_in, notice_url
-from cloudverge_web.pages.sharerows import person
+from cloudverge_web.pages.sharerows import person, suggestions
 from cloudverge_web.views import time_of
 from cloudverge_web.visits import visit_of
 
@@ -101,7 +101,11 @@ async def _team(people: People, space: Space, who: Who) -> dict[str, Any]:
     return {
         "last_owner": owners[0] if len(owners) == 1 else "",
         "labels": labels,
-        "suggestions": [each for each in known if each.user not in labels],
+        "suggestions": {
+            text: name
+            for text, name in suggestions(known, (), ()).items()
+            if text.removeprefix(USER) not in labels
+        },
         "has_groups": await people.offers_sso(),
         "team": space,
         "members": members,
@@ -121,8 +125,10 @@ async def _change(people: People, own: str, space: int, form: Form) -> int:
         case "restore":
             await people.restore_space(space := form.number("space"))
         case "add":
-            if group_in(user) is None:
+            if form.has("typed") and group_in(user) is None:  # in the released form, a name is a user name
                 refuse_unknown(user)
+                refuse_ambiguous(user, (), await people.suggested())
+                user = receiver_of(user, ()).name
             await people.add_member(space, user, role)
         case "role":
             await people.change_role(space, user, role)

@@ -3,7 +3,6 @@
 Nothing is stored here. Each request reads the logs with the rights that the user has then.
 """
 
-import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -16,7 +15,6 @@ from cloudverge_client.account.everywhere import ask_each
 from cloudverge_client.api.files import Path
 from cloudverge_client.pacing import paced
 from cloudverge_client.words.loglines import concerns
-from cloudverge_client.words.reach import why_not
 from cloudverge_client.words.rightsentences import Naming, people_named
 from cloudverge_client.words.sentences import Sentence, sentences_of
 from cloudverge_protocol.errors import Code, Denied
@@ -140,8 +138,7 @@ async def _sources_at(visit: Visit, place: Place, path: Path) -> list[Source]:
         raise Denied(Code.FORBIDDEN, "only those who may change these files can see their activity")
     inos, reaching = [each.ino for each in chain], set[int]()
     if isinstance(found, Space):
-        members, grants = await people.members(place.space), await given_in(people, place)
-        reaching = {each.id for each in grants if not why_not(each, members, inos, time.time())}
+        reaching = {each.id for each in await given_in(people, place) if each.root in inos}
     is_wanted = partial(concerns, path=path_for_auth(path), numbers=reaching)
     return _sources_of(visit, found, inos[-1], is_wanted, below=chain[-1].is_dir)
 

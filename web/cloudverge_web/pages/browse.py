@@ -1,6 +1,5 @@
 """Shows folders and files, and sends their contents."""
 
-import re
 from typing import Annotated, Any, Final
 
 from fastapi import APIRouter, Query, Request
@@ -29,7 +28,6 @@ from cloudverge_web.workers import Worker
 from cloudverge_web.zipstream import Zip
 
 PNG_MAX: Final = 256
-_SHORTLIST: Final = re.compile(r"recent|favourites|search(/g?\d+)?\?.*")
 
 
 class Browser:
@@ -68,7 +66,7 @@ class Browser:
             if is_sharing or not is_list
             else {},
             "share_origin": origin,
-            "way_back": f"/{origin}" if _SHORTLIST.fullmatch(origin) else way_back(origin, place, path),
+            "way_back": way_back(origin, place, path),
             "link": link,
             "starred": starred,
             "is_favourite": inode.ino in starred,

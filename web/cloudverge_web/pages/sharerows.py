@@ -82,6 +82,6 @@ def _end_in_words(grant: Grant) -> str:
 
 def suggestions(people: Sequence[Person], teams: Sequence[Space], spaces: Sequence[Space]) -> dict[str, str]:
     """Labels, by the text that each puts into the field. ``spaces``: all of the user."""
-    texts = texts_for_users([each.user for each in people], spaces)
+    texts = texts_for_users(people, spaces)
     found = {text_for_team(each, spaces): f"{each.name}, a team of {each.owner}" for each in teams}
     return found | {text: each.display_name for text, each in zip(texts, people, strict=True)}

@@ -1,5 +1,6 @@
 """The share dialog: who can use a file or folder and why, shares with users and teams, and links."""
 
+import re
 import time
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
@@ -69,11 +70,13 @@ async def sharing_of(
 
 
 def way_back(origin: str, place: Place, path: Path) -> str:
-    """Where closing the dialog leads. ``origin``: "list" or "by-me", with the query of that page.
+    """Where closing the dialog leads. ``origin``: the name of a list, with the query of that page.
 
     It is no address, because htmx would show whatever a forged one returns as a part of our page.
     """
     name, mark, query = origin.partition("?")
+    if re.fullmatch(r"recent|favourites|search(/g?\d+)?", name):
+        return f"/{origin}"
     lists = {"list": url_of("files", place, path[:-1]), "by-me": "/shared/by-me"}
     return lists[name] + mark + query if name in lists else url_of("files", place, path)
 
@@ -143,7 +146,7 @@ async def _share_with(visit: Visit, place: Place, inode: Inode, body: Body, form
 
     async def give(receiver: Receiver) -> None:
         fields = receiver.fields(is_file=inode.is_file, rw=rw)
-        earlier = [each for each in own if receiver.has(each)]
+        earlier = [each for each in own if receiver.has(each) and not each.to_deleted]
         for each in earlier:
             await people.change_grant(each.id, {"rw": rw, "until": body.get("until", 0)})
         if not earlier:

@@ -117,6 +117,9 @@ async def _resume(visit: Visit, upload_links: UploadLinks, files: Files, path: P
         if grant.kind in ("link", "file"):
             await people.change_grant(grant.id, {"ino": inode.ino})
             return True
+        if now.to_deleted:  # it cannot be made again, and a restore of its receiver would not revive it
+            await people.revoke(grant.id)
+            return False
         if grant.to:
             await people.grant(body | ({"team": grant.team} if grant.team else {"to": grant.to}))
         elif grant.label == UPLOADS and url:
