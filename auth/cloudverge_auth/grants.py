@@ -74,6 +74,7 @@ class Grant(msgspec.Struct, frozen=True):
     to_name: str = ""
     by_name: str = ""
     to_deleted: bool = False
+    by_disabled: bool = False
 
 
 async def look_to_give(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId) -> Entered:
@@ -309,7 +310,7 @@ select g.id, g.kind, s.id as space, s.name as space_name, g.root, g.rw,
     case when g.kind = 'file' and g.to_user = $1 then substring(g.path from '[^/]*$') else g.path end as path,
     coalesce(t.name, 'team:' || team.name, '') as to, coalesce(g.to_team, 0) as team,
     coalesce(t.display_name, '') as to_name, b.display_name as by_name,
-    coalesce(t.deleted_at, team.deleted_at) is not null as to_deleted,
+    coalesce(t.deleted_at, team.deleted_at) is not null as to_deleted, b.disabled_at is not null as by_disabled,
     b.name as by, g.label, g.until, g.created_at, g.downloads, g.max_downloads, g.is_folder,
     g.password_hash is not null as has_password
 """

@@ -45,6 +45,7 @@ class Notice(msgspec.Struct, frozen=True):
     root: int
     team: str
     is_handover: bool
+    must_accept: bool
 
     @property
     def text(self) -> str:
@@ -62,6 +63,8 @@ class Notice(msgspec.Struct, frozen=True):
                 f"You now own the files and links in “{self.name}”, which {who} handed over to you. "
                 "Review its links and shares under Shared by me."
             )
+        if self.must_accept:
+            return f"You are asked to be an owner of {what}. Accept that under Manage teams, Members."
         return f"{who} added you to {what}." if who else f"You are now a member of {what}."
 
 
@@ -165,6 +168,9 @@ select n.id, n.at, n.is_read, n.files, coalesce(b.name, '') as by, coalesce(b.di
         when g.kind = 'file' then 'file' else 'folder' end as kind,
     coalesce(substring(g.path from '([^/]+)/*$'), s.name) as name,
     coalesce((select name from spaces where id = g.to_team), '') as team, n.kind = 'handover' as is_handover,
+    exists (
+        select from members where space_id = s.id and user_id = $1 and role = 'owner' and not accepted
+    ) as must_accept,
     s.id as space, coalesce(g.id, 0) as grant, coalesce(g.root, 0) as root
 {_VISIBLE} and ($2::bigint[] is null or n.id = any($2)) order by n.at desc, n.id desc limit {MAX_LISTED}
 """  # noqa: S608  # our own text

@@ -182,3 +182,9 @@ async def test_a_grant_replaces_only_an_equal_one_that_still_works(people, monke
     assert [await has_folder(bob, each) for each in (old, new)] == [False, True]
     assert (await offer(ann, to="bob", root=11, replaces=old)).status_code == 404
     assert [each["id"] for each in await ann.get("/v1/grants")] == [new]
+
+
+async def test_a_new_owner_is_told_to_accept_the_role(people):
+    ann, bob, _ = people
+    await ann.do("POST", f"/v1/spaces/{await ann.team()}/members", user="bob", role="owner")
+    assert "Accept that" in (await bob.get("/v1/notices"))[0]["text"]

@@ -87,12 +87,16 @@ def test_a_deleted_user_is_marked_in_each_list_and_can_be_removed(cluster, boss,
     ann.share("offers", bob.name)
     ann.post(team, data={"do": "add", "user": bob.name, "role": "editor"})
     ann.share("offers", bob.name, rw="1")
+    ann.do("upload-link", "plans")
+    assert "add files" in cv("who", f"{ann.name}:plans")
+    bob.post(f"{ann.home}/plans/a", data={"do": "link"})
     boss.ask("DELETE", f"/v1/admin/users/{bob.name}")
     assert ann.do("share", "offers", to=bob.name).status_code == 404
     assert f"Shared with {bob.name}" not in ann.get(ann.home).text
     assert "changed the share" in cv("log", f"{ann.name}:offers")
     pages = (f"{ann.home}/offers?share", f"{ann.home}/offers/a?share", "/shared/by-me", team)
     assert [ann.get(each).text.count(DELETED) for each in pages] == [2, 2, 1, 1]
+    assert "it is paused" in cv("links")
     assert DELETED in cv("member", "list", ann.name)
     assert bob.name not in cv("who", f"{ann.name}:offers")
     (line,) = [each for each in cv("grants").splitlines() if DELETED in each]

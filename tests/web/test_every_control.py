@@ -234,6 +234,8 @@ def use_teams(tour, ann, bob):
     tour.press("Delete Family Müller")
     tour.check("teams")
     tour.press("Restore Family Müller")
+    tour.open("Leave")
+    tour.check("leave-team")
     tour.press("Leave")
     assert "Family Müller" not in page.locator("body").inner_text()
     tour.enter(ann)

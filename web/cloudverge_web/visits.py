@@ -22,6 +22,7 @@ from cloudverge_client.account.answers import Grant, Space, Who
 from cloudverge_client.account.authserver import Ticket
 from cloudverge_client.api.files import Files, Path
 from cloudverge_client.words.placenames import names_of, strongest
+from cloudverge_client.words.reach import why_paused
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.typed import user_of
@@ -101,7 +102,14 @@ class Visit:
 
     async def ticket(self, place: Place) -> Ticket:
         """For the HTTP routes of the metaserver."""
-        return await self.device.people.ticket(place.space or "", place.grant or None)
+        try:
+            return await self.device.people.ticket(place.space or "", place.grant or None)
+        except Refused as error:
+            if error.code != Code.NOT_FOUND or not place.grant:
+                raise
+        raise Refused(
+            Code.NOT_FOUND, "no folder is shared with you at this address: look under Shared with me"
+        )
 
     async def check_unlocked(
         self,
@@ -169,7 +177,7 @@ class Visit:
                 device.given = [
                     each
                     for each in grants
-                    if each.direction == "given" and not (each.is_used_up or each.to_deleted)
+                    if each.direction == "given" and not (each.is_used_up or why_paused(each))
                 ]
                 device.listed_s = now
         return device.places

@@ -125,6 +125,7 @@ class GrantOut(BaseModel):
 
     For a team, ``to`` is team:NAME. ``to_name`` and ``by_name`` are display names.
     ``to_deleted``: that user or team is deleted, and has no access unless it is restored.
+    ``by_disabled``: it gives no access while the user who made it is disabled or deleted.
     """
 
     id: int
@@ -148,6 +149,7 @@ class GrantOut(BaseModel):
     to_name: str = ""
     by_name: str = ""
     to_deleted: bool = False
+    by_disabled: bool = False
 
 
 class Person(BaseModel):

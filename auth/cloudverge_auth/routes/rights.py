@@ -58,6 +58,7 @@ def _shown(grant: Grant) -> bodies.GrantOut:
         team=grant.team,
         to_name=grant.to_name,
         to_deleted=grant.to_deleted,
+        by_disabled=grant.by_disabled,
         by_name=grant.by_name,
     )
 

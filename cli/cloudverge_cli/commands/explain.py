@@ -17,7 +17,7 @@ from cloudverge_client.account.answers import Grant, Log, LogEntry, Member
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.words.loglines import concerns, merged
-from cloudverge_client.words.reach import Reach, Verdict, who_reaches
+from cloudverge_client.words.reach import UPLOADERS, Reach, Verdict, who_reaches
 from cloudverge_client.words.reach import why as why_reaches
 from cloudverge_client.words.rightsentences import Naming, people_named
 from cloudverge_client.words.sentences import sentences_of
@@ -104,6 +104,8 @@ def _in_words(verdict: Verdict, path: str) -> str:
 
 
 def _may(reach: Reach) -> str:
+    if reach.who == UPLOADERS:
+        return "add files"
     return {"owner": "own", "editor": "read, write", "reader": "read"}.get(reach.role, reach.role)
 
 

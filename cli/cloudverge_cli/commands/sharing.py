@@ -19,7 +19,7 @@ from cloudverge_client.account.client import run
 from cloudverge_client.account.receivers import give_to_named, teams_called, text_for_team
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.words.loglines import shared_path
-from cloudverge_client.words.reach import DELETED, UPLOADS, holder_of
+from cloudverge_client.words.reach import UPLOADS, holder_of, why_paused
 from cloudverge_client.words.units import parse_when, show_when
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 
@@ -310,8 +310,8 @@ def grants(server: Server = "", cluster: Cluster = None, user: User = "", as_jso
         found = await placed(
             people, [each for each in await people.grants(files=True) if each.kind != "link"]
         )
-        if any(each.to_deleted for each in found):
-            columns["NOTE"] = lambda each: f"{each.to} is {DELETED}" if each.to_deleted else ""
+        if any(map(why_paused, found)):
+            columns["NOTE"] = why_paused
         show(
             found,
             columns,
@@ -345,6 +345,8 @@ def links(server: Server = "", cluster: Cluster = None, user: User = "", as_json
             "UNTIL": _end_in_words,
         }
         found = await placed(people, [each for each in await people.grants() if each.kind == "link"])
+        if any(map(why_paused, found)):
+            columns["NOTE"] = why_paused
         show(found, columns, as_json=as_json, none="there are no links; cv link PATH makes one")
 
     run(wish_of(server, cluster, user), ask)

@@ -147,6 +147,7 @@ class Grant(msgspec.Struct, frozen=True):
     to_name: str = ""  # display names
     by_name: str = ""
     to_deleted: bool = False  # the user or team is deleted
+    by_disabled: bool = False  # or deleted
 
     @property
     def is_to_giver(self) -> bool:

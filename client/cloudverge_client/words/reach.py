@@ -16,6 +16,7 @@ from cloudverge_protocol.plurals import count_in_words
 
 WRITERS: Final = ("owner", "editor")
 UPLOADS: Final = "link for uploads"  # the label of the machine token behind such a link
+UPLOADERS: Final = f"everybody with the {UPLOADS}"
 DELETED: Final = "deleted: has no access now, and gets it back if restored"  # of a user or a team
 
 
@@ -104,14 +105,19 @@ def why_not(grant: Grant, members: Sequence[Member], chain: Sequence[int], now_s
     giver = next((member for member in members if member.user == grant.by), None)
     if members and (giver is None or giver.role not in WRITERS):
         return f"{grant.by}, who made it, is no longer an owner or editor"
-    if giver and giver.deleted:
-        return f"{grant.by}, who made it, is deleted"
-    paused = f"{holder_of(grant)} is {DELETED}" if grant.to_deleted else ""
+    paused = why_paused(grant)
     if grant.kind in ("link", "file") and not grant.is_folder:
         return paused if chain and chain[-1] == grant.root else f"it is for another file, {grant.path}"
     return (
         paused if grant.root in chain else f"it is for {grant.path or '/'}, which does not contain this path"
     )
+
+
+def why_paused(grant: Grant) -> str:
+    """Why a grant gives no access until an account or a team is back; else empty."""
+    if grant.by_disabled:
+        return f"it is paused, because {grant.by}, who made it, is disabled or deleted"
+    return f"{holder_of(grant)} is {DELETED}" if grant.to_deleted else ""
 
 
 def _by_membership(member: Member) -> Reach:
@@ -123,9 +129,7 @@ def holder_of(grant: Grant) -> str:
     """Who has a grant, a token or a link."""
     return {
         "team": f"the team {(grant.to or '').removeprefix(TEAM)}",
-        "token": f"everybody with the {UPLOADS}"
-        if grant.label == UPLOADS
-        else f"machine {grant.label or grant.id}",
+        "token": UPLOADERS if grant.label == UPLOADS else f"machine {grant.label or grant.id}",
         "link": "everybody with the link",
     }.get(grant.kind, grant.to or grant.kind)
 

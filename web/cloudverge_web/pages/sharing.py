@@ -13,7 +13,7 @@ from cloudverge_client.account.receivers import Receiver, give_to_named, refuse_
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.api.files import Files, Path
 from cloudverge_client.words.loglines import shared_path
-from cloudverge_client.words.reach import DELETED, UPLOADS, why_not
+from cloudverge_client.words.reach import DELETED, UPLOADS, why_not, why_paused
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.typed import parse_count
@@ -47,7 +47,7 @@ async def sharing_of(
     chain, now_s, rows = [each.ino for each in inodes], time.time(), []
     for each in people_first(grants):
         is_own, reason = each.root == chain[-1], why_not(each, members, chain, now_s)
-        may_return = each.to_deleted and each.root in chain
+        may_return = why_paused(each) and each.root in chain
         if is_own or may_return or not (reason or (each.label == UPLOADS and inodes[-1].is_file)):
             name = shown(path[-1]) if is_own and path else ""
             rows.append(_row(each, user, reason, urls.get(each.id, ""), name, is_own=is_own))
