@@ -13,6 +13,7 @@ import gc
 import os
 import ssl
 import sys
+import time
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -38,6 +39,7 @@ pytest.register_assert_rewrite(
 )
 
 KILLING = ("faults", "operating", "offsite", "buckets")
+TOO_LATE = "not run, because the time of --begin-until had passed"
 
 # The default draws tracebacks with all local variables, which stops a test's event loop for seconds.
 structlog.configure(
@@ -58,6 +60,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--slow", action="store_true", help="the tests that a run without options leaves out")
     parser.addoption("--all", action="store_true", help="the usual and the slow tests in one run")
     parser.addoption("--soak", action="store_true", help="the long forms of tests: many hours")
+    parser.addoption(
+        "--begin-until",
+        type=float,
+        default=float("inf"),
+        help="skip tests with the mark last after this Unix time",
+    )
 
 
 def _wanted_tiers(config: pytest.Config) -> set[str]:
@@ -78,11 +86,20 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return None
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if tiers.is_last(item) and time.time() > item.config.getoption("begin_until"):
+        pytest.skip(f"{item.nodeid.partition('::')[0]}: {TOO_LATE}")
+
+
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """In CI, a missing prerequisite must not give a green run."""
     report = yield
-    if report.skipped and os.environ.get("CI") and not hasattr(report, "wasxfail"):
+    lacks_something = (
+        report.skipped and not hasattr(report, "wasxfail") and TOO_LATE not in report.longrepr[-1]
+    )
+    if lacks_something and os.environ.get("CI"):
         report.outcome, report.longrepr = "failed", f"CI skips no test. {report.longrepr[-1]}"
     return report
 
@@ -105,6 +122,8 @@ def _sendable(value: Any) -> Any:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> Generator[None]:
     """Choose the tiers. Mark the tests that kill servers: with a cluster they need root."""
     for item in items:
+        if tiers.is_last(item):
+            item.add_marker(pytest.mark.last)
         if item.path.parent.name in KILLING:
             item.add_marker(pytest.mark.faults)
             if os.geteuid() != 0 and {"lasting_cluster", "make_cluster"} & {*item.fixturenames}:

@@ -45,6 +45,21 @@ LONGEST = (
     "oneaddress/test_journey",
     "operating/test_database_failover",
 )
+# Slow tests that get the mark ``last``. CI runs them after all others, as far as its time limit allows.
+LAST = (
+    "auth/test_openapi", "metaserver/test_openapi",
+    "buckets/test_small_server",
+    "devices/test_inotify",
+    "embedded/test_up_down",
+    "faults/test_laptop_life",
+    "life/test_life.py::test_nothing_is_lost_in_the_life",
+    "metaserver/commit/test_worklimit",
+    "offsite/test_released_rollbacks",
+    "oneaddress/test_behind_a_proxy", "oneaddress/test_journey",
+    "posix/test_oldkernel",
+    "simulation/test_world_seeds",
+    "web/test_every_control",
+)  # fmt: skip
 
 
 def _name(test_id):
@@ -53,6 +68,10 @@ def _name(test_id):
 
 def may_be_quick(path):
     return _name(path).startswith(QUICK)
+
+
+def is_last(item):
+    return _name(item.nodeid).startswith(LAST)
 
 
 def tier_of(item):
