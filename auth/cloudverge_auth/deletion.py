@@ -137,9 +137,9 @@ async def _plan(connected: "PoolConnectionProxy", user: UserId, name: str, to: s
         named = ", ".join(f"{team} (space {number})" for number, team in orphans.items())
         raise Refused(
             Code.NOT_PERMITTED,
-            f"{name} is the only owner of {named}: first {name} must delete it with cv space delete, or "
-            "make another member an owner, who must accept with cv member accept and must not be disabled. "
-            "Or hand the files over to another user (--transfer-to USER)",
+            f"{name} is the only owner of {named}: choose a user to hand the files over to (--transfer-to USER). "
+            f"Or {name} must first delete that team, or make another member an owner, who must accept that role "
+            "and must not be disabled",
         )
     space = await connected.fetchval(_PERSONAL, user)
     transfer = await handover.plan(connected, user, name, to, space, list(orphans)) if to else None

@@ -121,7 +121,7 @@ def hand_over(tour, ann, bob):
     tour.press("Delete…", within=row)
     assert tour.page.locator("select:invalid").count() == 1
     tour.page.get_by_label("Hand the files over to").select_option(ann.name)
-    tour.check("admin-receiver")
+    tour.check_everywhere("admin-receiver")
     tour.press("Continue")
     tour.says("price list.pdf in Sales")
     tour.says("until you raise the quota")
@@ -129,7 +129,7 @@ def hand_over(tour, ann, bob):
     tour.press(f"Delete {bob.name}")
     tour.follow("Teams")
     assert "900.0 KiB" in row.inner_text()
-    tour.check("admin-teams")
+    tour.check_everywhere("admin-teams")
 
 
 @pytest.mark.slow
@@ -170,5 +170,5 @@ def test_an_administrator_sees_who_uses_the_space_and_hands_it_over(
         tour.check_everywhere("admin-settings")
         tour.follow("Log")
         tour.says(f"handed the files of {bob.name} over to {ann.name}")
-        tour.check("admin-log")
+        tour.check_everywhere("admin-log")
     assert tour.faults == []

@@ -153,7 +153,7 @@ def test_a_browser_creates_a_file_and_settles_conflicts(tour, ann):
     page.goto(f"/edit/{ann.space}")
     page.get_by_label("Name of the file").fill("a.md")
     text.fill("\n# Shopping\n- [x] ~~milk~~\n- [ ] bread")
-    tour.check("new-file")
+    tour.check_everywhere("new-file")
     text.press("Control+s")
     tour.says("Saved.")
     tour.follow("Close")

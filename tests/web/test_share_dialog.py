@@ -33,7 +33,7 @@ def test_a_user_shares_with_a_team_and_a_colleague_changes_it_and_ends_it(
         tour.fill(to="Bob <b>Miller")
         tour.press("Share")
         tour.says(f"Bob <b>Miller ({bob.name})")
-        tour.check("share-file")
+        tour.check_everywhere("share-file")
         use_the_lists(tour, ann, bob)
         for name in (f"{ann.name}-2", f"{ann.name}-3"):
             with Visitor(web_url, name) as colleague:
@@ -41,7 +41,7 @@ def test_a_user_shares_with_a_team_and_a_colleague_changes_it_and_ends_it(
         tour.page.goto(f"{team.replace('teams', 'files')}?share")
         tour.open("4 people")
         tour.says(f"{ann.name}-3")
-        tour.check("share-members")
+        tour.check_everywhere("share-members")
         tour.page.goto(team)
         tour.says(f"Bob <b>Miller ({bob.name})")
         assert "group:NAME" not in tour.page.content()
@@ -81,7 +81,7 @@ def change_a_link(tour):
     tour.fill(row, password="a rather long phrase")
     tour.press("Save")
     assert "Contract" not in httpx.get(url, timeout=60, follow_redirects=True).text
-    tour.check("share-links")
+    tour.check_everywhere("share-links")
     tour.open("with a password")
     row.get_by_label("Remove the password").check()
     tour.press("Save")
