@@ -106,6 +106,8 @@ async def change(pool: asyncpg.Pool, caller: Caller, space: SpaceId, name: str, 
             _check_role(seen, role)
             await _leave_owners(connected, caller, seen, found)
             await _set_role(connected, space, found.user, found.role, role, "")
+            if role == "owner":
+                await notices.of_member(connected, space, found.user, caller.user)
             detail = f"{name} from {found.role} to {role}"
             await audit.record(connected, caller, space, "member.role", detail)
         row = await connected.fetchrow(_FACTS, space, found.user)

@@ -64,7 +64,7 @@ class Notice(msgspec.Struct, frozen=True):
                 "Review its links and shares under Shared by me."
             )
         if self.must_accept:
-            return f"You are asked to be an owner of {what}. Accept that under Manage teams, Members."
+            return f"{who or 'An owner'} asks you to be an owner of {what}. Accept that under Manage teams, Members."
         return f"{who} added you to {what}." if who else f"You are now a member of {what}."
 
 
@@ -86,7 +86,8 @@ async def pass_on(connected: "PoolConnectionProxy", old: GrantId, new: GrantId) 
 async def of_member(
     connected: "PoolConnectionProxy", space: SpaceId, user: UserId, by: UserId | None
 ) -> None:
-    """Tell a new member, unless that was the member's own doing."""
+    """Tell a new member or owner, unless that was their own doing. An earlier notice would read the same."""
+    await connected.execute(_FORGET_MEMBER, space, user)
     await connected.execute(_OF_MEMBER, timedelta(), space, user, by, "member")
 
 
@@ -142,6 +143,7 @@ _OF_MEMBER = f"""
 insert into notices (user_id, kind, by_user, space_id, mail_at)
 select u.id, $5, $4, $2, {_MAIL_AT} from users u where u.id = $3 and u.id is distinct from $4::bigint
 """  # noqa: S608  # our own text
+_FORGET_MEMBER = "delete from notices where kind = 'member' and space_id = $1 and user_id = $2"
 _OF_LOST_ADDRESS = """
 insert into notices (user_id, kind, space_id)
 select $1, 'mail', id from spaces where owner_id = $1 and kind = 'personal'

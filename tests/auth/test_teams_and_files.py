@@ -185,6 +185,12 @@ async def test_a_grant_replaces_only_an_equal_one_that_still_works(people, monke
 
 
 async def test_a_new_owner_is_told_to_accept_the_role(people):
-    ann, bob, _ = people
-    await ann.do("POST", f"/v1/spaces/{await ann.team()}/members", user="bob", role="owner")
-    assert "Accept that" in (await bob.get("/v1/notices"))[0]["text"]
+    ann, bob, cat = people
+    members = f"/v1/spaces/{await ann.team(cat='editor')}/members"
+    await cat.do("POST", "/v1/notices/read", newest=99)
+    await ann.do("POST", members, user="bob", role="owner")
+    await ann.do("PATCH", f"{members}/cat", role="owner")
+    for each in (bob, cat):
+        (notice,) = await each.get("/v1/notices")
+        assert notice["text"].startswith("ann asks you to be an owner")
+        assert not notice["is_read"]

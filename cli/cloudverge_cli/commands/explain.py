@@ -43,7 +43,10 @@ async def _rules(people: People, found: Found) -> tuple[list[Member], list[Grant
 def who(
     path: PathText, server: Server = "", cluster: Cluster = None, user: User = "", as_json: AsJson = False
 ) -> None:
-    """Show who can reach a path, and why."""
+    """Show who can reach a path, and why.
+
+    A disabled account keeps its rights, so it is listed, although it cannot sign in.
+    """
     located = locate_here(path)
     refuse_in_grant(located)
 
@@ -70,7 +73,10 @@ def why(
     user: User = "",
     as_json: AsJson = False,
 ) -> None:
-    """Show why a user can or cannot reach a path."""
+    """Show why a user can or cannot reach a path.
+
+    A disabled account keeps its rights, although it cannot sign in.
+    """
     located = locate_here(path)
     refuse_in_grant(located)
 

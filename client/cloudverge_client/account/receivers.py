@@ -85,7 +85,7 @@ def refuse_unknown(text: str, spaces: Sequence[Space] = (), known: Sequence[Pers
     """For a field with suggestions. Raises Refused if the text can name no user, and none of these teams and people."""
     name = user_of(text)
     is_known = teams_called(text, spaces) or _users_called(name, known)
-    if not (is_user(name) or is_known or name.startswith((USER, TEAM))):
+    if not (is_user(name.removeprefix(USER).strip()) or is_known or (spaces and name.startswith(TEAM))):
         raise Refused(
             Code.INVALID, f"{text.strip()!r} is not a user name: type one user name, or choose a suggestion"
         )
