@@ -148,10 +148,14 @@ def test_undo_leaves_in_the_trash_what_was_deleted_in_the_folder_before(ann, bob
         ann.upload(f"top/r/{name}", name.encode())
     ann.share("top", bob.name, rw="1")
     who, top = (bob.enter(f"top ({ann.name})"), "") if is_guest else (ann, "top/")
-    who.do("delete-selected", f"{top}r", item=["old.txt", "older", "again"])
+    ann.do("delete-selected", "top/r", item=["old.txt", "older", "again"])
     who.upload(f"{top}r/again", b"new")
-    assert "Restored." in undo(who, who.do("delete", f"{top}r")).text
-    assert who.listed(f"{top}r") == ["again", "keep.txt"]
+    before = who.trash()
+    for _ in range(2):
+        assert "Restored." in undo(who, who.do("delete", f"{top}r")).text
+        assert who.listed(f"{top}r") == ["again", "keep.txt"]
+        assert who.trash() == before
+    assert re.findall(r"</time> by (\S+)</td>", who.get(f"/trash/{who.space}").text) == [ann.name] * 2
     assert who.read(f"{top}r/again").text == "new"
     assert sorted(who.trash()) == [f"/{top}r/old.txt", f"/{top}r/older"]
     who.post(f"/trash/{who.space}", data={"do": "restore", "everything": "1"})

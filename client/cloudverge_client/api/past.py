@@ -1,6 +1,6 @@
 """Earlier versions and deleted files of a space. Paths are text, from the root of the space."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from cloudverge_client.space.openspace import OpenSpace
 from cloudverge_client.space.pastrequests import PastRequests
@@ -37,13 +37,18 @@ class Past:
         await self._past.restore(RestoreRequest(path, item=item))
 
     async def undelete(
-        self, items: Sequence[tuple[str, int]], made: dict[int, Inode] | None = None
+        self,
+        items: Sequence[tuple[str, int]],
+        made: dict[int, Inode] | None = None,
+        *,
+        without: Collection[int] = (),
     ) -> list[str]:
         """Bring items of the trash back to their paths. Returns the paths that newer files have: those stay.
 
         ``made`` gets the number of each new inode with the row that it copies, also if this fails halfway.
+        ``without``: items that were deleted in these folders earlier, and shall stay in the trash.
         """
-        return await self._past.undelete(items, made)
+        return await self._past.undelete(items, made, without=without)
 
     async def purge(self, items: Sequence[int]) -> None:
         """Delete these items of the trash for good. Named snapshots keep them."""

@@ -61,12 +61,13 @@ MANY_LINKS: Final = (
 
 
 class Manner(NamedTuple):
-    """How a restore treats the files that exist."""
+    """How a restore treats the files that exist, and what it leaves out."""
 
     replaces: bool = True  # False: they stay
     relinks: bool = False  # a name that was a hard link of one of them is one again
     in_place: bool = False  # they keep their numbers, by which apps know them
     is_announced: bool = True  # to programs that watch files; False: the kernel tells them
+    without: frozenset[int] = frozenset()  # items of the trash that do not come back with their folder
 
 
 PLAIN: Final = Manner()
@@ -302,7 +303,8 @@ class Restoring:
         source, parent, name, path = job
         below, cut, pace = dict[bytes, InodeId](), set[bytes](), Pace()
         async for each, inode in self._listing.children(source):
-            below[each] = inode.ino
+            if inode.ino not in self._manner.without:
+                below[each] = inode.ino
             if inode.upload:
                 cut.add(each)
             await pace.give_way()

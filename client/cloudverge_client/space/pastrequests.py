@@ -244,13 +244,20 @@ class PastRequests:
         }
 
     async def undelete(
-        self, items: Sequence[tuple[str, int]], made: dict[int, Inode] | None = None
+        self,
+        items: Sequence[tuple[str, int]],
+        made: dict[int, Inode] | None = None,
+        *,
+        without: Collection[int] = (),
     ) -> list[str]:
         """Bring items of the trash back to their paths, and replace nothing. Returns the paths that are in use."""
-        return await self._holding(self._undelete, items, made)
+        manner = Manner(replaces=False, relinks=True, without=frozenset(without))
+        return await self._holding(self._undelete, items, made, manner)
 
-    async def _undelete(self, items: Sequence[tuple[str, int]], made: dict[int, Inode] | None) -> list[str]:
-        restoring, jobs = self._restoring(Manner(replaces=False, relinks=True)), []
+    async def _undelete(
+        self, items: Sequence[tuple[str, int]], made: dict[int, Inode] | None, manner: Manner
+    ) -> list[str]:
+        restoring, jobs = self._restoring(manner), []
         try:
             for path, item in items:
                 if names := _names(path):

@@ -1,7 +1,7 @@
 """The trash, and earlier versions of files."""
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 from fastapi import APIRouter, Request
@@ -10,7 +10,6 @@ from starlette.responses import RedirectResponse, Response
 from cloudverge_client.api.files import Files, Path, text_of
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
-from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import DELETED, moment_of
 from cloudverge_web.download import status_for
 from cloudverge_web.pages.forms import Form, form_of
@@ -58,11 +57,9 @@ async def versions_of(files: Files, path: Path) -> list[dict[str, Any]]:
     return [] if all(each["is_current"] for each in rows) else rows
 
 
-async def undelete(
-    files: Files, items: Sequence[tuple[str, int]], made: dict[int, Inode] | None = None
-) -> None:
+async def undelete(files: Files, items: Sequence[tuple[str, int]], *, without: Collection[int] = ()) -> None:
     """Bring items of the trash back. If newer files have some of their names, raises Refused after the others."""
-    if stayed := await files.past.undelete(items, made):
+    if stayed := await files.past.undelete(items, without=without):
         names = ", ".join(stayed[:NAMED_MAX]) + " and more" * (len(stayed) > NAMED_MAX)
         raise Refused(
             Code.EXISTS,

@@ -24,7 +24,7 @@ class Selection(NamedTuple):
     folder: Path
     items: dict[bytes, int]
     shares: tuple[tuple[Path, Grant], ...] = ()  # of deleted items, and of what is in them
-    trashed: tuple[Path, ...] = ()  # what had been deleted in them before
+    trashed: tuple[int, ...] = ()  # the items of the trash that had been deleted in them before
     moved: tuple[Path, ...] = ()  # where each item went, in the same place
     folder_ino: int = ROOT_INODE
 
@@ -43,7 +43,6 @@ async def relocated(visit: Visit, selection: Selection) -> Selection:
             return selection._replace(
                 folder=each.names,
                 shares=tuple((each.names + path[len(old) :], grant) for path, grant in selection.shares),
-                trashed=tuple(each.names + path[len(old) :] for path in selection.trashed),
             )
     raise Refused(
         Code.NOT_FOUND,

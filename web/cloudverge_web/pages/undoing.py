@@ -8,8 +8,7 @@ from contextlib import suppress
 
 from cloudverge_client.account.answers import Grant
 from cloudverge_client.account.serverapi import Body
-from cloudverge_client.api.files import Files, Path, names_in, text_of, unless_gone
-from cloudverge_client.pacing import paced
+from cloudverge_client.api.files import Files, Path, names_in, text_of
 from cloudverge_client.words.reach import UPLOADS
 from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
@@ -34,38 +33,18 @@ async def before_deleting(visit: Visit, files: Files, selection: Selection) -> S
 async def undo(visit: Visit, upload_links: UploadLinks, selection: Selection) -> bool:
     """Bring the deleted items back. Returns whether all their known shares work again."""
     files = await visit.files(selection.place)
-    trashed = [path for path in selection.trashed if await _at(files, path) is None]
     # A newer file with that name must not get the share.
     shares = [each for each in selection.shares if await _at(files, each[0]) is None]
     items = [
         (text_of((*selection.folder, name)), at_moment(ino, DELETED)) for name, ino in selection.items.items()
     ]
-    made: dict[int, Inode] = {}
     try:
-        await undelete(files, items, made)
+        await undelete(files, items, without=selection.trashed)
     finally:  # also if only some are back
-        for path in trashed:
-            with unless_gone():
-                if await _is_untouched(files, await files.find(path), made):
-                    await files.delete(path)
         await files.store(await files.find(()))
         resumed = [await _resume(visit, upload_links, files, *each) for each in shares]
         visit.forget_places()  # for the marks of shared items
     return sum(resumed) == len(selection.shares)
-
-
-async def _is_untouched(files: Files, top: Inode, made: dict[int, Inode]) -> bool:
-    """Whether all of it has come from the trash. Another device may have saved something there meanwhile."""
-    found = [top]
-    async for inode in paced(found):  # the list grows
-        source = made.get(inode.ino)
-        if source is None:
-            return False
-        if inode.is_dir:
-            found.extend(child for _, child in await files.children(inode))
-        elif (inode.size, inode.mtime_ns) != (source.size, source.mtime_ns):
-            return False
-    return True
 
 
 async def _at(files: Files, path: Path) -> Inode | None:
@@ -82,11 +61,11 @@ def _has(selection: Selection, path: Path) -> bool:
     return len(path) > depth and path[:depth] == selection.folder and path[depth] in selection.items
 
 
-async def _trashed_in(files: Files, selection: Selection) -> tuple[Path, ...]:
+async def _trashed_in(files: Files, selection: Selection) -> tuple[int, ...]:
     if not any([(await files.find((*selection.folder, name))).is_dir for name in selection.items]):
         return ()
-    paths = (names_in(each["path"]) for each in (await files.past.trash())[0])
-    return tuple([path for path in paths if _has(selection, path) and await _at(files, path) is None])
+    trash, _ = await files.past.trash()
+    return tuple(each["item"] for each in trash if _has(selection, names_in(each["path"])))
 
 
 async def _shares_in(visit: Visit, files: Files, selection: Selection) -> tuple[tuple[Path, Grant], ...]:
