@@ -158,8 +158,10 @@ def test_undo_leaves_in_the_trash_what_was_deleted_in_the_folder_before(ann, bob
     assert re.findall(r"</time> by (\S+)</td>", who.get(f"/trash/{who.space}").text) == [ann.name] * 2
     assert who.read(f"{top}r/again").text == "new"
     assert sorted(who.trash()) == [f"/{top}r/old.txt", f"/{top}r/older"]
+    who.do("rename", top.rstrip("/"), item="r", name="s")
+    assert sorted(who.trash()) == [f"/{top}s/old.txt", f"/{top}s/older"]
     who.post(f"/trash/{who.space}", data={"do": "restore", "everything": "1"})
-    assert who.read(f"{top}r/older/a").text == "older/a"
+    assert who.read(f"{top}s/older/a").text == "older/a"
 
 
 def test_undo_brings_back_the_shares_and_links(ann, bob):

@@ -80,7 +80,7 @@ def server_in(text: str, security: Security | None) -> Body:
     return {"host": parts.hostname, "port": port or PORTS[security], "security": security.value}
 
 
-def _authority_in(file: Path) -> str:
+def _ca_in(file: Path) -> str:
     try:
         pem = pem_of(file.read_bytes()).decode()
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
@@ -130,7 +130,7 @@ def set_server(
     body = server_in(host, security) | {
         "sender": sender,
         "to": to or None,
-        "ca": _authority_in(ca) if ca else "",
+        "ca": _ca_in(ca) if ca else "",
     }
     if secret_file:
         body |= {"login": login or sender, "password": prompts.secret_in(secret_file, "SMTP password")}

@@ -49,12 +49,18 @@ _WHO: Final = """
         where o.space = $1 and o.seq = {} offset 0
     ) who on true
 """
+# ``sources``: the deleted folders from which the present one was restored, maybe under another path.
 _VERSIONS: Final = f"""
-    with names as (
+    with sources as (
+        select ino, version, until from meta.past_dentries where space + 0 = $1
+            and restored_as + 0 = (select ino from meta.dentries where space = $1 and parent = $2 and name = $3)
+    ), names as (
         select ino, version, {ID_MAX}::bigint as until from meta.dentries
         where space = $1 and parent = $2 and name = $3
         union all
         select ino, version, until from meta.past_dentries where space = $1 and parent = $2 and name = $3
+        union all
+        select * from sources
     ), rows as (
         select i.*, {ID_MAX}::bigint as until, false as deleted, null::timestamptz as ended_at
         from (select distinct ino from names where until = {ID_MAX}) n
@@ -68,6 +74,7 @@ _VERSIONS: Final = f"""
         where i.version < n.until and i.version >= n.version
     )
     select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, gone.seq as ended_seq,
+        i.ino in (select ino from sources) as is_source,
         (select op from meta.oplog where space = $1 and seq = gone.seq) as ended_by,
         extract(epoch from meta.date_of(i.ended_at))::float8 as ended_s,
         who.at_s, who.user_name, who.device_name, (
@@ -104,6 +111,11 @@ _LINKS: Final = f"""
 _WAS_LAST: Final = """{0}.deleted and exists (
     select from meta.past_inodes where space = $1 and ino = {0}.ino and deleted and version < {0}.until offset 0
 )"""
+# The folder was restored, and the new one still exists.
+_IS_BACK: Final = """({0}.restored_as is not null and exists (
+    select from meta.inodes where space = $1 and ino = {0}.restored_as and nlink > 0 offset 0
+))"""
+_IS_MISSING: Final = f"{_WAS_LAST} and not {_IS_BACK}"
 _IS_FREE: Final = """not exists (
     select from meta.dentries n where n.space = $1 and n.parent = {} and n.name = d.name
         and (n.kind = 16384 or d.kind <> 16384)  -- a file is no newer version of a folder
@@ -126,30 +138,34 @@ _ITEMS: Final = f"""
 """  # noqa: S608
 _TRASH: Final = f"""
     with found as (
-        select *, parent as folder from meta.past_dentries d where {{}} and {_WAS_LAST.format("d")}
+        select *, parent as folder from meta.past_dentries d where {{}} and {_IS_MISSING.format("d")}
             and exists (select from meta.inodes f where f.space = $1 and f.ino = d.parent and f.nlink > 0)
             and {_IS_FREE.format("d.parent")}
             and not exists (
                 select from meta.past_dentries n
                 where n.space = $1 and n.parent = d.parent and n.name = d.name and n.until > d.until
-                    and {_WAS_LAST.format("n")} offset 0
+                    and {_IS_MISSING.format("n")} offset 0
             )
         order by d.ended_at desc limit {TRASH_MAX}
     )
     {_ITEMS}
 """  # noqa: S608
 # A deleted folder is not listed while another one has its path, as after a restore that has stopped halfway. What the
-# new folder lacks is listed in its place. ``pairs`` has each such deleted folder with the present one.
+# new folder lacks is listed in its place, also after a restored folder was moved.
+# ``pairs`` has each such deleted folder with the present one.
 _LEFT_BEHIND: Final = f"""
     with recursive pairs(earlier, folder) as (
+        select d.ino, d.restored_as from meta.past_dentries d
+        where d.space + 0 = $1 and {_IS_BACK.format("d")} and {_WAS_LAST.format("d")}
+        union
         select d.ino, n.ino from meta.past_dentries d {_SUCCESSOR.format("d.parent")}
-        where d.space + 0 = $1 and d.kind = 16384 and {_WAS_LAST.format("d")}
+        where d.space + 0 = $1 and d.kind = 16384 and {_IS_MISSING.format("d")}
         union
         select d.ino, n.ino from pairs p {_BELOW} {_SUCCESSOR.format("p.folder")}
-        where d.kind = 16384 and {_WAS_LAST.format("d")}
+        where d.kind = 16384 and {_IS_MISSING.format("d")}
     ), newest as (
         select distinct on (p.folder, d.name) d.*, p.folder from pairs p {_BELOW}
-        where {_IS_FREE.format("p.folder")} and {_WAS_LAST.format("d")} order by p.folder, d.name, d.until desc
+        where {_IS_FREE.format("p.folder")} and {_IS_MISSING.format("d")} order by p.folder, d.name, d.until desc
     ), found as (select * from newest order by ended_at desc limit {TRASH_MAX})
     {_ITEMS}
 """  # noqa: S608
@@ -270,6 +286,8 @@ async def _versions_inside(
     seen = await visible_past(connection, identity, asked)
 
     def is_visible(row: asyncpg.Record) -> bool:
+        if row["is_source"] and row["deleted"] and is_inside:
+            return any(ino == row["ino"] for ino, _ in deleted)
         if row["is_now"] or row["deleted"]:
             return is_inside if row["is_now"] else (row["ino"], parent) in deleted
         return {at_moment(row["ino"], row["number"]), at_moment(parent, row["number"])} <= seen

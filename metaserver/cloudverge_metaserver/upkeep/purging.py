@@ -38,9 +38,15 @@ _BELOW: Final = f"""
             ) and ($3 or p.deleted or not exists (
                 select from meta.past_inodes i where i.space = $1 and i.ino = p.ino and i.deleted offset 0
             ))
+            union all select ino from meta.past_dentries where $3 and space + 0 = $1 and restored_as + 0 = b.ino
         ) d
     ) select ino from below limit {FILES_MAX + 1}
 """  # noqa: S608  # our own number
+# The past of a restored folder includes that of its source, whose name can be outside of all that is purged.
+_SOURCES: Final = """
+    select d.ino, d.parent from unnest($2::bigint[]) k(ino)
+    cross join lateral (select * from meta.past_dentries where space + 0 = $1 and restored_as + 0 = k.ino offset 0) d
+"""
 _IN_TRASH: Final = """
     select distinct ino from meta.past_inodes p where space = $1 and ino = any($2::bigint[]) and deleted
 """
@@ -86,6 +92,9 @@ class Purging:
             elif not snapshots:
                 roots = [row["ino"] for row in await connection.fetch(_IN_TRASH, message.space, roots)]
             found = [row["ino"] for row in await connection.fetch(_BELOW, message.space, roots, snapshots)]
+            sources = await connection.fetch(_SOURCES, message.space, found) if snapshots else []
+        inside = set(found)
+        roots += {row["ino"] for row in sources if row["parent"] not in inside}.difference(roots)
         if len(found) > FILES_MAX:
             raise ProtocolFault(
                 Code.BAD_REQUEST, f"more than {FILES_MAX} files at once: purge smaller folders"

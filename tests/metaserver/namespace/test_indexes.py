@@ -5,7 +5,7 @@ import json
 import pytest
 
 from cloudverge_metaserver.access import subtree
-from cloudverge_metaserver.commit import load
+from cloudverge_metaserver.commit import load, restoredfolders
 from cloudverge_metaserver.database import past
 from cloudverge_metaserver.namespace import listings, singlerows, versions
 from cloudverge_metaserver.upkeep import thinning
@@ -108,6 +108,12 @@ async def first_deletion(world, request):
 async def test_the_trash_is_not_read_once_for_each_of_its_files(first_deletion, query, arguments):
     ((text,),) = await first_deletion.sql(f"explain (analyze, format json) {query}", 1, *arguments)
     assert rows_read(json.loads(text)[0]["Plan"]) < 30_000, text
+
+
+async def test_the_restore_of_a_folder_does_not_read_the_rest_of_the_past(first_deletion):
+    query = f"explain (analyze, format json) {restoredfolders._RECORD}"
+    ((text,),) = await first_deletion.sql(query, 1, 8, 50_000, 7, b"f8")
+    assert rows_read(json.loads(text)[0]["Plan"]) < 20, text
 
 
 async def test_thinning_finds_the_old_rows_of_the_trash_by_their_age(first_deletion):

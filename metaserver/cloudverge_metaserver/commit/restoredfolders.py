@@ -1,0 +1,42 @@
+"""Records which new folder has taken the place of a folder from the trash.
+
+The deleted folder keeps the earlier versions of its files, and what was not restored. With this record, they follow the
+new folder when that is renamed or moved. A copy in another place is not recorded, so its source stays in the trash.
+"""
+
+import stat
+from collections.abc import Iterable
+from typing import Final
+
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_protocol.ids import SpaceId
+from cloudverge_protocol.moments import DELETED, moment_of, present
+from cloudverge_protocol.operations import Create, Operation
+
+# The place is the same, too, if the parent was restored itself. The sources of the source are handed on, so that no
+# reader has to follow a chain. A plain "deleted" would let PostgreSQL read the whole trash by its index.
+_RECORD: Final = """
+    with source as (
+        update meta.past_dentries set restored_as = $3
+        where space + 0 = $1 and ino + 0 = $2 and deleted::int = 1 and name = $5 and parent = any(
+            $4::bigint || array(select ino from meta.past_dentries where space + 0 = $1 and restored_as + 0 = $4)
+        ) returning true
+    )
+    update meta.past_dentries set restored_as = $3
+    where space + 0 = $1 and restored_as + 0 = $2 and exists (select from source)
+"""
+
+
+def restored_folders(ops: Iterable[Operation]) -> list[Create]:
+    """The operations that copy a folder of the trash."""
+    return [
+        op
+        for op in ops
+        if type(op) is Create and op.like and moment_of(op.like) == DELETED and stat.S_ISDIR(op.mode)
+    ]
+
+
+async def record_restored(connection: Connection, space: SpaceId, ops: Iterable[Operation]) -> None:
+    """For the transaction that commits ``ops``. Each folder has its own statement, to see the record of its parent."""
+    if rows := [(space, present(op.like), op.ino, op.parent, op.name) for op in restored_folders(ops)]:
+        await connection.executemany(_RECORD, rows)
