@@ -149,11 +149,14 @@ def _new_key(cluster: Folder, key_file: Path | None, location: str) -> RecoveryK
                 Code.INVALID, f"the recovery key does not belong in {location}: choose another file"
             )
         if key_file.exists() and key_file.stat().st_size:
-            return read_key(key_file)
-        try:
-            write_atomically(key_file, f"# The recovery key for backups of CloudVerge\n{key.text}\n".encode())
-        except OSError as error:
-            raise file_error(error, f"{key_file} cannot be written") from None
+            key = read_key(key_file)
+        else:
+            try:
+                write_atomically(
+                    key_file, f"# The recovery key for backups of CloudVerge\n{key.text}\n".encode()
+                )
+            except OSError as error:
+                raise file_error(error, f"{key_file} cannot be written") from None
         say(
             f"the recovery key is in {key_file}. Keep a copy away from this machine: no backup opens without it"
         )

@@ -6,6 +6,7 @@ import msgspec
 
 from cloudverge_embedded.accesskeys import read_credentials, secret_text
 from cloudverge_embedded.backup.folders import OffsiteFiles
+from cloudverge_embedded.settings import Settings
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import read_optional, write_atomically
 from cloudverge_offsite.catalog import SAMPLE_PERCENT
@@ -37,6 +38,11 @@ def load_config(folder: Folder) -> Config | None:
 def needed_config(folder: Folder) -> Config:
     """Raises Refused if no target is set."""
     config = load_config(folder)
+    if config is None and Settings.load(folder) is None:
+        raise Refused(
+            Code.NOT_FOUND,
+            f"there is no cluster in {folder.root}: name the folder or bucket with the backups, and add --key-file",
+        )
     if config is None:
         raise Refused(
             Code.NOT_FOUND, f"the cluster in {folder.root} has no target for backups: run cv offsite set"

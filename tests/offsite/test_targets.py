@@ -226,6 +226,10 @@ def test_a_place_that_would_be_lost_or_is_used_otherwise_is_refused(site, mount,
     assert "another cluster" in site.refusal("set", foreign.target, "--take-over")
 
 
+def test_without_a_cluster_the_list_of_backups_asks_for_their_place(tmp_path):
+    assert "name the folder or bucket" in try_program("cv", "offsite", "list", "--dir", tmp_path).stderr
+
+
 def test_a_metadata_backup_and_the_disks_give_plain_files(mount, tmp_path):
     cluster = mount.cluster
     mount.sync()

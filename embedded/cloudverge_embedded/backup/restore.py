@@ -57,7 +57,8 @@ def check_backup(folder: Folder, backup: Path) -> None:
     if settings is not None and settings.cluster != info.cluster:
         raise Refused(
             Code.WRONG_CLUSTER,
-            f"{backup} is a backup of another cluster than the one in {folder.root}: choose an empty folder with --dir",
+            f"this is a backup of another cluster than the one in {folder.root}. To replace that cluster, stop it "
+            "with cv down, rename its folder, and restore again. To keep it there, choose an empty folder with --dir",
         )
     is_external = settings is not None and settings.external_database
     if dsn := external_dsn() or (read_dsn(folder, "owner") if is_external else ""):
