@@ -192,7 +192,7 @@ def test_a_purged_file_has_no_past_but_stays_as_it_is(mount: Mount) -> None:
     cv("purge", file, "--yes")
     assert len(ask(mount, "history", path="secret")["versions"]) == 1
     assert file.read_text() == "nothing"
-    assert "purged" in cv("log", file)
+    assert "purged secret from the trash and the history." in cv("log", file)
     assert "no earlier version" in try_program("cv", "restore", file).stderr
 
 

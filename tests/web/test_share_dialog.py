@@ -137,10 +137,21 @@ def test_a_shared_file_and_the_folder_of_a_team_come_back_with_undo(ann, bob):
         ann.share(path, to)
     deleted = ann.do("delete", "docs")
     assert ann.get("/shared/by-me").text.count("deleted from") == 2
+    assert bob.get("/shared/with-me").text.count("This was deleted.") == 2
     ann.do("undo", what=deleted.url.params["undo"])
     address = re.search(r"/file/\d+", bob.get("/shared/with-me").text)[0]
     assert bob.get(f"{address}/file").content == b"kept"
     assert bob.enter(f"docs ({ann.name})").listed() == ["a.txt"]
+
+
+def test_a_new_owner_finds_where_to_accept_and_learns_that_undo_has_ended_a_received_share(ann, bob):
+    team = ann.post("/teams", data={"do": "create", "name": "Firm"}).url.path
+    ann.post(team, data={"do": "add", "user": bob.name, "role": "owner"})
+    assert 'value="accept"' in bob.get(re.search(r"/notices/\d+", bob.get("/notices").text)[0]).text
+    ann.enter("Firm").upload("docs/a.txt", b"kept")
+    ann.share("docs", bob.name)
+    deleted = bob.enter(f"Firm ({ann.name})").do("delete", "docs")
+    assert "have ended" in bob.do("undo", what=deleted.url.params["undo"]).text
 
 
 def test_a_shared_file_survives_a_save_by_rename(cluster, ann, bob):

@@ -124,6 +124,7 @@ def make_app(
         make_forgotten_routes(entering),
         make_security_routes(entering),
         *_page_routes(pages, devices, upload_links, thumbnails),
+        make_share_list_routes(pages, file_links),
         make_upload_routes(uploads, spaces),
         make_upload_link_routes(pages, upload_links, spaces, uploads),
     ):
@@ -159,7 +160,6 @@ def _page_routes(
         make_moving_routes(pages, selections),
         make_notice_routes(pages),
         make_search_routes(pages),
-        make_share_list_routes(pages),
         make_trash_routes(pages),
         make_activity_routes(pages),
         make_shortlist_routes(pages),

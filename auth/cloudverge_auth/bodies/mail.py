@@ -125,6 +125,7 @@ class NoticeOut(BaseModel):
     space: int
     grant: int
     root: int
+    must_accept: bool
 
 
 class NoticesRead(Body):

@@ -16,7 +16,7 @@ from cloudverge_cli.commands.terminal import clean
 from cloudverge_client.account.answers import Grant, Log, LogEntry, Member
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
-from cloudverge_client.words.loglines import concerns, merged
+from cloudverge_client.words.loglines import concerning, merged
 from cloudverge_client.words.reach import UPLOADERS, Reach, Verdict, who_reaches
 from cloudverge_client.words.reach import why as why_reaches
 from cloudverge_client.words.rightsentences import Naming, people_named
@@ -145,7 +145,7 @@ def log(
             show_json({"entries": merged(files, rights, found.path, reaching, limit), "intact": intact})
         else:
             numbers = {each.id for each in reaching}
-            wanted = [each for each in rights.entries if concerns(each, found.path, numbers)]
+            wanted = concerning(rights.entries, found.path, numbers)
             _show_sentences(files, wanted, limit, await _naming(people, found.space))
         _say_if_broken(files, rights)
 

@@ -46,6 +46,7 @@ class Notice(msgspec.Struct, frozen=True):
     space: int
     grant: int
     root: int
+    must_accept: bool = False
 
 
 class MailRoutes:

@@ -43,8 +43,18 @@ def merged(files: Log, rights: Log, path: str, reaching: Iterable[Grant], limit:
     """The newest ``limit`` lines of both, newest first."""
     numbers = {grant.id for grant in reaching}
     lines = [_line("files", entry) for entry in files.entries]
-    lines += [_line("rights", entry) for entry in rights.entries if concerns(entry, path, numbers)]
+    lines += [_line("rights", entry) for entry in concerning(rights.entries, path, numbers)]
     return sorted(lines, key=lambda line: line.at or 0.0, reverse=True)[:limit]
+
+
+def concerning(entries: Sequence[LogEntry], path: str, numbers: Iterable[int]) -> list[LogEntry]:
+    """The changes to rights that concern ``path``. A later change of a share has only its number, and no path."""
+    known = set(numbers)
+    for entry in entries:
+        named = _NAMED.fullmatch(str(entry.detail))
+        if named and entry.action.startswith(ABOUT_PARTS) and concerns(entry, path, known):
+            known.add(int(named[1]))
+    return [entry for entry in entries if concerns(entry, path, known)]
 
 
 def concerns(entry: LogEntry, path: str, numbers: Iterable[int]) -> bool:

@@ -189,7 +189,7 @@ def sentence_of(
             words = f"{_filled(_FORMS.get(entry.action, {}), plain, naming)}, in place of an earlier "
             words += "share" if entry.action == "grant.give" else "one"
         case ["grant" | "link", "change"] if rest == "another file or folder":
-            words = f"attached {subject or 'a share or a link'} to a restored or different item"
+            words = f"changed {subject or 'a share or a link'}: it now leads to a restored or different item"
         case ["grant" | "token" | "link", "change"] if subject:
             words = f"changed {subject}: {rest}"
         case ["user", "change"]:

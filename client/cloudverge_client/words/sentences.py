@@ -20,7 +20,6 @@ _VERBS: Final = {
     "added": ("added", "to"),
     "deleted": ("deleted", "from"),
     "adjusted": ("changed the properties of", "in"),
-    "purged": ("purged the earlier versions of", "in"),
     "moved": ("moved", "to"),
     "moved in": ("added", "to"),
     "moved out": ("moved", "from"),
@@ -137,6 +136,8 @@ def _of_group(group: Sequence[Step], is_cut: bool, naming: Naming) -> Sentence:
         name, end, ino = _counted(steps, is_cut), f" {before_folder} {folder}" if folder else "", 0
     if top.verb == "moved out":
         end += " out of the shared folder"
+    elif top.verb == "purged":
+        end += " from the trash and the history"
     who, device = naming.person(top.entry.user, top.entry) or "The server", top.entry.device
     if (token := _TOKEN.fullmatch(top.entry.user)) and token[2] == UPLOADS:
         who, device, verb = "Someone", "", verb.replace("added", "uploaded")

@@ -10,7 +10,7 @@ from cloudverge_cli.commands.terminal import clean
 from cloudverge_client.account.answers import Grant, LogEntry, Member
 from cloudverge_client.account.choice import Choice, Wish, choose, same_form
 from cloudverge_client.account.credentials import Credentials
-from cloudverge_client.words.loglines import concerns
+from cloudverge_client.words.loglines import concerning, concerns
 from cloudverge_client.words.reach import who_reaches, why
 from cloudverge_client.words.units import parse_count, parse_size, parse_when, seconds_of, show_when
 from cloudverge_protocol.errors import Refused
@@ -161,6 +161,13 @@ def test_invalid_sizes_are_refused(text):
 )
 def test_a_change_of_rights_concerns_the_paths_on_the_way_and_below(action, detail, expected):
     assert concerns(LogEntry(1, 0.0, action=action, detail=detail), "photos/2026", {5}) == expected
+
+
+def test_the_later_changes_of_a_share_concern_the_path_for_which_it_was_made():
+    details = ("2: read only", "1: read only", "2: music to bob", "1: photos/may to bob")
+    actions = ("grant.change", "grant.change", "grant.give", "grant.give")
+    entries = [LogEntry(1, 0.0, action=one, detail=text) for one, text in zip(actions, details, strict=True)]
+    assert concerning(entries, "photos", ()) == entries[1::2]
 
 
 def test_every_change_of_rights_concerns_the_root():

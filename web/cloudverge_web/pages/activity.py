@@ -14,7 +14,7 @@ from cloudverge_client.account.answers import Grant, Log, LogEntry, Space
 from cloudverge_client.account.everywhere import ask_each
 from cloudverge_client.api.files import Path
 from cloudverge_client.pacing import paced
-from cloudverge_client.words.loglines import concerns
+from cloudverge_client.words.loglines import concerning
 from cloudverge_client.words.rightsentences import Naming, people_named
 from cloudverge_client.words.sentences import Sentence, sentences_of
 from cloudverge_protocol.errors import Code, Denied
@@ -27,6 +27,7 @@ from cloudverge_web.views import crumbs, may_write, name_of, time_of, url_of, wh
 from cloudverge_web.visits import Visit, visit_of
 
 RIGHTS_ENTRIES: Final = 200
+RIGHTS_SEARCHED: Final = 1000  # for one path, as by cv log
 PATHS_SHOWN: Final = 50
 ICONS: Final = {
     "added": "plus", "deleted": "trash", "purged": "trash", "restored": "undo", "shared": "share", "renamed": "rename",
@@ -106,23 +107,24 @@ def _sources_of(
     visit: Visit,
     found: Space | Grant,
     ino: int = ROOT_INODE,
-    is_wanted: Callable[[LogEntry], bool] | None = None,
+    choose: Callable[[Sequence[LogEntry]], list[LogEntry]] | None = None,
     *,
     below: bool = True,
 ) -> list[Source]:
-    """``is_wanted``: chooses the changes of rights for the page of one path, which leaves no change of a file out."""
+    """``choose`` selects the changes of rights for the page of one path, which leaves no change of a file out."""
     people, place = visit.device.people, Place.of(found)
 
     async def files(before: int) -> Log:
         ticket = await visit.ticket(place)
         return await people.files_log(
-            ticket, ino, below=below, before=before, limit=ENTRIES, brief=not is_wanted
+            ticket, ino, below=below, before=before, limit=ENTRIES, brief=not choose
         )
 
     async def rights(before: int) -> Log:
-        log = await people.rights_log(place.space, RIGHTS_ENTRIES, before or None)
-        following = log.entries[-1].seq if len(log.entries) == RIGHTS_ENTRIES else None
-        return Log(list(filter(is_wanted, log.entries)), log.intact, following)
+        limit = RIGHTS_SEARCHED if choose else RIGHTS_ENTRIES
+        log = await people.rights_log(place.space, limit, before or None)
+        following = log.entries[-1].seq if len(log.entries) == limit else None
+        return Log(choose(log.entries) if choose else log.entries, log.intact, following)
 
     if not may_write(found):
         return []
@@ -139,8 +141,8 @@ async def _sources_at(visit: Visit, place: Place, path: Path) -> list[Source]:
     inos, reaching = [each.ino for each in chain], set[int]()
     if isinstance(found, Space):
         reaching = {each.id for each in await given_in(people, place) if each.root in inos}
-    is_wanted = partial(concerns, path=path_for_auth(path), numbers=reaching)
-    return _sources_of(visit, found, inos[-1], is_wanted, below=chain[-1].is_dir)
+    choose = partial(concerning, path=path_for_auth(path), numbers=reaching)
+    return _sources_of(visit, found, inos[-1], choose, below=chain[-1].is_dir)
 
 
 async def _page(visit: Visit, sources: Sequence[Source], before: str) -> dict[str, Any]:

@@ -64,6 +64,12 @@ class FileLinkPages:
         return await self._previews.thumbnail(asked.request, file, file.name, file.inode, is_limited=False)
 
 
+async def visitor_for(request: Request, grant: int) -> Visitor:
+    """The signed-in user, as the receiver of a shared file."""
+    access = await visit_of(request).device.people.sign_in.access_token()
+    return Visitor(secret_of(grant), access, address_of(request))
+
+
 def make_received_routes(pages: Pages, files: FileLinkPages) -> APIRouter:
     """The routes of a file that was shared with the user. auth checks the sign-in and the grant for each request."""
     router = APIRouter()
@@ -74,8 +80,7 @@ def make_received_routes(pages: Pages, files: FileLinkPages) -> APIRouter:
         """The page, the file, or a picture of it."""
         visit = visit_of(request)
         try:
-            access = await visit.device.people.sign_in.access_token()
-            visitor = Visitor(secret_of(grant), access, address_of(request))
+            visitor = await visitor_for(request, grant)
             asked = Asked(request, visitor, f"/file/{grant}", request.path_params.get("area", ""))
             if asked.area:
                 return await files.contents(asked)

@@ -52,6 +52,8 @@ def make_notice_routes(pages: Pages) -> APIRouter:
 async def _address_of(visit: Visit, notice: Notice) -> str:
     if notice.kind == "mail":
         return EMAIL
+    if notice.must_accept and notice.kind in ("team", "space"):
+        return f"/teams/{notice.space}"
     if notice.kind == "file":
         return f"/file/{notice.grant}"
     place = Place(0, notice.grant) if notice.kind == "folder" else Place(notice.space)

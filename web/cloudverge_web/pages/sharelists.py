@@ -3,19 +3,23 @@
 import stat
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.account.answers import Grant
+from cloudverge_client.account.everywhere import ask_each
 from cloudverge_client.api.files import Path, names_in, unless_gone
 from cloudverge_client.words.placenames import strongest
 from cloudverge_client.words.units import seconds_of
-from cloudverge_protocol.errors import Refused
-from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.devices import Place
+from cloudverge_web.filelinks import FileLinks
+from cloudverge_web.pages.filelinkpage import visitor_for
 from cloudverge_web.pages.forms import form_of
 from cloudverge_web.pages.rendering import Pages, notice_in, notice_url
 from cloudverge_web.pages.sharerows import people_first, person, share_row
@@ -25,7 +29,7 @@ from cloudverge_web.visits import Visit, visit_of
 _A_FILE: Final = Inode(InodeId(0), stat.S_IFREG, 0, 0, 1, 0, 0, 0, 0, 0)
 
 
-def make_share_list_routes(pages: Pages) -> APIRouter:
+def make_share_list_routes(pages: Pages, file_links: FileLinks | None) -> APIRouter:
     """Both lists, newest first. ``before``: the number of the last share on the page before."""
     router = APIRouter()
 
@@ -57,7 +61,8 @@ def make_share_list_routes(pages: Pages) -> APIRouter:
             [each for each in found if each.direction == "received" and each.by != visit.who.user]
         )
         grants, older = _page_of(sorted(best.values(), key=lambda each: -each.id), before)
-        rows = [_received(each) for each in grants]
+        gone = await ask_each(grants, partial(_is_deleted, request, file_links))
+        rows = [_received(each) | {"is_deleted": is_gone} for each, is_gone in zip(grants, gone, strict=True)]
         return await pages.page(
             visit, "sharedwithme.html", section="with-me", rows=rows, older=older, **notice_in(request)
         )
@@ -104,6 +109,20 @@ async def _paths_of(visit: Visit, grants: Sequence[Grant]) -> dict[int, Path]:
                     async with visit.briefly(Place(space)) as files:
                         found[each.id] = await files.find_shown(each.root, found[each.id])
     return found
+
+
+async def _is_deleted(request: Request, file_links: FileLinks | None, grant: Grant) -> bool:
+    """Whether a received item is gone. auth does not know that, and still lists its share."""
+    visit = visit_of(request)
+    try:
+        if grant.kind != "file":
+            await visit.device.people.thing(await visit.ticket(Place.of(grant)), "/")
+        elif file_links is not None:
+            await file_links.open(await visitor_for(request, grant.id))
+    except Refused as error:
+        # The root of a space exists only from its first use on.
+        return error.code == Code.NOT_FOUND and grant.root != ROOT_INODE
+    return False
 
 
 def _item(grant: Grant, name: str, url: str) -> dict[str, Any]:

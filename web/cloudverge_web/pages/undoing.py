@@ -16,7 +16,7 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import DELETED, at_moment
 from cloudverge_web.pages.past import undelete
 from cloudverge_web.pages.selections import Selection
-from cloudverge_web.pages.sharing import given_in, path_for_auth
+from cloudverge_web.pages.sharing import path_for_auth
 from cloudverge_web.uploadlinks import UploadLink, UploadLinks
 from cloudverge_web.visits import Visit
 
@@ -70,7 +70,10 @@ async def _trashed_in(files: Files, selection: Selection) -> tuple[int, ...]:
 
 async def _shares_in(visit: Visit, files: Files, selection: Selection) -> tuple[tuple[Path, Grant], ...]:
     people = visit.device.people
-    if selection.place.grant or not (grants := await given_in(people, selection.place)):
+    known = () if selection.place.grant else await people.grants(files=True)
+    # A share with the user's own team is listed twice: as given, and as received.
+    grants = {each.id: each for each in known if each.space == selection.place.space}.values()
+    if not grants:
         return ()
     paths = await people.places(await people.ticket(selection.place.space), [each.root for each in grants])
     found = []
