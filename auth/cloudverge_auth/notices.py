@@ -46,6 +46,7 @@ class Notice(msgspec.Struct, frozen=True):
     team: str
     is_handover: bool
     must_accept: bool
+    was_member: bool = False  # before this notice
 
     @property
     def text(self) -> str:
@@ -65,6 +66,8 @@ class Notice(msgspec.Struct, frozen=True):
             )
         if self.must_accept:
             return f"{who or 'An owner'} asks you to be an owner of {what}. Accept that under Manage teams, Members."
+        if self.was_member:
+            return f"{who or 'An owner'} changed your role in {what}."
         return f"{who} added you to {what}." if who else f"You are now a member of {what}."
 
 
@@ -173,6 +176,7 @@ select n.id, n.at, n.is_read, n.files, coalesce(b.name, '') as by, coalesce(b.di
     exists (
         select from members where space_id = s.id and user_id = $1 and role = 'owner' and not accepted
     ) as must_accept,
+    exists (select from members where space_id = s.id and user_id = $1 and since < n.at) as was_member,
     s.id as space, coalesce(g.id, 0) as grant, coalesce(g.root, 0) as root
 {_VISIBLE} and ($2::bigint[] is null or n.id = any($2)) order by n.at desc, n.id desc limit {MAX_LISTED}
 """  # noqa: S608  # our own text

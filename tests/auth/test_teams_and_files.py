@@ -194,3 +194,5 @@ async def test_a_new_owner_is_told_to_accept_the_role(people):
         (notice,) = await each.get("/v1/notices")
         assert notice["text"].startswith("ann asks you to be an owner")
         assert not notice["is_read"]
+    await ann.do("PATCH", f"{members}/cat", role="reader")
+    assert (await cat.get("/v1/notices"))[0]["text"].startswith("ann changed your role")

@@ -164,6 +164,15 @@ def test_undo_leaves_in_the_trash_what_was_deleted_in_the_folder_before(ann, bob
     assert who.read(f"{top}s/older/a").text == "older/a"
 
 
+def test_deleting_for_good_says_that_an_earlier_item_with_that_name_is_kept(ann):
+    ann.upload("a", b"a")
+    undo(ann, ann.do("delete", "a"))
+    ann.do("delete", "a")
+    for has_earlier in (True, False):
+        page = ann.post(f"/trash/{ann.space}", data={"do": "purge", "item": ann.trash()["/a"]})
+        assert ("an earlier item" in page.text) == has_earlier == bool(ann.trash())
+
+
 def test_undo_brings_back_the_shares_and_links(ann, bob):
     ann.upload("trip/d\u00eda 1/a.txt", b"a")
     ann.share("trip", bob.name, rw="1")

@@ -90,7 +90,9 @@ async def _change(files: Files, form: Form) -> tuple[str, int]:
         raise Refused(Code.NOT_FOUND, "this file is not in the trash")
     if do == "purge":
         await files.past.purge([each["item"] for each in items])
-        return "purged", len(items)
+        listed = {each["path"] for each in (await files.past.trash())[0]}
+        has_earlier = any(each["path"] in listed for each in items)
+        return "purged-newest" if has_earlier else "purged", len(items)
     await undelete(files, [(each["path"], each["item"]) for each in items])
     return "restored", len(items)
 

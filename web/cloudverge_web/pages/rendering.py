@@ -56,6 +56,7 @@ NOTES: Final = {
     "others-stay": "The device was signed out, and its shares have ended. These changes stay.",
     "renamed": "Renamed.",
     "purged": "Deleted for good.",
+    "purged-newest": "Deleted for good. The trash now lists an earlier item with the same name, which is still kept.",
     "password": "Your password is changed. Your other devices and apps are signed out.",
 }
 NOTES_OF_MANY: Final = {
