@@ -2,12 +2,14 @@
 
 The deleted folder keeps the earlier versions of its files, and what was not restored. With this record, they follow the
 new folder when that is renamed or moved. A copy in another place is not recorded, so its source stays in the trash.
+Nor is a second copy, while the first one exists.
 """
 
 import stat
 from collections.abc import Iterable
 from typing import Final
 
+from cloudverge_metaserver.database.past import IS_BACK
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.moments import DELETED, moment_of, present
@@ -15,16 +17,16 @@ from cloudverge_protocol.operations import Create, Operation
 
 # The place is the same, too, if the parent was restored itself. The sources of the source are handed on, so that no
 # reader has to follow a chain. A plain "deleted" would let PostgreSQL read the whole trash by its index.
-_RECORD: Final = """
+_RECORD: Final = f"""
     with source as (
-        update meta.past_dentries set restored_as = $3
+        update meta.past_dentries d set restored_as = $3
         where space + 0 = $1 and ino + 0 = $2 and deleted::int = 1 and name = $5 and parent = any(
             $4::bigint || array(select ino from meta.past_dentries where space + 0 = $1 and restored_as + 0 = $4)
-        ) returning true
+        ) and not {IS_BACK.format("d")} returning true
     )
     update meta.past_dentries set restored_as = $3
     where space + 0 = $1 and restored_as + 0 = $2 and exists (select from source)
-"""
+"""  # noqa: S608  # our own text
 
 
 def restored_folders(ops: Iterable[Operation]) -> list[Create]:

@@ -32,6 +32,12 @@ BEGAN: Final = """greatest(changed_at, (
     select at + interval '10 us' from meta.moments where space = $1 order by seq desc limit 1
 ))"""
 NEXT_NUMBER: Final = f"meta.free_moment_number($1, moment_number, {MOMENT_MAX})"
+# SQL about a row of past_dentries. Its folder was restored, and the new one still exists.
+IS_BACK: Final = """({0}.restored_as is not null and exists (
+    select from meta.inodes where space = $1 and ino = {0}.restored_as and nlink > 0 offset 0
+))"""
+# The new one has another place, and has taken the past of its source along.
+IS_ELSEWHERE: Final = f"({IS_BACK} and meta.has_moved({{0}}))"
 # The next commit would record the same moment, because it is the state before that commit.
 _RECORD: Final = f"""
     with due as (

@@ -19,6 +19,7 @@ from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.database.authors import Authors, authors_of
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.past import IS_BACK, IS_ELSEWHERE
 from cloudverge_metaserver.database.places import names_above
 from cloudverge_metaserver.database.restoring import announce_restore
 from cloudverge_metaserver.database.rows import (
@@ -49,16 +50,23 @@ _WHO: Final = """
         where o.space = $1 and o.seq = {} offset 0
     ) who on true
 """
-# ``sources``: the deleted folders from which the present one was restored, maybe under another path.
+# ``holders``: the files and folders that have the name, or were deleted with it. ``sources``: the deleted folders from
+# which these were restored. A source whose folder has moved on keeps its old name only while no other one holds that.
 _VERSIONS: Final = f"""
-    with sources as (
-        select ino, version, until from meta.past_dentries where space + 0 = $1
-            and restored_as + 0 = (select ino from meta.dentries where space = $1 and parent = $2 and name = $3)
-    ), names as (
-        select ino, version, {ID_MAX}::bigint as until from meta.dentries
+    with all_names as (
+        select ino, version, {ID_MAX}::bigint as until, true as is_last, false as is_elsewhere from meta.dentries
         where space = $1 and parent = $2 and name = $3
         union all
-        select ino, version, until from meta.past_dentries where space = $1 and parent = $2 and name = $3
+        select ino, version, until, deleted, {IS_ELSEWHERE.format("d")} from meta.past_dentries d
+        where space = $1 and parent = $2 and name = $3
+    ), holders as (
+        select ino from all_names where is_last and not is_elsewhere
+    ), sources as (
+        select d.* from holders h cross join lateral (
+            select ino, version, until from meta.past_dentries where space + 0 = $1 and restored_as + 0 = h.ino offset 0
+        ) d
+    ), names as (
+        select ino, version, until from all_names where not is_elsewhere or not exists (select from holders)
         union all
         select * from sources
     ), rows as (
@@ -111,11 +119,7 @@ _LINKS: Final = f"""
 _WAS_LAST: Final = """{0}.deleted and exists (
     select from meta.past_inodes where space = $1 and ino = {0}.ino and deleted and version < {0}.until offset 0
 )"""
-# The folder was restored, and the new one still exists.
-_IS_BACK: Final = """({0}.restored_as is not null and exists (
-    select from meta.inodes where space = $1 and ino = {0}.restored_as and nlink > 0 offset 0
-))"""
-_IS_MISSING: Final = f"{_WAS_LAST} and not {_IS_BACK}"
+_IS_MISSING: Final = f"{_WAS_LAST} and not {IS_BACK}"
 _IS_FREE: Final = """not exists (
     select from meta.dentries n where n.space = $1 and n.parent = {} and n.name = d.name
         and (n.kind = 16384 or d.kind <> 16384)  -- a file is no newer version of a folder
@@ -156,7 +160,7 @@ _TRASH: Final = f"""
 _LEFT_BEHIND: Final = f"""
     with recursive pairs(earlier, folder) as (
         select d.ino, d.restored_as from meta.past_dentries d
-        where d.space + 0 = $1 and {_IS_BACK.format("d")} and {_WAS_LAST.format("d")}
+        where d.space + 0 = $1 and {IS_BACK.format("d")} and {_WAS_LAST.format("d")}
         union
         select d.ino, n.ino from meta.past_dentries d {_SUCCESSOR.format("d.parent")}
         where d.space + 0 = $1 and d.kind = 16384 and {_IS_MISSING.format("d")}

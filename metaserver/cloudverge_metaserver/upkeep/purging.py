@@ -13,6 +13,7 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past, fenced
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.keptstates import IN_SNAPSHOT
+from cloudverge_metaserver.database.past import IS_ELSEWHERE
 from cloudverge_metaserver.database.rows import pack_operation
 from cloudverge_metaserver.upkeep.thinning import TABLES, remove, take_out
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault
@@ -37,7 +38,7 @@ _BELOW: Final = f"""
                 select from meta.inodes i where i.space = $1 and i.ino = p.ino and i.nlink > 0 offset 0
             ) and ($3 or p.deleted or not exists (
                 select from meta.past_inodes i where i.space = $1 and i.ino = p.ino and i.deleted offset 0
-            ))
+            )) and not {IS_ELSEWHERE.format("p")}
             union all select ino from meta.past_dentries where $3 and space + 0 = $1 and restored_as + 0 = b.ino
         ) d
     ) select ino from below limit {FILES_MAX + 1}
@@ -61,6 +62,9 @@ _FOLDERS: Final = (
     "select distinct parent from meta.past_dentries where space = $1 and ino = any($2::bigint[])"
 )
 _IN: Final = "space = $1 and parent = any($2::bigint[])"
+# The name of a source ties it to its restored folder, so it stays unless the source itself is purged.
+_SOURCES_IN: Final = f"select ino from meta.past_dentries where {_IN} and restored_as is not null"  # noqa: S608
+_IN_BUT: Final = f"{_IN} and ino <> all($3::bigint[])"
 _OF: Final = "space = $1 and ino = any($2::bigint[])"
 _LOG: Final = """
     with logged as (
@@ -93,7 +97,9 @@ class Purging:
                 roots = [row["ino"] for row in await connection.fetch(_IN_TRASH, message.space, roots)]
             found = [row["ino"] for row in await connection.fetch(_BELOW, message.space, roots, snapshots)]
             sources = await connection.fetch(_SOURCES, message.space, found) if snapshots else []
+            named = await connection.fetch(_SOURCES_IN, message.space, found)
         inside = set(found)
+        spared = [row["ino"] for row in named if row["ino"] not in inside]
         roots += {row["ino"] for row in sources if row["parent"] not in inside}.difference(roots)
         if len(found) > FILES_MAX:
             raise ProtocolFault(
@@ -108,10 +114,9 @@ class Purging:
         await self._log(message.space, message.session, [Forget(ino) for ino in roots])
         for start in range(0, len(found), AT_ONCE):
             for table in TABLES:
-                which = _IN if table == "dentries" else _OF
-                await self._remove(
-                    table, which, message.space, found[start : start + AT_ONCE], snapshots=snapshots
-                )
+                part = found[start : start + AT_ONCE]
+                which, keys = (_IN_BUT, (part, spared)) if table == "dentries" else (_OF, (part,))
+                await self._remove(table, which, message.space, *keys, snapshots=snapshots)
         async with self._database.connection() as connection:  # this reads all past names
             folders = [row["parent"] for row in await connection.fetch(_FOLDERS, message.space, roots)]
         for folder in folders:
