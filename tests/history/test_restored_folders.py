@@ -4,11 +4,22 @@ import shutil
 
 import pytest
 
+from cloudverge_protocol.errors import CloudVergeError
 from tests.history.conftest import ask
 
 
 def in_trash(mount):
     return sorted(each["path"] for each in ask(mount, "trash")["deleted"])
+
+
+def remove(mount, path):
+    mount.sync()
+    shutil.rmtree(mount / path)
+
+
+def delete_for_good(mount, path):
+    (item,) = ask(mount, "trash", path=path)["deleted"]
+    ask(mount, "purge", items=[item["item"]])
 
 
 @pytest.fixture
@@ -18,8 +29,7 @@ def deleted(mount):
         (mount / folder).mkdir(parents=True)
     for name in ("left", "sub/back", "sub/left"):
         (mount / "r" / name).write_text(name)
-    mount.sync()
-    shutil.rmtree(mount / "r")
+    remove(mount, "r")
     return mount
 
 
@@ -64,8 +74,7 @@ def test_a_purge_of_its_old_parent_spares_the_trash_of_a_moved_folder(deleted, f
         deleted.sync()
         (deleted / "r").rmdir()
         for _ in range(2):  # the restored folder, and then its source
-            (item,) = ask(deleted, "trash", path="r")["deleted"]
-            ask(deleted, "purge", items=[item["item"]])
+            delete_for_good(deleted, "r")
     else:
         ask(deleted, "purge", path="r")
     assert in_trash(deleted) == ["/moved/left"]
@@ -90,3 +99,51 @@ def test_another_folder_at_its_old_path_does_not_get_the_past_of_a_moved_folder(
     (deleted / "r").rename(deleted / "s")
     ask(deleted, "restore", path="r/left")
     assert [len(ask(deleted, "history", path=f"{each}/left")["versions"]) for each in "rs"] == [1, 2]
+
+
+def test_the_trash_of_a_moved_folder_goes_into_the_trash_with_it_and_ends_with_it(deleted):
+    ask(deleted, "restore", path="r/sub/back")
+    (deleted / "r/sub").rename(deleted / "moved")
+    remove(deleted, "moved")
+    assert in_trash(deleted) == ["/moved", "/r/left"]
+    remove(deleted, "r")
+    for _ in range(2):
+        delete_for_good(deleted, "r")
+    (deleted / "moved").mkdir()
+    assert in_trash(deleted) == ["/moved/back", "/moved/left"]
+    (left,) = ask(deleted, "trash", path="moved/left")["deleted"]
+    (deleted / "moved").rename(deleted / "away")
+    delete_for_good(deleted, "moved")
+    with pytest.raises(CloudVergeError, match="not kept any more"):
+        ask(deleted, "restore", path="left", item=left["item"])
+
+
+@pytest.mark.parametrize("was_restored", [False, True])
+def test_a_purge_spares_a_folder_that_once_had_this_path_or_this_parent(deleted, was_restored):
+    ask(deleted, "restore", path="r")
+    (deleted / "r/sub").rename(deleted / "moved")
+    if was_restored:
+        remove(deleted, "moved")
+        ask(deleted, "restore", path="moved/back")
+    else:
+        (deleted / "moved/left").unlink()
+    (deleted / "r/sub").mkdir()
+    for path in ("r/sub", "r"):
+        ask(deleted, "purge", path=path)
+        assert in_trash(deleted) == ["/moved/left"]
+
+
+def test_a_restore_takes_the_deleted_folder_and_not_a_later_one_that_was_renamed(deleted):
+    (deleted / "r").mkdir()
+    deleted.sync()
+    (deleted / "r").rename(deleted / "s")
+    ask(deleted, "restore", path="r")
+    assert (deleted / "r/left").read_text() == "left"
+
+
+def test_the_restore_of_a_folder_finds_what_the_restore_before_the_last_has_left(deleted):
+    ask(deleted, "restore", path="r/sub")
+    remove(deleted, "r")
+    for _ in range(2):
+        ask(deleted, "restore", path="r")
+    assert (deleted / "r/left").read_text() == "left"

@@ -30,7 +30,7 @@ from cloudverge_protocol.messages import (
     Versions,
     VersionsReply,
 )
-from cloudverge_protocol.moments import at_moment, moment_of, present
+from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 
 TOGETHER_S = 3600.0  # what was deleted from a folder within this time is brought back together
 FOLDERS_MAX = 20  # that had one path, and in which versions are looked for
@@ -222,6 +222,16 @@ class PastFiles:
         times = distinct([each.at_s for each in found])
         return tuple(replace(each, at_s=at_s) for each, at_s in zip(found, times, strict=True))
 
+    async def own_versions(self, path: Sequence[bytes]) -> Sequence[Version]:
+        """The same without folders that have gone on under another path, unless the path has nothing else."""
+        found = await self.versions(path)
+        own = {present(each.inode.ino) for each in found if each.ended_s or not moment_of(each.inode.ino)}
+        others = {present(each.inode.ino) for each in found if each.inode.is_dir} - own
+        moved = {
+            ino for ino in others if await self._exists(ino) or await self._exists(at_moment(ino, DELETED))
+        }
+        return [each for each in found if present(each.inode.ino) not in moved] or found
+
     async def _folders_among(self, versions: Sequence[Version]) -> set[InodeId]:
         """The present folder, and the deleted ones before it. One that was renamed has taken its history along."""
         inos = [each.inode.ino for each in versions if each.inode.is_dir]
@@ -257,7 +267,7 @@ class PastFiles:
         now = await self.now(path)
         if now is not None and now.is_dir:
             return await self._deleted_from(path, now.ino)
-        found = [version for version in await self.versions(path) if moment_of(version.inode.ino)]
+        found = [version for version in await self.own_versions(path) if moment_of(version.inode.ino)]
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no earlier version of {shown(path)}")
         # A program that saves in place empties the file first, and a moment can lie in between.
@@ -269,14 +279,30 @@ class PastFiles:
         deleted = (await self._meta.trash(Trash(self._space, folder))).deleted
         if not deleted:
             earlier = await self.last(path)  # the folder was deleted, and made again
-            if earlier is not None:
+            if earlier is None:
+                raise Refused(
+                    Code.NOT_FOUND, f"nothing that was deleted from {shown(path)} is kept: see cv trash"
+                )
+            if not (deleted := await self._older_trash(path, folder, earlier)):
                 return [Source(tuple(path), earlier)]
-            raise Refused(
-                Code.NOT_FOUND, f"nothing that was deleted from {shown(path)} is kept: see cv trash"
-            )
         last_s = await self._last_deletion(folder, deleted)
         together = [each for each in deleted if abs(each.at_s - last_s) < TOGETHER_S]
         return [Source((*path, each.name), each.inode) for each in together]
+
+    async def _older_trash(
+        self, path: Sequence[bytes], folder: InodeId, earlier: Inode
+    ) -> tuple[Deleted, ...]:
+        """What the trash still lists in a folder when all of the ``earlier`` one with its path is back."""
+        reply = await self._meta.trash(Trash(self._space))
+        listed = tuple(each for each in reply.deleted if each.parent == folder)
+        if not listed or not reply.is_complete:
+            return ()
+        places = {ino: tuple(place.split(b"/")) for ino, place in reply.folders}
+        for each in reply.deleted:
+            names = (*places.get(each.parent, ()), each.name)
+            if names[: len(path)] == tuple(path) and await self.now(names[len(path) :], earlier.ino):
+                return ()
+        return listed
 
     async def _last_deletion(self, folder: InodeId, deleted: Sequence[Deleted]) -> float:
         """Programs delete the logs of their databases all the time. That must not hide what the user has deleted."""

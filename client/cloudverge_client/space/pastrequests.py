@@ -534,7 +534,7 @@ class PastRequests:
             found = set(map(present, items))
         else:
             now = await self._files.now(path)
-            found = {present(version.inode.ino) for version in await self._files.versions(path)}
+            found = {present(version.inode.ino) for version in await self._files.own_versions(path)}
             found |= {now.ino} if now is not None else set()
             if refusal and (now is not None or is_unsent(self._vfs.ledger, found)):
                 raise refusal  # unsent changes would add states after the purge

@@ -36,8 +36,8 @@ NEXT_NUMBER: Final = f"meta.free_moment_number($1, moment_number, {MOMENT_MAX})"
 IS_BACK: Final = """({0}.restored_as is not null and exists (
     select from meta.inodes where space = $1 and ino = {0}.restored_as and nlink > 0 offset 0
 ))"""
-# The new one has another place, and has taken the past of its source along.
-IS_ELSEWHERE: Final = f"({IS_BACK} and meta.has_moved({{0}}))"
+# The new one has another place, also if that is in the trash. It has taken the past of its source along.
+IS_ELSEWHERE: Final = "({0}.restored_as is not null and meta.has_moved({0}))"
 # The next commit would record the same moment, because it is the state before that commit.
 _RECORD: Final = f"""
     with due as (

@@ -119,7 +119,7 @@ _LINKS: Final = f"""
 _WAS_LAST: Final = """{0}.deleted and exists (
     select from meta.past_inodes where space = $1 and ino = {0}.ino and deleted and version < {0}.until offset 0
 )"""
-_IS_MISSING: Final = f"{_WAS_LAST} and not {IS_BACK}"
+_IS_MISSING: Final = f"{_WAS_LAST} and not {IS_BACK} and not {IS_ELSEWHERE}"
 _IS_FREE: Final = """not exists (
     select from meta.dentries n where n.space = $1 and n.parent = {} and n.name = d.name
         and (n.kind = 16384 or d.kind <> 16384)  -- a file is no newer version of a folder
@@ -127,9 +127,7 @@ _IS_FREE: Final = """not exists (
 _SUCCESSOR: Final = """cross join lateral (
     select ino from meta.dentries where space = $1 and parent = {} and name = d.name and kind = 16384 offset 0
 ) n"""
-_BELOW: Final = (
-    "cross join lateral (select * from meta.past_dentries where space = $1 and parent = p.earlier offset 0) d"
-)
+_BELOW: Final = "(select * from meta.past_dentries where space = $1 and parent = p.earlier offset 0) d"
 _ITEMS: Final = f"""
     select {INODE}, d.folder, d.parent as deleted_from, d.name,
         extract(epoch from meta.date_of(d.ended_at))::float8 as ended_s,
@@ -165,10 +163,14 @@ _LEFT_BEHIND: Final = f"""
         select d.ino, n.ino from meta.past_dentries d {_SUCCESSOR.format("d.parent")}
         where d.space + 0 = $1 and d.kind = 16384 and {_IS_MISSING.format("d")}
         union
-        select d.ino, n.ino from pairs p {_BELOW} {_SUCCESSOR.format("p.folder")}
-        where d.kind = 16384 and {_IS_MISSING.format("d")}
+        select more.* from pairs p cross join lateral (
+            select d.ino, n.ino from {_BELOW} {_SUCCESSOR.format("p.folder")}
+            where d.kind = 16384 and {_IS_MISSING.format("d")}
+            union all
+            select ino, p.folder from meta.past_dentries where space + 0 = $1 and restored_as + 0 = p.earlier offset 0
+        ) more
     ), newest as (
-        select distinct on (p.folder, d.name) d.*, p.folder from pairs p {_BELOW}
+        select distinct on (p.folder, d.name) d.*, p.folder from pairs p cross join lateral {_BELOW}
         where {_IS_FREE.format("p.folder")} and {_IS_MISSING.format("d")} order by p.folder, d.name, d.until desc
     ), found as (select * from newest order by ended_at desc limit {TRASH_MAX})
     {_ITEMS}

@@ -9,15 +9,17 @@ Emptying the trash is a purge that leaves moments with a name as they are, and o
 from collections.abc import Callable, Sequence
 from typing import Final
 
+import asyncpg
+
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past, fenced
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.keptstates import IN_SNAPSHOT
 from cloudverge_metaserver.database.past import IS_ELSEWHERE
-from cloudverge_metaserver.database.rows import pack_operation
+from cloudverge_metaserver.database.rows import Connection, pack_operation
 from cloudverge_metaserver.upkeep.thinning import TABLES, remove, take_out
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault
-from cloudverge_protocol.ids import Seq, SessionId, SpaceId
+from cloudverge_protocol.ids import InodeId, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages import Empty, Purge
 from cloudverge_protocol.moments import PURGED, present
 from cloudverge_protocol.operations import Forget, Operation
@@ -38,14 +40,18 @@ _BELOW: Final = f"""
                 select from meta.inodes i where i.space = $1 and i.ino = p.ino and i.nlink > 0 offset 0
             ) and ($3 or p.deleted or not exists (
                 select from meta.past_inodes i where i.space = $1 and i.ino = p.ino and i.deleted offset 0
-            )) and not {IS_ELSEWHERE.format("p")}
-            union all select ino from meta.past_dentries where $3 and space + 0 = $1 and restored_as + 0 = b.ino
+            )) and (p.kind <> 16384 or not exists (  -- ``_reach`` decides about the source of a restored folder
+                select from meta.past_dentries s where s.space + 0 = $1 and s.ino + 0 = p.ino
+                    and (s.restored_as is not null and s.until <> p.until or {IS_ELSEWHERE.format("s")}) offset 0
+            ))
         ) d
     ) select ino from below limit {FILES_MAX + 1}
 """  # noqa: S608  # our own number
-# The past of a restored folder includes that of its source, whose name can be outside of all that is purged.
 _SOURCES: Final = """
-    select d.ino, d.parent from unnest($2::bigint[]) k(ino)
+    select d.ino, d.parent, exists (
+        select from meta.inodes where space = $1 and ino = d.parent and nlink > 0
+        union all select from meta.past_inodes where space = $1 and ino = d.parent and deleted
+    ) as has_parent from unnest($2::bigint[]) k(ino)
     cross join lateral (select * from meta.past_dentries where space + 0 = $1 and restored_as + 0 = k.ino offset 0) d
 """
 _IN_TRASH: Final = """
@@ -75,6 +81,29 @@ _LOG: Final = """
 """
 
 
+async def _reach(
+    connection: Connection, space: SpaceId, roots: list[InodeId], *, snapshots: bool
+) -> tuple[list[InodeId], list[InodeId]]:
+    """The outermost inodes of a purge, and all of them. The past of a restored folder includes that of its source.
+
+    A source can have files that were never restored. So the trash keeps it if it can list it in its old place again.
+    """
+    found, parents, waiting = set[InodeId](), dict[InodeId, InodeId](), roots
+    sources: list[asyncpg.Record] = []
+    while waiting and len(found) <= FILES_MAX:
+        more = [row["ino"] for row in await connection.fetch(_BELOW, space, waiting, snapshots)]
+        found.update(more)
+        sources += await connection.fetch(_SOURCES, space, more)
+        parents |= {
+            ino: parent
+            for ino, parent, has_parent in sources
+            if snapshots or parent in found or not has_parent
+        }
+        waiting = list(parents.keys() - found)
+    outer = [ino for ino, parent in parents.items() if parent not in found]
+    return list(dict.fromkeys(roots + outer)), list(found)
+
+
 class Purging:
     """The handler. ``logged`` tells mounts the new seq of a space."""
 
@@ -95,12 +124,9 @@ class Purging:
                 snapshots = await connection.fetchval(_EXIST, message.space, roots)
             elif not snapshots:
                 roots = [row["ino"] for row in await connection.fetch(_IN_TRASH, message.space, roots)]
-            found = [row["ino"] for row in await connection.fetch(_BELOW, message.space, roots, snapshots)]
-            sources = await connection.fetch(_SOURCES, message.space, found) if snapshots else []
+            roots, found = await _reach(connection, message.space, roots, snapshots=snapshots)
             named = await connection.fetch(_SOURCES_IN, message.space, found)
-        inside = set(found)
-        spared = [row["ino"] for row in named if row["ino"] not in inside]
-        roots += {row["ino"] for row in sources if row["parent"] not in inside}.difference(roots)
+        spared = list({row["ino"] for row in named}.difference(found))
         if len(found) > FILES_MAX:
             raise ProtocolFault(
                 Code.BAD_REQUEST, f"more than {FILES_MAX} files at once: purge smaller folders"

@@ -66,6 +66,7 @@ NOTES_OF_MANY: Final = {
     "moved-back": "{} items were moved back.",
     "copied": "{} items were copied.",
     "purged": "{} items were deleted for good.",
+    "purged-newest": "{} items were deleted for good. Earlier items with the same names are still in the trash.",
 }
 
 
