@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from cloudverge_protocol.errors import CloudVergeError
+from tests.fixtures.cluster import try_program
 from tests.history.conftest import ask
 
 
@@ -127,8 +128,12 @@ def test_a_purge_spares_a_folder_that_once_had_this_path_or_this_parent(deleted,
         ask(deleted, "restore", path="moved/back")
     else:
         (deleted / "moved/left").unlink()
+    for path in ("r/sub", "r/sub/left"):
+        assert try_program("cv", "purge", deleted / path, "--yes").returncode == 1
     (deleted / "r/sub").mkdir()
-    for path in ("r/sub", "r"):
+    (deleted / "r/sub/left").touch()
+    assert "was renamed or moved" in try_program("cv", "purge", deleted / "r/sub", "--yes").stderr
+    for path in ("r/sub/left", "r"):
         ask(deleted, "purge", path=path)
         assert in_trash(deleted) == ["/moved/left"]
 

@@ -381,8 +381,12 @@ def purge(path: AnyPath, yes: Yes = False) -> None:
             f"Remove all earlier versions of {clean(str(path))}, also in snapshots, and of all that was ever in it?",
             abort=True,
         )
-    ask_about(path, "purge")
+    answer = ask_about(path, "purge")
     typer.echo(f"all earlier versions of {clean(str(path))} are removed; cv log names this")
+    if answer.get("moved"):
+        say(
+            "an earlier folder with this path was renamed or moved, and keeps its versions: purge it under its new path"
+        )
     typer.echo(
         "earlier backups still have them; cv backups on the server shows what holds their space", err=True
     )

@@ -529,15 +529,21 @@ class PastRequests:
     async def purge(self, request: PurgeRequest) -> Answer:
         """Remove earlier states for good."""
         refusal = await self._sync_what_fits()
-        path = _names(request.path)
+        path, moved = _names(request.path), set[InodeId]()
         if items := request.items:
             found = set(map(present, items))
         else:
             now = await self._files.now(path)
-            found = {present(version.inode.ino) for version in await self._files.own_versions(path)}
+            versions = await self._files.versions(path, is_strict=True)
+            moved = await self._files.moved_among(versions)
+            found = {present(version.inode.ino) for version in versions} - moved
             found |= {now.ino} if now is not None else set()
             if refusal and (now is not None or is_unsent(self._vfs.ledger, found)):
                 raise refusal  # unsent changes would add states after the purge
+        if moved and not found:
+            raise Refused(
+                Code.NOT_FOUND, f"the folder {shown(path)} was renamed or moved: purge it under its new path"
+            )
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no history of {shown(path)}")
         check_still_wanted()
@@ -545,7 +551,7 @@ class PastRequests:
         for start in range(0, len(inos), PURGED_AT_ONCE):
             await self._purge_some(inos[start : start + PURGED_AT_ONCE], snapshots=not items)
         await self._vfs.changes.forget_past()
-        return {"purged": len(found)}
+        return {"purged": len(found), "moved": len(moved)}
 
     async def _purge_some(self, inos: tuple[InodeId, ...], *, snapshots: bool) -> None:
         """Fewer at once if the metaserver refuses them because very many files are below them."""

@@ -51,7 +51,8 @@ _WHO: Final = """
     ) who on true
 """
 # ``holders``: the files and folders that have the name, or were deleted with it. ``sources``: the deleted folders from
-# which these were restored. A source whose folder has moved on keeps its old name only while no other one holds that.
+# which these were restored. A source whose folder has moved on keeps its old name only while no other one holds that,
+# and without a time of deletion, like any folder that was renamed.
 _VERSIONS: Final = f"""
     with all_names as (
         select ino, version, {ID_MAX}::bigint as until, true as is_last, false as is_elsewhere from meta.dentries
@@ -83,6 +84,7 @@ _VERSIONS: Final = f"""
     )
     select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, gone.seq as ended_seq,
         i.ino in (select ino from sources) as is_source,
+        i.ino in (select ino from all_names where is_elsewhere except select ino from sources) as is_elsewhere,
         (select op from meta.oplog where space = $1 and seq = gone.seq) as ended_by,
         extract(epoch from meta.date_of(i.ended_at))::float8 as ended_s,
         who.at_s, who.user_name, who.device_name, (
@@ -119,7 +121,13 @@ _LINKS: Final = f"""
 _WAS_LAST: Final = """{0}.deleted and exists (
     select from meta.past_inodes where space = $1 and ino = {0}.ino and deleted and version < {0}.until offset 0
 )"""
-_IS_MISSING: Final = f"{_WAS_LAST} and not {IS_BACK} and not {IS_ELSEWHERE}"
+# No restored folder stands for it. "case" keeps the slowest test for the end.
+_IS_MISSING: Final = f"{_WAS_LAST} and case when {IS_BACK} then false else not {IS_ELSEWHERE} end"
+# The same for queries that drop the contents of deleted folders later.
+_IS_MISSING_AT_TOP: Final = f"""{_WAS_LAST} and case when {{0}}.restored_as is null then true
+    when not exists (select from meta.inodes where space = $1 and ino = {{0}}.parent offset 0) then false
+    else not {IS_BACK} and not {IS_ELSEWHERE} end
+"""
 _IS_FREE: Final = """not exists (
     select from meta.dentries n where n.space = $1 and n.parent = {} and n.name = d.name
         and (n.kind = 16384 or d.kind <> 16384)  -- a file is no newer version of a folder
@@ -140,7 +148,7 @@ _ITEMS: Final = f"""
 """  # noqa: S608
 _TRASH: Final = f"""
     with found as (
-        select *, parent as folder from meta.past_dentries d where {{}} and {_IS_MISSING.format("d")}
+        select *, parent as folder from meta.past_dentries d where {{}} and {_IS_MISSING_AT_TOP.format("d")}
             and exists (select from meta.inodes f where f.space = $1 and f.ino = d.parent and f.nlink > 0)
             and {_IS_FREE.format("d.parent")}
             and not exists (
@@ -161,7 +169,7 @@ _LEFT_BEHIND: Final = f"""
         where d.space + 0 = $1 and {IS_BACK.format("d")} and {_WAS_LAST.format("d")}
         union
         select d.ino, n.ino from meta.past_dentries d {_SUCCESSOR.format("d.parent")}
-        where d.space + 0 = $1 and d.kind = 16384 and {_IS_MISSING.format("d")}
+        where d.space + 0 = $1 and d.kind = 16384 and {_IS_MISSING_AT_TOP.format("d")}
         union
         select more.* from pairs p cross join lateral (
             select d.ino, n.ino from {_BELOW} {_SUCCESSOR.format("p.folder")}
@@ -323,7 +331,7 @@ def _version(rows: list[asyncpg.Record], authors: Authors) -> Version:
         oldest["at_s"] or oldest["ctime_ns"] / 1e9,
         oldest["user_name"] or "",
         authors.label(oldest["user_name"] or "", oldest["device_name"] or ""),
-        newest["ended_s"] or 0.0 if newest["deleted"] else 0.0,
+        newest["ended_s"] or 0.0 if newest["deleted"] and not newest["is_elsewhere"] else 0.0,
         newest["ended_seq"] or 0,
         ended_by is not None and preserved_by(ended_by) == newest["ino"],
         ended_by.now_ns if isinstance(ended_by, Unlink) else 0,

@@ -56,7 +56,7 @@ NOTES: Final = {
     "others-stay": "The device was signed out, and its shares have ended. These changes stay.",
     "renamed": "Renamed.",
     "purged": "Deleted for good.",
-    "purged-newest": "Deleted for good. The trash now lists an earlier item with the same name, which is still kept.",
+    "purged-newest": "Deleted for good. The trash now lists an earlier item in its place, which is still kept.",
     "password": "Your password is changed. Your other devices and apps are signed out.",
 }
 NOTES_OF_MANY: Final = {
@@ -66,7 +66,7 @@ NOTES_OF_MANY: Final = {
     "moved-back": "{} items were moved back.",
     "copied": "{} items were copied.",
     "purged": "{} items were deleted for good.",
-    "purged-newest": "{} items were deleted for good. Earlier items with the same names are still in the trash.",
+    "purged-newest": "{} items were deleted for good. The trash now lists earlier items, which are still kept.",
 }
 
 
