@@ -129,7 +129,7 @@ def test_a_purge_spares_a_folder_that_once_had_this_path_or_this_parent(deleted,
     else:
         (deleted / "moved/left").unlink()
     for path in ("r/sub", "r/sub/left"):
-        assert try_program("cv", "purge", deleted / path, "--yes").returncode == 1
+        assert "purge the new path" in try_program("cv", "purge", deleted / path, "--yes").stderr
     (deleted / "r/sub").mkdir()
     (deleted / "r/sub/left").touch()
     assert "was renamed or moved" in try_program("cv", "purge", deleted / "r/sub", "--yes").stderr
@@ -152,3 +152,28 @@ def test_the_restore_of_a_folder_finds_what_the_restore_before_the_last_has_left
     for _ in range(2):
         ask(deleted, "restore", path="r")
     assert (deleted / "r/left").read_text() == "left"
+
+
+def test_a_folder_that_a_rename_has_replaced_gives_versions_to_its_old_path_and_a_purge_names_it(deleted):
+    for folder in ("site", "new"):
+        (deleted / folder).mkdir()
+        (deleted / folder / "key").write_text(folder)
+    deleted.sync()
+    (deleted / "site").rename(deleted / "old")
+    (deleted / "new").rename(deleted / "site")
+    remove(deleted, "old")
+    ask(deleted, "restore", path="site/key")
+    assert (deleted / "site/key").read_text() == "site"
+    assert "keeps its versions" in try_program("cv", "purge", deleted / "site/key", "--yes").stderr
+
+
+def test_a_restore_takes_the_file_that_was_deleted_last_and_not_the_one_written_last(deleted):
+    for folder in "ba":
+        (deleted / folder).mkdir()
+        (deleted / folder / "file").write_text(folder)
+        deleted.sync()
+    remove(deleted, "a")
+    (deleted / "b").rename(deleted / "a")
+    remove(deleted, "a")
+    ask(deleted, "restore", path="a/file")
+    assert (deleted / "a/file").read_text() == "b"

@@ -385,7 +385,7 @@ def purge(path: AnyPath, yes: Yes = False) -> None:
     typer.echo(f"all earlier versions of {clean(str(path))} are removed; cv log names this")
     if answer.get("moved"):
         say(
-            "an earlier folder with this path was renamed or moved, and keeps its versions: purge it under its new path"
+            "an earlier folder on this path was renamed or moved, and keeps its versions: purge it under its new path"
         )
     typer.echo(
         "earlier backups still have them; cv backups on the server shows what holds their space", err=True

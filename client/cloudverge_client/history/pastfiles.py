@@ -206,26 +206,32 @@ class PastFiles:
         except Refused:
             return ()
 
-    async def versions(self, path: Sequence[bytes], *, is_strict: bool = False) -> tuple[Version, ...]:
-        """All kept versions of this path, the newest first. Raises Refused(NOT_FOUND).
+    async def versions(self, path: Sequence[bytes]) -> tuple[Version, ...]:
+        """All kept versions of this path, the newest first. Raises Refused(NOT_FOUND)."""
+        return (await self._walk(path, is_strict=False))[0]
 
-        ``is_strict``: the path never leads through a folder that has another path now.
-        """
-        if not path:
-            return ()
-        folders, found = {ROOT_INODE}, list[Version]()
+    async def own_versions(self, path: Sequence[bytes]) -> tuple[tuple[Version, ...], set[InodeId]]:
+        """The same without the folders at or above the path that have moved since; and these folders."""
+        return await self._walk(path, is_strict=True)
+
+    async def _walk(
+        self, path: Sequence[bytes], *, is_strict: bool
+    ) -> tuple[tuple[Version, ...], set[InodeId]]:
+        folders, found, moved = {ROOT_INODE}, list[Version](), set[InodeId]()
         for depth, name in enumerate(path):
-            if not folders:
+            if not folders and not moved:
                 raise Refused(
                     Code.NOT_FOUND, f"no folder {shown(path[:depth])} is kept: it never existed, or expired"
                 )
             found = [each for folder in folders for each in await self._versions_in(folder, name)]
+            if is_strict and (away := await self._moved_among(found)):
+                found, moved = [each for each in found if present(each.inode.ino) not in away], moved | away
             found.sort(key=lambda each: (not moment_of(each.inode.ino), each.inode.version), reverse=True)
-            folders = await self._folders_among(await self._own_among(found, is_strict=is_strict))
+            folders = await self._folders_among(found)
         times = distinct([each.at_s for each in found])
-        return tuple(replace(each, at_s=at_s) for each, at_s in zip(found, times, strict=True))
+        return tuple(replace(each, at_s=at_s) for each, at_s in zip(found, times, strict=True)), moved
 
-    async def moved_among(self, versions: Sequence[Version]) -> set[InodeId]:
+    async def _moved_among(self, versions: Sequence[Version]) -> set[InodeId]:
         """The folders that once had the path of these versions, and now have another one, also in the trash."""
         own = {present(each.inode.ino) for each in versions if each.ended_s or not moment_of(each.inode.ino)}
         others = {present(each.inode.ino) for each in versions if each.inode.is_dir} - own
@@ -233,11 +239,9 @@ class PastFiles:
             ino for ino in others if await self._exists(ino) or await self._exists(at_moment(ino, DELETED))
         }
 
-    async def _own_among(self, versions: Sequence[Version], *, is_strict: bool = False) -> Sequence[Version]:
-        """Without those folders. If the path has nothing else, it can only mean them."""
-        moved = await self.moved_among(versions)
-        own = [each for each in versions if present(each.inode.ino) not in moved]
-        return own if own or is_strict else versions
+    async def _meant(self, path: Sequence[bytes]) -> tuple[Version, ...]:
+        """The own versions of a path. If it has none, it can only mean those of a folder that has moved."""
+        return (await self.own_versions(path))[0] or await self.versions(path)
 
     async def _folders_among(self, versions: Sequence[Version]) -> set[InodeId]:
         """The present folder, and the deleted ones before it. One that was renamed has taken its history along."""
@@ -254,7 +258,7 @@ class PastFiles:
 
     async def last(self, path: Sequence[bytes]) -> Inode | None:
         """What was deleted at this path last. When the trash has forgotten it, a moment may still have it."""
-        for version in await self._own_among(await self.versions(path)):
+        for version in await self._meant(path):
             if version.ended_s or not await self._exists(present(version.inode.ino)):
                 return version.inode
         return None
@@ -274,11 +278,10 @@ class PastFiles:
         now = await self.now(path)
         if now is not None and now.is_dir:
             return await self._deleted_from(path, now.ino)
-        found = [
-            version
-            for version in await self._own_among(await self.versions(path))
-            if moment_of(version.inode.ino)
-        ]
+        known = await (self._meant(path) if now is None else self.versions(path))
+        found = [version for version in known if moment_of(version.inode.ino)]
+        if now is None and found and found[0].ended_s:  # the trash shows the last deletion, not the last save
+            found.sort(key=lambda each: -each.ended_seq)
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no earlier version of {shown(path)}")
         # A program that saves in place empties the file first, and a moment can lie in between.

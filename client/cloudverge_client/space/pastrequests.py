@@ -534,15 +534,15 @@ class PastRequests:
             found = set(map(present, items))
         else:
             now = await self._files.now(path)
-            versions = await self._files.versions(path, is_strict=True)
-            moved = await self._files.moved_among(versions)
-            found = {present(version.inode.ino) for version in versions} - moved
+            versions, moved = await self._files.own_versions(path)
+            found = {present(version.inode.ino) for version in versions}
             found |= {now.ino} if now is not None else set()
             if refusal and (now is not None or is_unsent(self._vfs.ledger, found)):
                 raise refusal  # unsent changes would add states after the purge
         if moved and not found:
             raise Refused(
-                Code.NOT_FOUND, f"the folder {shown(path)} was renamed or moved: purge it under its new path"
+                Code.NOT_FOUND,
+                f"{shown(path)}, or a folder above it, was renamed or moved: purge the new path",
             )
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no history of {shown(path)}")

@@ -84,7 +84,7 @@ _VERSIONS: Final = f"""
     )
     select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, gone.seq as ended_seq,
         i.ino in (select ino from sources) as is_source,
-        i.ino in (select ino from all_names where is_elsewhere except select ino from sources) as is_elsewhere,
+        i.mode & 61440 = 16384 and i.ino not in (select ino from holders union select ino from sources) as is_elsewhere,
         (select op from meta.oplog where space = $1 and seq = gone.seq) as ended_by,
         extract(epoch from meta.date_of(i.ended_at))::float8 as ended_s,
         who.at_s, who.user_name, who.device_name, (

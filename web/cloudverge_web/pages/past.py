@@ -89,9 +89,12 @@ async def _change(files: Files, form: Form) -> tuple[str, int]:
     if any(moment_of(each["item"]) != DELETED for each in items):
         raise Refused(Code.NOT_FOUND, "this file is not in the trash")
     if do == "purge":
-        listed = {each["item"] for each in (await files.past.trash())[0]}
+        before, is_complete = await files.past.trash()
+        listed = {each["item"] for each in before}
         await files.past.purge([each["item"] for each in items])
-        has_earlier = any(each["item"] not in listed for each in (await files.past.trash())[0])
+        has_earlier = is_complete and any(
+            each["item"] not in listed for each in (await files.past.trash())[0]
+        )
         return "purged-newest" if has_earlier else "purged", len(items)
     await undelete(files, [(each["path"], each["item"]) for each in items])
     return "restored", len(items)
