@@ -6,7 +6,7 @@ import pytest
 
 from cloudverge_protocol.errors import CloudVergeError
 from tests.fixtures.cluster import try_program
-from tests.history.conftest import ask
+from tests.history.conftest import ask, space_of
 
 
 def in_trash(mount):
@@ -177,3 +177,16 @@ def test_a_restore_takes_the_file_that_was_deleted_last_and_not_the_one_written_
     remove(deleted, "a")
     ask(deleted, "restore", path="a/file")
     assert (deleted / "a/file").read_text() == "b"
+
+
+def test_a_renamed_folder_that_only_a_snapshot_keeps_is_purged_under_its_old_path(cluster, mount):
+    (mount / "r").mkdir()
+    (mount / "r/key").write_text("secret")
+    ask(mount, "snapshot", path="", name="kept")
+    (mount / "r").rename(mount / "s")
+    remove(mount, "s")
+    assert "purge the new path" in try_program("cv", "purge", mount / "r/key", "--yes").stderr
+    for table in ("inodes", "dentries"):  # the trash expires
+        cluster.sql(f"update meta.past_{table} set deleted = false where space = $1", space_of(mount))
+    ask(mount, "purge", path="r/key")
+    assert not (mount / ".snapshots/kept/r/key").exists()

@@ -534,6 +534,7 @@ class PastRequests:
             found = set(map(present, items))
         else:
             now = await self._files.now(path)
+            await self._vfs.changes.forget_past()  # a cached folder may have left the trash since
             versions, moved = await self._files.own_versions(path)
             found = {present(version.inode.ino) for version in versions}
             found |= {now.ino} if now is not None else set()
