@@ -95,11 +95,13 @@ def test_the_restore_of_its_old_parent_does_not_bring_a_moved_folder_back_again(
     assert sorted(each.name for each in (deleted / "r").iterdir()) == names
 
 
-def test_another_folder_at_its_old_path_does_not_get_the_past_of_a_moved_folder(deleted):
+def test_restores_and_a_purge_at_its_old_path_do_not_take_the_past_from_a_moved_folder(deleted):
     ask(deleted, "restore", path="r")
     (deleted / "r").rename(deleted / "s")
     ask(deleted, "restore", path="r/left")
-    assert [len(ask(deleted, "history", path=f"{each}/left")["versions"]) for each in "rs"] == [1, 2]
+    ask(deleted, "restore", path="r/sub/back")
+    assert ask(deleted, "purge", path="r")["moved"]
+    assert len(ask(deleted, "history", path="s/left")["versions"]) == 2
 
 
 def test_the_trash_of_a_moved_folder_goes_into_the_trash_with_it_and_ends_with_it(deleted):
@@ -190,3 +192,15 @@ def test_a_renamed_folder_that_only_a_snapshot_keeps_is_purged_under_its_old_pat
         cluster.sql(f"update meta.past_{table} set deleted = false where space = $1", space_of(mount))
     ask(mount, "purge", path="r/key")
     assert not (mount / ".snapshots/kept/r/key").exists()
+
+
+def test_among_rotated_folders_a_restore_takes_the_last_contents_of_the_path(mount):
+    for name in "12":
+        (mount / "r").mkdir()
+        (mount / "r/file").write_text(name)
+        mount.sync()
+        (mount / "r").rename(mount / name)
+    for name in "21":
+        remove(mount, name)
+    ask(mount, "restore", path="r/file")
+    assert (mount / "r/file").read_text() == "2"

@@ -239,10 +239,6 @@ class PastFiles:
             ino for ino in others if await self._exists(ino) or await self._exists(at_moment(ino, DELETED))
         }
 
-    async def _meant(self, path: Sequence[bytes]) -> tuple[Version, ...]:
-        """The own versions of a path. If it has none, it can only mean those of a folder that has moved."""
-        return (await self.own_versions(path))[0] or await self.versions(path)
-
     async def _folders_among(self, versions: Sequence[Version]) -> set[InodeId]:
         """The present folder, and the deleted ones before it. One that was renamed has taken its history along."""
         inos = [each.inode.ino for each in versions if each.inode.is_dir]
@@ -258,7 +254,8 @@ class PastFiles:
 
     async def last(self, path: Sequence[bytes]) -> Inode | None:
         """What was deleted at this path last. When the trash has forgotten it, a moment may still have it."""
-        for version in await self._meant(path):
+        own, _ = await self.own_versions(path)
+        for version in own or await self.versions(path):
             if version.ended_s or not await self._exists(present(version.inode.ino)):
                 return version.inode
         return None
@@ -278,10 +275,11 @@ class PastFiles:
         now = await self.now(path)
         if now is not None and now.is_dir:
             return await self._deleted_from(path, now.ino)
-        known = await (self._meant(path) if now is None else self.versions(path))
-        found = [version for version in known if moment_of(version.inode.ino)]
-        if now is None and found and found[0].ended_s:  # the trash shows the last deletion, not the last save
-            found.sort(key=lambda each: -each.ended_seq)
+        own = (await self.own_versions(path))[0] if now is None else ()
+        if own and own[0].ended_s:  # the trash shows the last deletion, not the last save
+            found = [max(own, key=lambda each: each.ended_seq)]
+        else:
+            found = [version for version in await self.versions(path) if moment_of(version.inode.ino)]
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no earlier version of {shown(path)}")
         # A program that saves in place empties the file first, and a moment can lie in between.

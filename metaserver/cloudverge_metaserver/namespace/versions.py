@@ -51,8 +51,8 @@ _WHO: Final = """
     ) who on true
 """
 # ``holders``: the files and folders that have the name, or were deleted with it. ``sources``: the deleted folders from
-# which these were restored. A source whose folder has moved on keeps its old name only while no other one holds that,
-# and without a time of deletion, like any folder that was renamed.
+# which these were restored. A source whose folder has moved on has no time of deletion under its old name,
+# like any folder that was renamed.
 _VERSIONS: Final = f"""
     with all_names as (
         select ino, version, {ID_MAX}::bigint as until, true as is_last, false as is_elsewhere from meta.dentries
@@ -67,7 +67,7 @@ _VERSIONS: Final = f"""
             select ino, version, until from meta.past_dentries where space + 0 = $1 and restored_as + 0 = h.ino offset 0
         ) d
     ), names as (
-        select ino, version, until from all_names where not is_elsewhere or not exists (select from holders)
+        select ino, version, until from all_names
         union all
         select * from sources
     ), rows as (
