@@ -166,7 +166,9 @@ def test_a_folder_that_a_rename_has_replaced_gives_versions_to_its_old_path_and_
     remove(deleted, "old")
     ask(deleted, "restore", path="site/key")
     assert (deleted / "site/key").read_text() == "site"
-    assert "keeps its versions" in try_program("cv", "purge", deleted / "site/key", "--yes").stderr
+    done = try_program("cv", "purge", deleted / "site/key", "--yes")
+    assert done.stdout.startswith("only some")
+    assert "keeps its versions" in done.stderr
 
 
 def test_a_restore_takes_the_file_that_was_deleted_last_and_not_the_one_written_last(deleted):

@@ -382,7 +382,8 @@ def purge(path: AnyPath, yes: Yes = False) -> None:
             abort=True,
         )
     answer = ask_about(path, "purge")
-    typer.echo(f"all earlier versions of {clean(str(path))} are removed; cv log names this")
+    which = "only some" if answer.get("moved") else "all"
+    typer.echo(f"{which} earlier versions of {clean(str(path))} are removed; cv log names this")
     if answer.get("moved"):
         say(
             "an earlier folder on this path was renamed or moved, and keeps its versions: purge it under its new path"
