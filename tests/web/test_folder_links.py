@@ -64,6 +64,7 @@ def test_a_visitor_reaches_nothing_outside_the_folder(ann, cluster, stranger):
     mount.sync()
     ann.do("delete", "public/sub/deleted.txt")
     wait_until(lambda: "moved" not in stranger.get(link).text, 5, "the moved file has left the list")
+    wait_until(lambda: "deleted.txt" not in stranger.get(f"{link}/files/sub").text, 5, "the file is deleted")
     for rest in (
         "/raw/../private/secret.jpg", "/raw/%2e%2e/private/secret.jpg", "/raw/..%2fprivate%2fsecret.jpg", "/files/up",
         "/raw/up/secret.jpg", "/zip/up", "/raw/file.jpg", "/thumb/file.jpg", "/thumb/up/secret.jpg", "/raw/moved.jpg",
