@@ -138,6 +138,8 @@ def test_a_shared_file_and_the_folder_of_a_team_come_back_with_undo(ann, bob):
     deleted = ann.do("delete", "docs")
     assert ann.get("/shared/by-me").text.count("deleted from") == 2
     assert bob.get("/shared/with-me").text.count("This was deleted.") == 2
+    for url in (bob.home, bob.home.replace("files", "trash"), "/recent", "/favourites", "/search?name=a"):
+        assert f"docs ({ann.name})" not in bob.get(url).raise_for_status().text, url
     ann.do("undo", what=deleted.url.params["undo"])
     address = re.search(r"/file/\d+", bob.get("/shared/with-me").text)[0]
     assert bob.get(f"{address}/file").content == b"kept"

@@ -2,7 +2,8 @@
 
 Reading order:
 
-1. ``devices`` (the signed-in browsers and apps), ``spaces`` (the open spaces), ``visits`` (what runs before each route)
+1. ``devices`` (the signed-in browsers and apps) with ``deletedshares``, ``spaces`` (the open spaces),
+   ``visits`` (what runs before each route)
 2. ``statefile``, ``readable``, ``cutoffs``, ``remembered`` with ``favourites``, ``locks``, ``download``,
    ``wholefolders``, ``zipstream``, ``thumbnails``; ``workers`` runs the programs ``thumbnailer`` and ``textviewer``;
    ``converters`` runs ffmpeg and LibreOffice in the ``sandbox``; ``textfiles`` (pure: encodings and line ends)

@@ -30,6 +30,7 @@ from cloudverge_client.account.serverapi import People
 from cloudverge_client.account.tokens import SignIn
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.typed import user_of
+from cloudverge_web.deletedshares import DeletedShares
 
 CONFIRM_S: Final = 2.0
 TRUST_S: Final = 60.0  # while auth does not answer; tickets of mounts are valid for as long
@@ -75,6 +76,7 @@ class Device:
         self.places: Sequence[tuple[Place, Space | Grant]] = ()  # the spaces of the user, at ``listed_s``
         self.given: Sequence[Grant] = ()  # the grants and links in these spaces
         self.listed_s = float("-inf")
+        self.deleted_shares = DeletedShares(people)
         self.is_auth_away = False
         self._who: Who | None = None
         self._confirmed_s = float("-inf")

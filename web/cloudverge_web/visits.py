@@ -183,14 +183,13 @@ class Visit:
         return device.places
 
     async def shown_places(self) -> dict[Place, Space | Grant]:
-        """The same with each folder once. Apps keep all shares, because they delete what a list lacks."""
+        """The same with each existing folder once. Apps keep all shares, because they delete what a list lacks."""
         places = await self.places()
         best = strongest([each for _, each in places if isinstance(each, Grant)])
-        return {
-            place: each
-            for place, each in places
-            if isinstance(each, Space) or (best[each.space, each.root] is each and each.by != self.who.user)
-        }
+        grants = [each for each in best.values() if each.by != self.who.user]
+        deleted = await self.device.deleted_shares.among(grants, self.device.listed_s)
+        shown = {each.id for each in grants} - deleted
+        return {place: each for place, each in places if isinstance(each, Space) or each.id in shown}
 
     async def named_places(self) -> dict[Place, str]:
         """The names of all places on the page. Only those that are shown need different ones."""

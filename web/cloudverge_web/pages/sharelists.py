@@ -15,7 +15,7 @@ from cloudverge_client.api.files import Path, names_in, unless_gone
 from cloudverge_client.words.placenames import strongest
 from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.errors import Code, Refused
-from cloudverge_protocol.ids import ROOT_INODE, InodeId
+from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.devices import Place
 from cloudverge_web.filelinks import FileLinks
@@ -113,15 +113,13 @@ async def _paths_of(visit: Visit, grants: Sequence[Grant]) -> dict[int, Path]:
 
 async def _is_deleted(request: Request, file_links: FileLinks | None, grant: Grant) -> bool:
     """Whether a received item is gone. auth does not know that, and still lists its share."""
-    visit = visit_of(request)
+    if grant.kind != "file":
+        return await visit_of(request).device.deleted_shares.ask(grant)
     try:
-        if grant.kind != "file":
-            await visit.device.people.thing(await visit.ticket(Place.of(grant)), "/")
-        elif file_links is not None:
+        if file_links is not None:
             await file_links.open(await visitor_for(request, grant.id))
     except Refused as error:
-        # The root of a space exists only from its first use on.
-        return error.code == Code.NOT_FOUND and grant.root != ROOT_INODE
+        return error.code == Code.NOT_FOUND
     return False
 
 
