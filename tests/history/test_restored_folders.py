@@ -95,12 +95,11 @@ def test_the_restore_of_its_old_parent_does_not_bring_a_moved_folder_back_again(
     assert sorted(each.name for each in (deleted / "r").iterdir()) == names
 
 
-def test_restores_and_a_purge_at_its_old_path_do_not_take_the_past_from_a_moved_folder(deleted):
+def test_restores_at_its_old_path_do_not_take_the_past_from_a_moved_folder(deleted):
     ask(deleted, "restore", path="r")
     (deleted / "r").rename(deleted / "s")
     ask(deleted, "restore", path="r/left")
     ask(deleted, "restore", path="r/sub/back")
-    assert ask(deleted, "purge", path="r")["moved"]
     assert len(ask(deleted, "history", path="s/left")["versions"]) == 2
 
 
@@ -122,9 +121,14 @@ def test_the_trash_of_a_moved_folder_goes_into_the_trash_with_it_and_ends_with_i
 
 
 @pytest.mark.parametrize("was_restored", [False, True])
-def test_a_purge_spares_a_folder_that_once_had_this_path_or_this_parent(deleted, was_restored):
-    ask(deleted, "restore", path="r")
-    (deleted / "r/sub").rename(deleted / "moved")
+def test_a_purge_of_its_old_path_or_parent_spares_the_later_files_of_a_folder(deleted, was_restored):
+    (deleted / "other/sub").mkdir()
+    deleted.sync()
+    (deleted / "other/sub").rename(deleted / "moved")
+    for name in ("back", "left"):
+        (deleted / "moved" / name).write_text("later")
+    delete_for_good(deleted, "r")
+    (deleted / "other").rename(deleted / "r")
     if was_restored:
         remove(deleted, "moved")
         ask(deleted, "restore", path="moved/back")
@@ -156,7 +160,7 @@ def test_the_restore_of_a_folder_finds_what_the_restore_before_the_last_has_left
     assert (deleted / "r/left").read_text() == "left"
 
 
-def test_a_folder_that_a_rename_has_replaced_gives_versions_to_its_old_path_and_a_purge_names_it(deleted):
+def test_a_folder_that_a_rename_has_replaced_gives_versions_to_its_old_path_until_a_purge(deleted):
     for folder in ("site", "new"):
         (deleted / folder).mkdir()
         (deleted / folder / "key").write_text(folder)
@@ -167,8 +171,38 @@ def test_a_folder_that_a_rename_has_replaced_gives_versions_to_its_old_path_and_
     ask(deleted, "restore", path="site/key")
     assert (deleted / "site/key").read_text() == "site"
     done = try_program("cv", "purge", deleted / "site/key", "--yes")
-    assert done.stdout.startswith("only some")
-    assert "keeps its versions" in done.stderr
+    assert done.stdout.startswith("all earlier versions")
+    assert len(ask(deleted, "history", path="site/key")["versions"]) == 1
+
+
+@pytest.mark.parametrize("then", ["nothing", "new file", "second rename", "deletion"])
+def test_the_old_path_of_a_folder_without_later_versions_is_purged(mount, then):
+    (mount / "r").mkdir()
+    (mount / "r/key").write_text("secret")
+    ask(mount, "snapshot", path="", name="kept")
+    (mount / "r/key").unlink()
+    (mount / "r").rename(mount / "s")
+    mount.sync()
+    if then == "new file":
+        (mount / "s/new").touch()
+    elif then == "second rename":
+        (mount / "s").rename(mount / "t")
+    elif then == "deletion":
+        remove(mount, "s")
+    assert try_program("cv", "purge", mount / "r", "--yes").returncode == 0
+    assert not (mount / ".snapshots/kept/r").exists()
+    assert in_trash(mount) == []
+
+
+def test_a_purge_of_its_old_path_spares_a_snapshot_with_later_files_of_a_folder(mount):
+    (mount / "r").mkdir()
+    mount.sync()
+    (mount / "r").rename(mount / "s")
+    (mount / "s/new").write_text("later")
+    ask(mount, "snapshot", path="", name="kept")
+    (mount / "s/newer").touch()
+    assert try_program("cv", "purge", mount / "r", "--yes").returncode == 1
+    assert (mount / ".snapshots/kept/s/new").read_text() == "later"
 
 
 def test_a_restore_takes_the_file_that_was_deleted_last_and_not_the_one_written_last(deleted):
@@ -188,6 +222,7 @@ def test_a_renamed_folder_that_only_a_snapshot_keeps_is_purged_under_its_old_pat
     (mount / "r/key").write_text("secret")
     ask(mount, "snapshot", path="", name="kept")
     (mount / "r").rename(mount / "s")
+    (mount / "s/key").write_text("later")
     remove(mount, "s")
     assert "purge the new path" in try_program("cv", "purge", mount / "r/key", "--yes").stderr
     for table in ("inodes", "dentries"):  # the trash expires
@@ -206,3 +241,14 @@ def test_among_rotated_folders_a_restore_takes_the_last_contents_of_the_path(mou
         remove(mount, name)
     ask(mount, "restore", path="r/file")
     assert (mount / "r/file").read_text() == "2"
+
+
+def test_a_purge_of_the_old_path_of_a_restored_folder_removes_only_what_once_had_that_path(deleted):
+    ask(deleted, "restore", path="r/sub")
+    (deleted / "r").rename(deleted / "s")
+    (deleted / "s/later").write_text("later")
+    deleted.sync()
+    (deleted / "s/later").unlink()
+    assert in_trash(deleted) == ["/s/later", "/s/left"]
+    assert try_program("cv", "purge", deleted / "r", "--yes").stdout.startswith("only some")
+    assert in_trash(deleted) == ["/s/later"]

@@ -214,16 +214,25 @@ class PastFiles:
         """The same without the folders at or above the path that have moved since; and these folders."""
         return await self._walk(path, is_strict=True)
 
+    async def taken_along(self, path: Sequence[bytes]) -> dict[InodeId, int]:
+        """The inodes among ``versions``, each with the seq at which it lost this path with a folder, or 0."""
+        versions = sorted(await self._versions_or_none(path), key=lambda each: each.moved_seq)
+        return {present(each.inode.ino): each.moved_seq for each in versions}
+
     async def _walk(
         self, path: Sequence[bytes], *, is_strict: bool
     ) -> tuple[tuple[Version, ...], set[InodeId]]:
-        folders, found, moved = {ROOT_INODE}, list[Version](), set[InodeId]()
+        folders, found, moved = {ROOT_INODE: 0}, list[Version](), set[InodeId]()
         for depth, name in enumerate(path):
             if not folders and not moved:
                 raise Refused(
                     Code.NOT_FOUND, f"no folder {shown(path[:depth])} is kept: it never existed, or expired"
                 )
-            found = [each for folder in folders for each in await self._versions_in(folder, name)]
+            found = [
+                replace(each, moved_seq=min(moved_seq, each.moved_seq or moved_seq)) if moved_seq else each
+                for folder, moved_seq in folders.items()
+                for each in await self._versions_in(folder, name)
+            ]
             if is_strict and (away := await self._moved_among(found)):
                 found, moved = [each for each in found if present(each.inode.ino) not in away], moved | away
             found.sort(key=lambda each: (not moment_of(each.inode.ino), each.inode.version), reverse=True)
@@ -239,11 +248,12 @@ class PastFiles:
             ino for ino in others if await self._exists(ino) or await self._exists(at_moment(ino, DELETED))
         }
 
-    async def _folders_among(self, versions: Sequence[Version]) -> set[InodeId]:
-        """The present folder, and the deleted ones before it. One that was renamed has taken its history along."""
+    async def _folders_among(self, versions: Sequence[Version]) -> dict[InodeId, int]:
+        """The present folder and the deleted ones, with ``moved_seq``. A renamed one has taken its history along."""
+        moved = {present(each.inode.ino): each.moved_seq for each in versions}
         inos = [each.inode.ino for each in versions if each.inode.is_dir]
         newest = list(dict.fromkeys(map(present, inos)))[:FOLDERS_MAX]
-        return {ino for ino in newest if ino in inos or not await self._exists(ino)}
+        return {ino: moved[ino] for ino in newest if ino in inos or not await self._exists(ino)}
 
     async def _versions_in(self, folder: InodeId, name: bytes) -> tuple[Version, ...]:
         """Those of a name in a folder that may be deleted.
@@ -259,6 +269,10 @@ class PastFiles:
             if version.ended_s or not await self._exists(present(version.inode.ino)):
                 return version.inode
         return None
+
+    async def existing(self, inos: set[InodeId]) -> set[InodeId]:
+        """Those that are not deleted."""
+        return {ino for ino in inos if await self._exists(ino)}
 
     async def _exists(self, ino: InodeId) -> bool:
         try:

@@ -529,7 +529,7 @@ class PastRequests:
     async def purge(self, request: PurgeRequest) -> Answer:
         """Remove earlier states for good."""
         refusal = await self._sync_what_fits()
-        path, moved = _names(request.path), set[InodeId]()
+        path, moved, elsewhere = _names(request.path), set[InodeId](), dict[InodeId, int]()
         if items := request.items:
             found = set(map(present, items))
         else:
@@ -538,31 +538,56 @@ class PastRequests:
             versions, moved = await self._files.own_versions(path)
             found = {present(version.inode.ino) for version in versions}
             found |= {now.ino} if now is not None else set()
-            if refusal and (now is not None or is_unsent(self._vfs.ledger, found)):
+            if moved:
+                taken = await self._files.taken_along(path)
+                elsewhere = {ino: seq for ino, seq in taken.items() if ino not in found}
+            if refusal and (now is not None or is_unsent(self._vfs.ledger, found.union(elsewhere))):
                 raise refusal  # unsent changes would add states after the purge
-        if moved and not found:
-            raise Refused(
-                Code.NOT_FOUND,
-                f"{shown(path)}, or a folder above it, was renamed or moved: purge the new path",
-            )
-        if not found:
+        if not found and not moved:
             raise Refused(Code.NOT_FOUND, f"there is no history of {shown(path)}")
         check_still_wanted()
-        inos = tuple(found)
-        for start in range(0, len(inos), PURGED_AT_ONCE):
-            await self._purge_some(inos[start : start + PURGED_AT_ONCE], snapshots=not items)
+        spared = await self._purge_moved(elsewhere)
+        await self._purge_all(tuple(found), snapshots=not items)
         await self._vfs.changes.forget_past()
-        return {"purged": len(found), "moved": len(moved)}
+        if not (count := len(found) + len(elsewhere) - spared):
+            later = ", and has later versions" if spared else ""
+            raise Refused(
+                Code.NOT_FOUND,
+                f"{shown(path)}, or a folder above it, was renamed or moved{later}: purge the new path",
+            )
+        above = await self._files.existing(moved - elsewhere.keys())  # ``versions`` does not look into these
+        return {"purged": count, "moved": spared + len(above)}
 
-    async def _purge_some(self, inos: tuple[InodeId, ...], *, snapshots: bool) -> None:
+    async def _purge_moved(self, moved_seqs: dict[InodeId, int]) -> int:
+        """Purge what has lost the path with its folder. Returns how many inodes stay because of later versions."""
+        spared = 0
+        for moved_seq in sorted(set(moved_seqs.values())):
+            inos = tuple(ino for ino, seq in moved_seqs.items() if seq == moved_seq)
+            try:
+                await self._purge_all(inos, snapshots=True, moved_seq=moved_seq)
+            except Refused as error:
+                if error.code != Code.NOT_EMPTY:
+                    raise
+                spared += len(inos)
+        return spared
+
+    async def _purge_all(self, inos: tuple[InodeId, ...], *, snapshots: bool, moved_seq: int = 0) -> None:
+        for start in range(0, len(inos), PURGED_AT_ONCE):
+            await self._purge_some(
+                inos[start : start + PURGED_AT_ONCE], snapshots=snapshots, moved_seq=moved_seq
+            )
+
+    async def _purge_some(self, inos: tuple[InodeId, ...], *, snapshots: bool, moved_seq: int) -> None:
         """Fewer at once if the metaserver refuses them because very many files are below them."""
         try:
-            await self._meta.purge(Purge(self._space, self._vfs.ledger.rights.session, inos, snapshots))
+            await self._meta.purge(
+                Purge(self._space, self._vfs.ledger.rights.session, inos, snapshots, moved_seq)
+            )
         except ProtocolFault:
             if len(inos) == 1:
                 raise
-            await self._purge_some(inos[: len(inos) // 2], snapshots=snapshots)
-            await self._purge_some(inos[len(inos) // 2 :], snapshots=snapshots)
+            for half in (inos[: len(inos) // 2], inos[len(inos) // 2 :]):
+                await self._purge_some(half, snapshots=snapshots, moved_seq=moved_seq)
 
 
 def _names(path: str) -> tuple[bytes, ...]:

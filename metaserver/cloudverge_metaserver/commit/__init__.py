@@ -4,5 +4,5 @@ Reading order: ``batch`` (the transaction); ``apply`` (applies the entries in or
 memory, with undo) with ``knownkeys``; ``load`` and ``write`` (rows from and to the database); ``history`` (which rows
 stay when they are replaced), ``snapshots`` (moments with a name); ``manyextents`` (writes to very fragmented files);
 ``recentrows`` (keeps rows in memory between two batches, which saves round trips); ``preserving`` (young
-states that must stay); ``restoredfolders`` (ties a folder from the trash to its past).
+states that must stay); ``restored`` (ties an item from the trash to its past).
 """

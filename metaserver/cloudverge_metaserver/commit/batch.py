@@ -41,7 +41,7 @@ from cloudverge_metaserver.commit.load import TooMuch, load_batch, presumed_abse
 from cloudverge_metaserver.commit.manyextents import commit_writes
 from cloudverge_metaserver.commit.preserving import committable, first_part, record, unrecorded
 from cloudverge_metaserver.commit.recentrows import WEIGH_EVERY, Kept, KeptSpaces
-from cloudverge_metaserver.commit.restoredfolders import record_restored, restored_folders
+from cloudverge_metaserver.commit.restored import record_restored, restores_among
 from cloudverge_metaserver.commit.workingset import usage_of
 from cloudverge_metaserver.commit.write import (
     write_chunks,
@@ -244,7 +244,7 @@ def _presumed_absent(kept: Kept, batch: Batch) -> Keys | None:
     ops = fresh(batch.entries, kept.admitted.high_water)
     if (kept.ids is None and _brings_ids(ops)) or unrecorded(ops, kept.ws, kept.admitted):
         return None
-    if _needs_attribute_room(kept.admitted, ops) or restored_folders(ops):
+    if _needs_attribute_room(kept.admitted, ops) or restores_among(ops):
         return None
     return presumed_absent(ops, kept.ws) if _chunks_of(batch, ops) <= kept.chunks.keys() else None
 

@@ -19,7 +19,7 @@ from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.database.authors import Authors, authors_of
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.past import IS_BACK, IS_ELSEWHERE
+from cloudverge_metaserver.database.past import FILE_IS_BACK, IS_BACK, IS_ELSEWHERE
 from cloudverge_metaserver.database.places import names_above
 from cloudverge_metaserver.database.restoring import announce_restore
 from cloudverge_metaserver.database.rows import (
@@ -82,17 +82,17 @@ _VERSIONS: Final = f"""
         ) i
         where i.version < n.until and i.version >= n.version
     )
-    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, gone.seq as ended_seq,
+    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, gone.seq as named_until,
         i.ino in (select ino from sources) as is_source,
         i.mode & 61440 = 16384 and i.ino not in (select ino from holders union select ino from sources) as is_elsewhere,
-        (select op from meta.oplog where space = $1 and seq = gone.seq) as ended_by,
+        (select op from meta.oplog where space = $1 and seq = gone.seq and i.deleted) as ended_by,
         extract(epoch from meta.date_of(i.ended_at))::float8 as ended_s,
         who.at_s, who.user_name, who.device_name, (
             select m.number from meta.moments m where m.space = $1 and m.seq >= i.version and m.seq < i.until
             order by m.seq desc limit 1
         ) as number
     from rows i {_WHO.format("i.version")}
-    left join (select ino, max(until) as seq from names group by ino) gone on i.deleted and gone.ino = i.ino
+    left join (select ino, max(until) as seq from names group by ino) gone on gone.ino = i.ino
     order by i.version desc limit {ROWS_MAX}
 """  # noqa: S608  # column lists and our own numbers
 # When the contents or extended attributes of these files changed. Size and mtime do not always show it.
@@ -121,12 +121,15 @@ _LINKS: Final = f"""
 _WAS_LAST: Final = """{0}.deleted and exists (
     select from meta.past_inodes where space = $1 and ino = {0}.ino and deleted and version < {0}.until offset 0
 )"""
-# No restored folder stands for it. "case" keeps the slowest test for the end.
-_IS_MISSING: Final = f"{_WAS_LAST} and case when {IS_BACK} then false else not {IS_ELSEWHERE} end"
+# No restored file or folder stands for it. "case" keeps the slowest test for the end.
+_IS_MISSING: Final = (
+    f"{_WAS_LAST} and case when {IS_BACK} or {FILE_IS_BACK} then false else not {IS_ELSEWHERE} end"
+)
 # The same for queries that drop the contents of deleted folders later.
-_IS_MISSING_AT_TOP: Final = f"""{_WAS_LAST} and case when {{0}}.restored_as is null then true
+_IS_MISSING_AT_TOP: Final = f"""{_WAS_LAST} and case
+    when {{0}}.restored_as is null and {{0}}.restored_file is null then true
     when not exists (select from meta.inodes where space = $1 and ino = {{0}}.parent offset 0) then false
-    else not {IS_BACK} and not {IS_ELSEWHERE} end
+    else not {IS_BACK} and not {IS_ELSEWHERE} and not {FILE_IS_BACK} end
 """
 _IS_FREE: Final = """not exists (
     select from meta.dentries n where n.space = $1 and n.parent = {} and n.name = d.name
@@ -332,7 +335,8 @@ def _version(rows: list[asyncpg.Record], authors: Authors) -> Version:
         oldest["user_name"] or "",
         authors.label(oldest["user_name"] or "", oldest["device_name"] or ""),
         newest["ended_s"] or 0.0 if newest["deleted"] and not newest["is_elsewhere"] else 0.0,
-        newest["ended_seq"] or 0,
+        newest["named_until"] if newest["deleted"] else 0,
         ended_by is not None and preserved_by(ended_by) == newest["ino"],
         ended_by.now_ns if isinstance(ended_by, Unlink) else 0,
+        newest["named_until"] if newest["is_elsewhere"] else 0,
     )

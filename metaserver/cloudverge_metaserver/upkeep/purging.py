@@ -18,7 +18,7 @@ from cloudverge_metaserver.database.keptstates import IN_SNAPSHOT
 from cloudverge_metaserver.database.past import IS_ELSEWHERE
 from cloudverge_metaserver.database.rows import Connection, pack_operation
 from cloudverge_metaserver.upkeep.thinning import TABLES, remove, take_out
-from cloudverge_protocol.errors import Code, Denied, ProtocolFault
+from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused
 from cloudverge_protocol.ids import InodeId, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages import Empty, Purge
 from cloudverge_protocol.moments import PURGED, present
@@ -60,6 +60,25 @@ _IN_TRASH: Final = """
 _EXIST: Final = (
     "select exists (select from meta.inodes where space = $1 and ino = any($2::bigint[]) and nlink > 0)"
 )
+# Whether one of these inodes has a later version, or has got a name later. A row of the present counts if a snapshot
+# shows it, which needs the past of its folder, or if it can have brought a past along from elsewhere.
+_HAS_LATER: Final = """
+    with named as (
+        select max(m.seq) as seq from meta.snapshots join meta.moments m using (space, number) where space = $1
+    )
+    select exists (
+        select from named, unnest($2::bigint[]) k(ino) cross join lateral (
+            select version from meta.past_inodes where space = $1 and ino = k.ino and mode & 61440 <> 16384
+            union all select version from meta.past_dentries where space = $1 and parent = k.ino
+            union all select version from meta.dentries d where space = $1 and parent = k.ino and (
+                version <= named.seq or kind = 16384
+                or exists (select from meta.past_inodes where space = $1 and ino = d.ino offset 0)
+            )
+            union all select version from meta.inodes
+            where space = $1 and ino = k.ino and mode & 61440 <> 16384 and version <= named.seq offset 0
+        ) rows where version > $3
+    )
+"""
 _NAMED_ELSEWHERE: Final = """
     select distinct ino from meta.past_dentries where space + 0 = $1 and deleted
         and ino in (select unnest($2::bigint[])) and not exists (select from unnest($2::bigint[]) k where k = parent)
@@ -104,6 +123,12 @@ async def _reach(
     return list(dict.fromkeys(roots + outer)), list(found)
 
 
+async def _check_nothing_is_later(connection: Connection, message: Purge, found: list[InodeId]) -> None:
+    """The user has named an old path of a folder, and does not mean what has never had that path."""
+    if message.moved_seq and await connection.fetchval(_HAS_LATER, message.space, found, message.moved_seq):
+        raise Refused(Code.NOT_EMPTY, "the folder has versions from after it was moved: purge its new path")
+
+
 class Purging:
     """The handler. ``logged`` tells mounts the new seq of a space."""
 
@@ -125,6 +150,7 @@ class Purging:
             elif not snapshots:
                 roots = [row["ino"] for row in await connection.fetch(_IN_TRASH, message.space, roots)]
             roots, found = await _reach(connection, message.space, roots, snapshots=snapshots)
+            await _check_nothing_is_later(connection, message, found)
             named = await connection.fetch(_SOURCES_IN, message.space, found)
         spared = list({row["ino"] for row in named}.difference(found))
         if len(found) > FILES_MAX:
