@@ -61,3 +61,20 @@ def test_a_file_stays_in_the_trash_if_only_a_copy_or_a_later_file_of_its_name_wa
     ask(mount, "restore", path="r/a")
     (folder / "a").rename(folder / "b")
     assert [each["item"] for each in ask(mount, "trash")["deleted"]] == [item["item"]]
+    ask(mount, "restore", path="r/a")
+    assert (folder / "a").read_text() == "first"
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_the_purge_of_a_restored_and_renamed_file_removes_its_originals(mount, folder, is_deleted):
+    ask(mount, "snapshot", path="", name="kept")
+    for _ in range(2):
+        (folder / "a").unlink()
+        ask(mount, "restore", path="r/a")
+    (folder / "a").rename(mount / "b")
+    mount.sync()
+    if is_deleted:
+        (mount / "b").unlink()
+    ask(mount, "purge", path="b")
+    assert in_trash(mount) == []
+    assert list((mount / ".snapshots/kept/r").iterdir()) == []

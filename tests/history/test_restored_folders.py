@@ -1,6 +1,7 @@
 """A folder from the trash is a new inode. The past of the deleted one must follow it wherever it goes."""
 
 import shutil
+import subprocess
 
 import pytest
 
@@ -175,34 +176,51 @@ def test_a_folder_that_a_rename_has_replaced_gives_versions_to_its_old_path_unti
     assert len(ask(deleted, "history", path="site/key")["versions"]) == 1
 
 
-@pytest.mark.parametrize("then", ["nothing", "new file", "second rename", "deletion"])
+def do(mount, steps):
+    """Each step is a commit and a moment of its own."""
+    for step in steps.split("; "):
+        subprocess.run(["sh", "-c", step], cwd=mount.path, check=True)
+        mount.sync()
+
+
+@pytest.mark.parametrize("then", ["true", "mkdir s/new", "mv s/f s/g", "mv s t", "rm -r s"])
 def test_the_old_path_of_a_folder_without_later_versions_is_purged(mount, then):
-    (mount / "r").mkdir()
-    (mount / "r/key").write_text("secret")
+    do(mount, "mkdir r; touch r/f; echo secret > r/key")
     ask(mount, "snapshot", path="", name="kept")
-    (mount / "r/key").unlink()
-    (mount / "r").rename(mount / "s")
-    mount.sync()
-    if then == "new file":
-        (mount / "s/new").touch()
-    elif then == "second rename":
-        (mount / "s").rename(mount / "t")
-    elif then == "deletion":
-        remove(mount, "s")
+    do(mount, f"rm r/key; mv r s; {then}")
     assert try_program("cv", "purge", mount / "r", "--yes").returncode == 0
     assert not (mount / ".snapshots/kept/r").exists()
     assert in_trash(mount) == []
 
 
-def test_a_purge_of_its_old_path_spares_a_snapshot_with_later_files_of_a_folder(mount):
-    (mount / "r").mkdir()
-    mount.sync()
-    (mount / "r").rename(mount / "s")
-    (mount / "s/new").write_text("later")
+@pytest.mark.parametrize(
+    "steps",
+    [
+        "mkdir s; touch s/f; rm s/f; mv s r; mv r s",
+        "mkdir r; mv r s; touch s/f; rm s/f; mv s r; mv r s",
+        "mkdir r; touch r/f; mv r/f f; echo later > f; rm f; mv r s",
+        "mkdir -p r o/sub; touch o/sub/f; rm o/sub/f; mv r s; mv o s",
+    ],
+)
+def test_a_purge_of_an_old_path_spares_what_was_deleted_under_another_one(mount, steps):
+    do(mount, steps)
+    (item,) = in_trash(mount)
+    assert "never had this path" in try_program("cv", "purge", mount / "r", "--yes").stderr
+    assert in_trash(mount) == [item]
+
+
+def test_a_purge_of_its_old_path_leaves_a_folder_in_later_snapshots(mount):
+    do(mount, "mkdir -p r/sub; echo kept > r/sub/f; mv r s")
     ask(mount, "snapshot", path="", name="kept")
-    (mount / "s/newer").touch()
-    assert try_program("cv", "purge", mount / "r", "--yes").returncode == 1
-    assert (mount / ".snapshots/kept/s/new").read_text() == "later"
+    do(mount, "mkdir s/new s/sub/new; mv s t")
+    ask(mount, "purge", path="r")
+    assert (mount / ".snapshots/kept/s/sub/f").read_text() == "kept\n"
+
+
+def test_a_purge_warns_of_a_moved_folder_only_if_that_has_versions_of_the_path(mount):
+    do(mount, "mkdir r; touch r/old; rm r/old; mv r s; mkdir r; touch r/old r/new")
+    assert ask(mount, "purge", path="r/old")["moved"]
+    assert not ask(mount, "purge", path="r/new")["moved"]
 
 
 def test_a_restore_takes_the_file_that_was_deleted_last_and_not_the_one_written_last(deleted):

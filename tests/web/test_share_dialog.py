@@ -146,6 +146,16 @@ def test_a_shared_file_and_the_folder_of_a_team_come_back_with_undo(ann, bob):
     assert bob.enter(f"docs ({ann.name})").listed() == ["a.txt"]
 
 
+def test_a_folder_that_is_shared_again_takes_the_place_of_the_deleted_one(ann, bob):
+    ann.upload("docs/a.txt", b"first")
+    ann.share("docs", bob.name)
+    ann.do("delete", "docs")
+    ann.upload("docs/b.txt", b"second")
+    ann.share("docs", bob.name)
+    assert "This was deleted." not in bob.get("/shared/with-me").text
+    assert bob.enter(f"docs ({ann.name})").listed() == ["b.txt"]
+
+
 def test_a_new_owner_finds_where_to_accept_and_learns_that_undo_has_ended_a_received_share(ann, bob):
     team = ann.post("/teams", data={"do": "create", "name": "Firm"}).url.path
     ann.post(team, data={"do": "add", "user": bob.name, "role": "owner"})

@@ -30,6 +30,7 @@ from cloudverge_protocol.messages import (
     Versions,
     VersionsReply,
 )
+from cloudverge_protocol.messages.past import Period
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 
 TOGETHER_S = 3600.0  # what was deleted from a folder within this time is brought back together
@@ -214,29 +215,42 @@ class PastFiles:
         """The same without the folders at or above the path that have moved since; and these folders."""
         return await self._walk(path, is_strict=True)
 
-    async def taken_along(self, path: Sequence[bytes]) -> dict[InodeId, int]:
-        """The inodes among ``versions``, each with the seq at which it lost this path with a folder, or 0."""
-        versions = sorted(await self._versions_or_none(path), key=lambda each: each.moved_seq)
-        return {present(each.inode.ino): each.moved_seq for each in versions}
+    async def periods(self, path: Sequence[bytes]) -> dict[InodeId, Period | None]:
+        """The inodes among ``versions``. For those that a folder has taken along: when they had this path."""
+        return {present(each.inode.ino): each.period for each in await self._versions_or_none(path)}
+
+    async def taken_along(self, path: Sequence[bytes]) -> set[InodeId]:
+        """The inodes with earlier versions that had this path, until their folder was moved."""
+        try:
+            versions, _ = await self._walk(path, is_strict=False, follows_moves=True)
+        except Refused:
+            return set()
+        return {
+            present(each.inode.ino)
+            for each in versions
+            if each.period and moment_of(each.inode.ino) and each.inode.version <= each.period[1]
+        }
 
     async def _walk(
-        self, path: Sequence[bytes], *, is_strict: bool
+        self, path: Sequence[bytes], *, is_strict: bool, follows_moves: bool = False
     ) -> tuple[tuple[Version, ...], set[InodeId]]:
-        folders, found, moved = {ROOT_INODE: 0}, list[Version](), set[InodeId]()
+        folders: dict[InodeId, Period | None] = {ROOT_INODE: None}
+        found, moved = list[Version](), set[InodeId]()
         for depth, name in enumerate(path):
             if not folders and not moved:
                 raise Refused(
-                    Code.NOT_FOUND, f"no folder {shown(path[:depth])} is kept: it never existed, or expired"
+                    Code.NOT_FOUND,
+                    f"no folder {shown(path[:depth])} is kept: it was renamed, has expired, or never existed",
                 )
             found = [
-                replace(each, moved_seq=min(moved_seq, each.moved_seq or moved_seq)) if moved_seq else each
-                for folder, moved_seq in folders.items()
+                replace(each, period=_overlap(period, each.period or period)) if period else each
+                for folder, period in folders.items()
                 for each in await self._versions_in(folder, name)
             ]
             if is_strict and (away := await self._moved_among(found)):
                 found, moved = [each for each in found if present(each.inode.ino) not in away], moved | away
             found.sort(key=lambda each: (not moment_of(each.inode.ino), each.inode.version), reverse=True)
-            folders = await self._folders_among(found)
+            folders = await self._folders_among(found, follows_moves=follows_moves)
         times = distinct([each.at_s for each in found])
         return tuple(replace(each, at_s=at_s) for each, at_s in zip(found, times, strict=True)), moved
 
@@ -248,12 +262,16 @@ class PastFiles:
             ino for ino in others if await self._exists(ino) or await self._exists(at_moment(ino, DELETED))
         }
 
-    async def _folders_among(self, versions: Sequence[Version]) -> dict[InodeId, int]:
-        """The present folder and the deleted ones, with ``moved_seq``. A renamed one has taken its history along."""
-        moved = {present(each.inode.ino): each.moved_seq for each in versions}
+    async def _folders_among(
+        self, versions: Sequence[Version], *, follows_moves: bool
+    ) -> dict[InodeId, Period | None]:
+        """The present folder and the deleted ones before it. One that was renamed has taken its history along."""
+        periods = {present(each.inode.ino): each.period for each in versions}
         inos = [each.inode.ino for each in versions if each.inode.is_dir]
         newest = list(dict.fromkeys(map(present, inos)))[:FOLDERS_MAX]
-        return {ino: moved[ino] for ino in newest if ino in inos or not await self._exists(ino)}
+        return {
+            ino: periods[ino] for ino in newest if follows_moves or ino in inos or not await self._exists(ino)
+        }
 
     async def _versions_in(self, folder: InodeId, name: bytes) -> tuple[Version, ...]:
         """Those of a name in a folder that may be deleted.
@@ -269,10 +287,6 @@ class PastFiles:
             if version.ended_s or not await self._exists(present(version.inode.ino)):
                 return version.inode
         return None
-
-    async def existing(self, inos: set[InodeId]) -> set[InodeId]:
-        """Those that are not deleted."""
-        return {ino for ino in inos if await self._exists(ino)}
 
     async def _exists(self, ino: InodeId) -> bool:
         try:
@@ -290,8 +304,8 @@ class PastFiles:
         if now is not None and now.is_dir:
             return await self._deleted_from(path, now.ino)
         own = (await self.own_versions(path))[0] if now is None else ()
-        if own and own[0].ended_s:  # the trash shows the last deletion, not the last save
-            found = [max(own, key=lambda each: each.ended_seq)]
+        if item := _in_trash(own):
+            found = [item]
         else:
             found = [version for version in await self.versions(path) if moment_of(version.inode.ino)]
         if not found:
@@ -337,6 +351,18 @@ class PastFiles:
             if database == each.name or not each.inode.is_file or await self.now((database,), folder) is None:
                 return each.at_s
         return deleted[0].at_s
+
+
+def _overlap(one: Period, other: Period) -> Period:
+    return max(one[0], other[0]), min(one[1], other[1])
+
+
+def _in_trash(versions: Sequence[Version]) -> Version | None:
+    """The last deletion that was not restored. None: the last contents of the path were renamed away."""
+    deleted = sorted((each for each in versions if each.ended_s), key=lambda each: -each.ended_seq)
+    if deleted and deleted[0].is_restored and (left := [each for each in deleted if not each.is_restored]):
+        return left[0]
+    return deleted[0] if versions and versions[0].ended_s else None
 
 
 def _is_half_saved(then: Inode, now: Inode) -> bool:

@@ -47,6 +47,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, ProtocolFa
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode, is_partial
 from cloudverge_protocol.messages import ChangedBy, Moment, Purge, Retention, Snapshot, Trash
+from cloudverge_protocol.messages.past import Period
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.rules.checks import check_name
 
@@ -529,7 +530,8 @@ class PastRequests:
     async def purge(self, request: PurgeRequest) -> Answer:
         """Remove earlier states for good."""
         refusal = await self._sync_what_fits()
-        path, moved, elsewhere = _names(request.path), set[InodeId](), dict[InodeId, int]()
+        path, moved = _names(request.path), set[InodeId]()
+        elsewhere: dict[InodeId, Period | None] = {}
         if items := request.items:
             found = set(map(present, items))
         else:
@@ -539,55 +541,55 @@ class PastRequests:
             found = {present(version.inode.ino) for version in versions}
             found |= {now.ino} if now is not None else set()
             if moved:
-                taken = await self._files.taken_along(path)
-                elsewhere = {ino: seq for ino, seq in taken.items() if ino not in found}
+                periods = await self._files.periods(path)
+                elsewhere = {ino: period for ino, period in periods.items() if ino not in found}
             if refusal and (now is not None or is_unsent(self._vfs.ledger, found.union(elsewhere))):
                 raise refusal  # unsent changes would add states after the purge
         if not found and not moved:
             raise Refused(Code.NOT_FOUND, f"there is no history of {shown(path)}")
+        unreached = (await self._files.taken_along(path)).difference(found, elsewhere) if moved else set()
         check_still_wanted()
         spared = await self._purge_moved(elsewhere)
         await self._purge_all(tuple(found), snapshots=not items)
         await self._vfs.changes.forget_past()
         if not (count := len(found) + len(elsewhere) - spared):
-            later = ", and has later versions" if spared else ""
+            why = ", and has versions that never had this path. To remove these, too," if spared else ":"
             raise Refused(
                 Code.NOT_FOUND,
-                f"{shown(path)}, or a folder above it, was renamed or moved{later}: purge the new path",
+                f"{shown(path)}, or a folder above it, was renamed or moved{why} purge the new path (see cv log)",
             )
-        above = await self._files.existing(moved - elsewhere.keys())  # ``versions`` does not look into these
-        return {"purged": count, "moved": spared + len(above)}
+        return {"purged": count, "moved": spared + len(unreached)}
 
-    async def _purge_moved(self, moved_seqs: dict[InodeId, int]) -> int:
-        """Purge what has lost the path with its folder. Returns how many inodes stay because of later versions."""
+    async def _purge_moved(self, periods: dict[InodeId, Period | None]) -> int:
+        """Purge what has lost the path with its folder. Returns how many of these inodes must keep their past."""
         spared = 0
-        for moved_seq in sorted(set(moved_seqs.values())):
-            inos = tuple(ino for ino, seq in moved_seqs.items() if seq == moved_seq)
+        for period in sorted(set(periods.values()), key=lambda each: each or (0, 0)):
+            inos = tuple(ino for ino in periods if periods[ino] == period)
             try:
-                await self._purge_all(inos, snapshots=True, moved_seq=moved_seq)
+                await self._purge_all(inos, snapshots=True, period=period)
             except Refused as error:
                 if error.code != Code.NOT_EMPTY:
                     raise
                 spared += len(inos)
         return spared
 
-    async def _purge_all(self, inos: tuple[InodeId, ...], *, snapshots: bool, moved_seq: int = 0) -> None:
+    async def _purge_all(
+        self, inos: tuple[InodeId, ...], *, snapshots: bool, period: Period | None = None
+    ) -> None:
         for start in range(0, len(inos), PURGED_AT_ONCE):
-            await self._purge_some(
-                inos[start : start + PURGED_AT_ONCE], snapshots=snapshots, moved_seq=moved_seq
-            )
+            await self._purge_some(inos[start : start + PURGED_AT_ONCE], snapshots=snapshots, period=period)
 
-    async def _purge_some(self, inos: tuple[InodeId, ...], *, snapshots: bool, moved_seq: int) -> None:
+    async def _purge_some(self, inos: tuple[InodeId, ...], *, snapshots: bool, period: Period | None) -> None:
         """Fewer at once if the metaserver refuses them because very many files are below them."""
         try:
             await self._meta.purge(
-                Purge(self._space, self._vfs.ledger.rights.session, inos, snapshots, moved_seq)
+                Purge(self._space, self._vfs.ledger.rights.session, inos, snapshots, period)
             )
         except ProtocolFault:
             if len(inos) == 1:
                 raise
             for half in (inos[: len(inos) // 2], inos[len(inos) // 2 :]):
-                await self._purge_some(half, snapshots=snapshots, moved_seq=moved_seq)
+                await self._purge_some(half, snapshots=snapshots, period=period)
 
 
 def _names(path: str) -> tuple[bytes, ...]:

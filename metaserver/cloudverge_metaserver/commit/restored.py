@@ -2,7 +2,7 @@
 
 The deleted folder keeps the earlier versions of its files, and what was not restored. With this record, they follow the
 new folder when that is renamed or moved. A copy in another place is not recorded, so its source stays in the trash.
-Nor is a second copy, while the first one exists. For a file, the record only keeps the original out of the trash.
+Nor is a second copy, while the first one exists. For a file, only the trash and purges use the record.
 """
 
 import stat

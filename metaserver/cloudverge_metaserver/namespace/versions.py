@@ -55,11 +55,11 @@ _WHO: Final = """
 # like any folder that was renamed.
 _VERSIONS: Final = f"""
     with all_names as (
-        select ino, version, {ID_MAX}::bigint as until, true as is_last, false as is_elsewhere from meta.dentries
-        where space = $1 and parent = $2 and name = $3
+        select ino, version, {ID_MAX}::bigint as until, true as is_last, false as is_elsewhere, false as is_back
+        from meta.dentries where space = $1 and parent = $2 and name = $3
         union all
-        select ino, version, until, deleted, {IS_ELSEWHERE.format("d")} from meta.past_dentries d
-        where space = $1 and parent = $2 and name = $3
+        select ino, version, until, deleted, {IS_ELSEWHERE.format("d")}, {FILE_IS_BACK.format("d")}
+        from meta.past_dentries d where space = $1 and parent = $2 and name = $3
     ), holders as (
         select ino from all_names where is_last and not is_elsewhere
     ), sources as (
@@ -82,7 +82,8 @@ _VERSIONS: Final = f"""
         ) i
         where i.version < n.until and i.version >= n.version
     )
-    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, gone.seq as named_until,
+    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, gone.since as named_since, gone.seq as named_until,
+        i.deleted and i.ino in (select ino from all_names where is_back) as is_restored,
         i.ino in (select ino from sources) as is_source,
         i.mode & 61440 = 16384 and i.ino not in (select ino from holders union select ino from sources) as is_elsewhere,
         (select op from meta.oplog where space = $1 and seq = gone.seq and i.deleted) as ended_by,
@@ -92,7 +93,7 @@ _VERSIONS: Final = f"""
             order by m.seq desc limit 1
         ) as number
     from rows i {_WHO.format("i.version")}
-    left join (select ino, max(until) as seq from names group by ino) gone on gone.ino = i.ino
+    left join (select ino, max(version) as since, max(until) as seq from names group by ino) gone on gone.ino = i.ino
     order by i.version desc limit {ROWS_MAX}
 """  # noqa: S608  # column lists and our own numbers
 # When the contents or extended attributes of these files changed. Size and mtime do not always show it.
@@ -338,5 +339,6 @@ def _version(rows: list[asyncpg.Record], authors: Authors) -> Version:
         newest["named_until"] if newest["deleted"] else 0,
         ended_by is not None and preserved_by(ended_by) == newest["ino"],
         ended_by.now_ns if isinstance(ended_by, Unlink) else 0,
-        newest["named_until"] if newest["is_elsewhere"] else 0,
+        (newest["named_since"], newest["named_until"]) if newest["is_elsewhere"] else None,
+        newest["is_restored"],
     )

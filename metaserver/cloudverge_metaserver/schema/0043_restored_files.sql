@@ -1,6 +1,8 @@
 -- For the last name of a deleted file: the new file that a restore has put in its place, and the folder that it got.
--- Unlike with restored_as, versions and purges do not follow it: the versions of a file belong to its name.
+-- Unlike with restored_as, the list of versions does not follow it: the versions of a file belong to its name.
 alter table meta.past_dentries add column restored_file bigint, add column restored_in bigint;
+create index past_dentries_restored_files on meta.past_dentries ((restored_file + 0), (space + 0))
+    where restored_file + 0 is not null;
 
 -- Whether a file exists, or is in the trash.
 create function meta.is_kept(its_space bigint, file bigint) returns boolean language plpgsql stable cost 1 as $$

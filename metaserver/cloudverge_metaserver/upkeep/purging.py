@@ -21,6 +21,7 @@ from cloudverge_metaserver.upkeep.thinning import TABLES, remove, take_out
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused
 from cloudverge_protocol.ids import InodeId, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages import Empty, Purge
+from cloudverge_protocol.messages.past import Period
 from cloudverge_protocol.moments import PURGED, present
 from cloudverge_protocol.operations import Forget, Operation
 
@@ -60,24 +61,28 @@ _IN_TRASH: Final = """
 _EXIST: Final = (
     "select exists (select from meta.inodes where space = $1 and ino = any($2::bigint[]) and nlink > 0)"
 )
-# Whether one of these inodes has a later version, or has got a name later. A row of the present counts if a snapshot
-# shows it, which needs the past of its folder, or if it can have brought a past along from elsewhere.
-_HAS_LATER: Final = """
-    with named as (
-        select max(m.seq) as seq from meta.snapshots join meta.moments m using (space, number) where space = $1
-    )
-    select exists (
-        select from named, unnest($2::bigint[]) k(ino) cross join lateral (
-            select version from meta.past_inodes where space = $1 and ino = k.ino and mode & 61440 <> 16384
-            union all select version from meta.past_dentries where space = $1 and parent = k.ino
-            union all select version from meta.dentries d where space = $1 and parent = k.ino and (
-                version <= named.seq or kind = 16384
-                or exists (select from meta.past_inodes where space = $1 and ino = d.ino offset 0)
-            )
-            union all select version from meta.inodes
-            where space = $1 and ino = k.ino and mode & 61440 <> 16384 and version <= named.seq offset 0
-        ) rows where version > $3
-    )
+_ORIGINALS: Final = """
+    select d.ino, d.parent from unnest($2::bigint[]) k(ino)
+    cross join lateral (select * from meta.past_dentries where space + 0 = $1 and restored_file + 0 = k.ino offset 0) d
+"""
+# Whether the inodes $2 have a version or name from outside the seqs $3 to $4, or got something later that has a past.
+_HAS_OTHER_TIMES: Final = """
+    select exists (select from unnest($2::bigint[]) k(ino) cross join lateral (
+        select from meta.past_inodes
+        where space = $1 and ino = k.ino and mode & 61440 <> 16384 and (until <= $3 or version > $4)
+        union all
+        select from meta.past_dentries where space = $1 and parent = k.ino and (until <= $3 or version > $4)
+        union all
+        select from meta.dentries d where space = $1 and parent = k.ino and version > $4 and exists (
+            select from meta.past_dentries
+            where space + 0 = $1 and ino + 0 = d.ino and parent <> d.parent
+            union all select from meta.past_dentries where space = $1 and parent = d.ino
+            union all select from meta.dentries where space = $1 and parent = d.ino and kind = 16384 offset 0
+        ) offset 0
+    ) found)
+"""
+_PRESENT_FOLDERS: Final = """
+    select ino from meta.inodes where space = $1 and ino = any($2::bigint[]) and mode & 61440 = 16384 and nlink > 0
 """
 _NAMED_ELSEWHERE: Final = """
     select distinct ino from meta.past_dentries where space + 0 = $1 and deleted
@@ -103,7 +108,7 @@ _LOG: Final = """
 async def _reach(
     connection: Connection, space: SpaceId, roots: list[InodeId], *, snapshots: bool
 ) -> tuple[list[InodeId], list[InodeId]]:
-    """The outermost inodes of a purge, and all of them. The past of a restored folder includes that of its source.
+    """The outermost inodes of a purge, and all of them. The past of a restored item includes that of its source.
 
     A source can have files that were never restored. So the trash keeps it if it can list it in its old place again.
     """
@@ -118,15 +123,22 @@ async def _reach(
             for ino, parent, has_parent in sources
             if snapshots or parent in found or not has_parent
         }
+        if snapshots:
+            parents |= {row["ino"]: row["parent"] for row in await connection.fetch(_ORIGINALS, space, more)}
         waiting = list(parents.keys() - found)
     outer = [ino for ino, parent in parents.items() if parent not in found]
     return list(dict.fromkeys(roots + outer)), list(found)
 
 
-async def _check_nothing_is_later(connection: Connection, message: Purge, found: list[InodeId]) -> None:
+async def _check_all_had_the_path(
+    connection: Connection, message: Purge, period: Period, found: list[InodeId]
+) -> None:
     """The user has named an old path of a folder, and does not mean what has never had that path."""
-    if message.moved_seq and await connection.fetchval(_HAS_LATER, message.space, found, message.moved_seq):
-        raise Refused(Code.NOT_EMPTY, "the folder has versions from after it was moved: purge its new path")
+    outside = {row["ino"] for row in await connection.fetch(_NAMED_ELSEWHERE, message.space, found)}
+    if outside.difference(map(present, message.inodes)) or await connection.fetchval(
+        _HAS_OTHER_TIMES, message.space, found, *period
+    ):
+        raise Refused(Code.NOT_EMPTY, "the folder has versions that never had this path: purge its new path")
 
 
 class Purging:
@@ -150,7 +162,12 @@ class Purging:
             elif not snapshots:
                 roots = [row["ino"] for row in await connection.fetch(_IN_TRASH, message.space, roots)]
             roots, found = await _reach(connection, message.space, roots, snapshots=snapshots)
-            await _check_nothing_is_later(connection, message, found)
+            staying = set[InodeId]()
+            if message.period:  # later states show the present files only with the past of their folders
+                await _check_all_had_the_path(connection, message, message.period, found)
+                staying = {
+                    row["ino"] for row in await connection.fetch(_PRESENT_FOLDERS, message.space, found)
+                }
             named = await connection.fetch(_SOURCES_IN, message.space, found)
         spared = list({row["ino"] for row in named}.difference(found))
         if len(found) > FILES_MAX:
@@ -165,18 +182,26 @@ class Purging:
             found = list(set(found) - shared | set(roots))
         await self._log(message.space, message.session, [Forget(ino) for ino in roots])
         for start in range(0, len(found), AT_ONCE):
+            part = found[start : start + AT_ONCE]
             for table in TABLES:
-                part = found[start : start + AT_ONCE]
-                which, keys = (_IN_BUT, (part, spared)) if table == "dentries" else (_OF, (part,))
+                own = list(set(part) - staying)
+                which, keys = (_IN_BUT, (part, spared)) if table == "dentries" else (_OF, (own,))
                 await self._remove(table, which, message.space, *keys, snapshots=snapshots)
-        async with self._database.connection() as connection:  # this reads all past names
-            folders = [row["parent"] for row in await connection.fetch(_FOLDERS, message.space, roots)]
-        for folder in folders:
-            which = f"{_IN} and ino = any($3::bigint[])"
-            await self._remove("dentries", which, message.space, [folder], roots, snapshots=snapshots)
+        await self._remove_names(message, roots, staying, snapshots=snapshots)
         # Emptying the trash changes the unnamed moments, too, and mounts have cached their rows.
         await self._log(message.space, message.session, [PURGED])
         return Empty()
+
+    async def _remove_names(
+        self, message: Purge, roots: list[InodeId], staying: set[InodeId], *, snapshots: bool
+    ) -> None:
+        """The folders that are ``staying`` keep their names from after the period."""
+        async with self._database.connection() as connection:  # this reads all past names
+            folders = [row["parent"] for row in await connection.fetch(_FOLDERS, message.space, roots)]
+        which = f"{_IN} and ino = any($3::bigint[]) and (ino <> all($4::bigint[]) or version < $5)"
+        later = list(staying.intersection(roots)), message.period[1] if message.period else 0
+        for folder in folders:
+            await self._remove("dentries", which, message.space, [folder], roots, *later, snapshots=snapshots)
 
     async def _remove(self, table: str, which: str, space: SpaceId, *keys: object, snapshots: bool) -> None:
         if not snapshots:

@@ -48,13 +48,16 @@ class Versions(Message, frozen=True):
     restoring: bool = False
 
 
+Period = tuple[int, int]  # from one seq until another
+
+
 class Version(Message, frozen=True):
     """One of them. ``at_s``: when it was committed, by ``user`` on ``device`` (empty: not known any more).
 
     ``ended_s``: when it was deleted; 0: it was changed, or it is the current one. ``ended_seq``: the seq of that
     deletion, which orders those of one commit. ``is_trashed``: see ``Unlink.trashed``. ``unlinked_ns``: the time of
-    the ``Unlink`` on its device, which may have sent it much later; 0: not known. ``moved_seq``: for a folder that has
-    got another path, the seq at which it lost this one.
+    the ``Unlink`` on its device, which may have sent it much later; 0: not known. ``period``: for a folder that
+    has got another path, when it last had this one. ``is_restored``: a deleted file whose restored copy is kept.
     """
 
     inode: Inode
@@ -65,7 +68,8 @@ class Version(Message, frozen=True):
     ended_seq: int = 0
     is_trashed: bool = False
     unlinked_ns: int = 0
-    moved_seq: int = 0
+    period: Period | None = None
+    is_restored: bool = False
 
 
 class VersionsReply(Message, frozen=True):
@@ -217,11 +221,12 @@ class Purge(Message, frozen=True):
     """Remove these inodes of the present or of the trash from the past.
 
     ``snapshots``: also from moments with a name. None, from older clients: only if one of them still exists.
-    ``moved_seq``: if not 0, refuse with NOT_EMPTY instead of removing a version of a file from after this seq.
+    ``period``: when they had the path that the user has named. If the purge would remove what never had that path,
+    it is refused with NOT_EMPTY.
     """
 
     space: SpaceId
     session: SessionId
     inodes: Annotated[tuple[InodeId, ...], Meta(max_length=PURGED_AT_ONCE)]
     snapshots: bool | None = None
-    moved_seq: int = 0
+    period: Period | None = None

@@ -62,7 +62,7 @@ def make_share_list_routes(pages: Pages, file_links: FileLinks | None) -> APIRou
         )
         grants, older = _page_of(sorted(best.values(), key=lambda each: -each.id), before)
         gone = await ask_each(grants, partial(_is_deleted, request, file_links))
-        rows = [_received(each) | {"is_deleted": is_gone} for each, is_gone in zip(grants, gone, strict=True)]
+        rows = _received_rows(list(zip(grants, gone, strict=True)))
         return await pages.page(
             visit, "sharedwithme.html", section="with-me", rows=rows, older=older, **notice_in(request)
         )
@@ -152,6 +152,16 @@ def _given(grants: Sequence[Grant], path: Path | None, space_name: str) -> dict[
         "shares": shares,
         "folder": folder,
     }
+
+
+def _received_rows(shares: Sequence[tuple[Grant, bool | None]]) -> list[dict[str, Any]]:
+    """``shares`` tell whether their item is deleted. Such a one has no row if its path was shared again."""
+    existing = {(each.space, each.path) for each, is_gone in shares if not is_gone}
+    return [
+        _received(each) | {"is_deleted": is_gone}
+        for each, is_gone in shares
+        if not (is_gone and (each.space, each.path) in existing)
+    ]
 
 
 def _received(grant: Grant) -> dict[str, Any]:
