@@ -3,7 +3,7 @@
 import pytest
 
 from tests.history.conftest import ask
-from tests.history.test_restored_folders import delete_for_good, in_trash, remove
+from tests.history.test_restored_folders import delete_for_good, do, in_trash, remove
 
 
 @pytest.fixture
@@ -78,3 +78,16 @@ def test_the_purge_of_a_restored_and_renamed_file_removes_its_originals(mount, f
     ask(mount, "purge", path="b")
     assert in_trash(mount) == []
     assert list((mount / ".snapshots/kept/r").iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "kept"),
+    [("ln r/a h; rm r/a h", "mv r/a b", "h"), ("rm r/a", "mkdir b; mv r/a b; mv b/a r; rm r/a", "r/a")],
+)
+def test_a_purge_spares_an_original_that_the_user_has_not_named(mount, folder, before, after, kept):
+    do(mount, before)
+    ask(mount, "restore", path="r/a")
+    do(mount, after)
+    ask(mount, "purge", path="b")
+    ask(mount, "restore", path=kept)
+    assert (mount / kept).read_text() == "first"

@@ -200,6 +200,7 @@ def test_the_old_path_of_a_folder_without_later_versions_is_purged(mount, then):
         "mkdir r; mv r s; touch s/f; rm s/f; mv s r; mv r s",
         "mkdir r; touch r/f; mv r/f f; echo later > f; rm f; mv r s",
         "mkdir -p r o/sub; touch o/sub/f; rm o/sub/f; mv r s; mv o s",
+        "mkdir r o; touch o/f; rm o/f; mv o r; mv r s",
     ],
 )
 def test_a_purge_of_an_old_path_spares_what_was_deleted_under_another_one(mount, steps):
@@ -207,6 +208,14 @@ def test_a_purge_of_an_old_path_spares_what_was_deleted_under_another_one(mount,
     (item,) = in_trash(mount)
     assert "never had this path" in try_program("cv", "purge", mount / "r", "--yes").stderr
     assert in_trash(mount) == [item]
+
+
+def test_a_purge_of_its_old_path_leaves_a_folder_in_earlier_snapshots(mount):
+    do(mount, "mkdir -p s/sub")
+    ask(mount, "snapshot", path="", name="kept")
+    do(mount, "mv s r; mv r s")
+    ask(mount, "purge", path="r")
+    assert (mount / ".snapshots/kept/s/sub").is_dir()
 
 
 def test_a_purge_of_its_old_path_leaves_a_folder_in_later_snapshots(mount):

@@ -546,17 +546,20 @@ class PastRequests:
             if refusal and (now is not None or is_unsent(self._vfs.ledger, found.union(elsewhere))):
                 raise refusal  # unsent changes would add states after the purge
         if not found and not moved:
-            raise Refused(Code.NOT_FOUND, f"there is no history of {shown(path)}")
+            raise Refused(
+                Code.NOT_FOUND, f"there is no history of {shown(path)}: if it was renamed, try its other name"
+            )
         unreached = (await self._files.taken_along(path)).difference(found, elsewhere) if moved else set()
         check_still_wanted()
         spared = await self._purge_moved(elsewhere)
         await self._purge_all(tuple(found), snapshots=not items)
         await self._vfs.changes.forget_past()
         if not (count := len(found) + len(elsewhere) - spared):
-            why = ", and has versions that never had this path. To remove these, too," if spared else ":"
+            why = ", and has versions that never had this path. To remove all," if spared else ":"
             raise Refused(
                 Code.NOT_FOUND,
-                f"{shown(path)}, or a folder above it, was renamed or moved{why} purge the new path (see cv log)",
+                f"nothing was removed, because {shown(path)}, or a folder above it, was renamed or moved{why}"
+                " purge the new path. cv log of the old one shows it",
             )
         return {"purged": count, "moved": spared + len(unreached)}
 

@@ -61,11 +61,24 @@ _IN_TRASH: Final = """
 _EXIST: Final = (
     "select exists (select from meta.inodes where space = $1 and ino = any($2::bigint[]) and nlink > 0)"
 )
-_ORIGINALS: Final = """
-    select d.ino, d.parent from unnest($2::bigint[]) k(ino)
-    cross join lateral (select * from meta.past_dentries where space + 0 = $1 and restored_file + 0 = k.ino offset 0) d
+# These inodes, and the files from which they were restored, unless a hard link of those is still in the trash.
+_WITH_ORIGINALS: Final = """
+    with recursive found(ino) as (
+        select unnest($2::bigint[])
+        union
+        select d.ino from found k cross join lateral (
+            select ino from meta.past_dentries p where space + 0 = $1 and restored_file + 0 = k.ino and not exists (
+                select from meta.past_dentries
+                where space + 0 = $1 and ino + 0 = p.ino and deleted::int = 1 and restored_file is null offset 0
+            ) offset 0
+        ) d
+    ) select ino from found
 """
-# Whether the inodes $2 have a version or name from outside the seqs $3 to $4, or got something later that has a past.
+_EARLIER_FOLDERS: Final = """
+    select distinct parent from unnest($2::bigint[]) k(ino)
+    cross join lateral (select parent from meta.past_dentries where space + 0 = $1 and ino + 0 = k.ino offset 0) d
+"""
+# Whether the inodes $2 have a version or name from outside the seqs $3 to $4, or a later folder that can have a past.
 _HAS_OTHER_TIMES: Final = """
     select exists (select from unnest($2::bigint[]) k(ino) cross join lateral (
         select from meta.past_inodes
@@ -74,9 +87,7 @@ _HAS_OTHER_TIMES: Final = """
         select from meta.past_dentries where space = $1 and parent = k.ino and (until <= $3 or version > $4)
         union all
         select from meta.dentries d where space = $1 and parent = k.ino and version > $4 and exists (
-            select from meta.past_dentries
-            where space + 0 = $1 and ino + 0 = d.ino and parent <> d.parent
-            union all select from meta.past_dentries where space = $1 and parent = d.ino
+            select from meta.past_dentries where space = $1 and parent = d.ino
             union all select from meta.dentries where space = $1 and parent = d.ino and kind = 16384 offset 0
         ) offset 0
     ) found)
@@ -108,7 +119,7 @@ _LOG: Final = """
 async def _reach(
     connection: Connection, space: SpaceId, roots: list[InodeId], *, snapshots: bool
 ) -> tuple[list[InodeId], list[InodeId]]:
-    """The outermost inodes of a purge, and all of them. The past of a restored item includes that of its source.
+    """The outermost inodes of a purge, and all of them. The past of a restored folder includes that of its source.
 
     A source can have files that were never restored. So the trash keeps it if it can list it in its old place again.
     """
@@ -123,8 +134,6 @@ async def _reach(
             for ino, parent, has_parent in sources
             if snapshots or parent in found or not has_parent
         }
-        if snapshots:
-            parents |= {row["ino"]: row["parent"] for row in await connection.fetch(_ORIGINALS, space, more)}
         waiting = list(parents.keys() - found)
     outer = [ino for ino, parent in parents.items() if parent not in found]
     return list(dict.fromkeys(roots + outer)), list(found)
@@ -134,8 +143,9 @@ async def _check_all_had_the_path(
     connection: Connection, message: Purge, period: Period, found: list[InodeId]
 ) -> None:
     """The user has named an old path of a folder, and does not mean what has never had that path."""
-    outside = {row["ino"] for row in await connection.fetch(_NAMED_ELSEWHERE, message.space, found)}
-    if outside.difference(map(present, message.inodes)) or await connection.fetchval(
+    below = list(set(found).difference(map(present, message.inodes)))
+    folders = {row["parent"] for row in await connection.fetch(_EARLIER_FOLDERS, message.space, below)}
+    if folders.difference(found) or await connection.fetchval(
         _HAS_OTHER_TIMES, message.space, found, *period
     ):
         raise Refused(Code.NOT_EMPTY, "the folder has versions that never had this path: purge its new path")
@@ -161,9 +171,11 @@ class Purging:
                 snapshots = await connection.fetchval(_EXIST, message.space, roots)
             elif not snapshots:
                 roots = [row["ino"] for row in await connection.fetch(_IN_TRASH, message.space, roots)]
+            if snapshots and not message.period:
+                roots = [row["ino"] for row in await connection.fetch(_WITH_ORIGINALS, message.space, roots)]
             roots, found = await _reach(connection, message.space, roots, snapshots=snapshots)
             staying = set[InodeId]()
-            if message.period:  # later states show the present files only with the past of their folders
+            if message.period:  # other states show the present files only with the past of their folders
                 await _check_all_had_the_path(connection, message, message.period, found)
                 staying = {
                     row["ino"] for row in await connection.fetch(_PRESENT_FOLDERS, message.space, found)
@@ -195,13 +207,15 @@ class Purging:
     async def _remove_names(
         self, message: Purge, roots: list[InodeId], staying: set[InodeId], *, snapshots: bool
     ) -> None:
-        """The folders that are ``staying`` keep their names from after the period."""
+        """The folders that are ``staying`` keep their names from outside the period."""
         async with self._database.connection() as connection:  # this reads all past names
             folders = [row["parent"] for row in await connection.fetch(_FOLDERS, message.space, roots)]
-        which = f"{_IN} and ino = any($3::bigint[]) and (ino <> all($4::bigint[]) or version < $5)"
-        later = list(staying.intersection(roots)), message.period[1] if message.period else 0
+        which = (
+            f"{_IN} and ino = any($3::bigint[]) and (ino <> all($4::bigint[]) or until > $5 and version < $6)"
+        )
+        but = list(staying.intersection(roots)), *(message.period or (0, 0))
         for folder in folders:
-            await self._remove("dentries", which, message.space, [folder], roots, *later, snapshots=snapshots)
+            await self._remove("dentries", which, message.space, [folder], roots, *but, snapshots=snapshots)
 
     async def _remove(self, table: str, which: str, space: SpaceId, *keys: object, snapshots: bool) -> None:
         if not snapshots:
