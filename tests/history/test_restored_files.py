@@ -67,6 +67,7 @@ def test_a_file_stays_in_the_trash_if_only_a_copy_or_a_later_file_of_its_name_wa
 
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_the_purge_of_a_restored_and_renamed_file_removes_its_originals(mount, folder, is_deleted):
+    do(mount, "ln r/a link; rm link")
     ask(mount, "snapshot", path="", name="kept")
     for _ in range(2):
         (folder / "a").unlink()

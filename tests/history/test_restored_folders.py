@@ -210,11 +210,22 @@ def test_a_purge_of_an_old_path_spares_what_was_deleted_under_another_one(mount,
     assert in_trash(mount) == [item]
 
 
-def test_a_purge_of_its_old_path_leaves_a_folder_in_earlier_snapshots(mount):
+def test_a_purge_of_an_old_path_spares_the_versions_of_a_hard_link_elsewhere(mount):
+    do(mount, "mkdir r; echo first > h")
+    ask(mount, "snapshot", path="", name="kept")
+    do(mount, "echo second > h; mv r s; ln h s/h")
+    assert "never had this path" in try_program("cv", "purge", mount / "r", "--yes").stderr
+    assert (mount / ".snapshots/kept/h").read_text() == "first\n"
+
+
+def test_a_purge_of_its_old_path_leaves_a_folder_in_earlier_snapshots_only_under_other_names(mount):
     do(mount, "mkdir -p s/sub")
     ask(mount, "snapshot", path="", name="kept")
-    do(mount, "mv s r; mv r s")
+    do(mount, "mv s r")
+    ask(mount, "snapshot", path="", name="purged")
+    do(mount, "mv r s; mv s r; mv r s")
     ask(mount, "purge", path="r")
+    assert not (mount / ".snapshots/purged/r").exists()
     assert (mount / ".snapshots/kept/s/sub").is_dir()
 
 

@@ -559,7 +559,7 @@ class PastRequests:
             raise Refused(
                 Code.NOT_FOUND,
                 f"nothing was removed, because {shown(path)}, or a folder above it, was renamed or moved{why}"
-                " purge the new path. cv log of the old one shows it",
+                " purge the new path. cv log with the old path of that folder shows it",
             )
         return {"purged": count, "moved": spared + len(unreached)}
 

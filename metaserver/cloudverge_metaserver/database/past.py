@@ -38,6 +38,10 @@ IS_BACK: Final = """({0}.restored_as is not null and exists (
 ))"""
 # The new one has another place, also if that is in the trash. It has taken the past of its source along.
 IS_ELSEWHERE: Final = "({0}.restored_as is not null and meta.has_moved({0}))"
+# The file was deleted together with this name.
+WAS_LAST: Final = """{0}.deleted and exists (
+    select from meta.past_inodes where space = $1 and ino = {0}.ino and deleted and version < {0}.until offset 0
+)"""
 # Its file was restored, and the new one exists, or is in the trash itself.
 FILE_IS_BACK: Final = "({0}.restored_file is not null and meta.is_kept({0}.space, {0}.restored_file))"
 # The next commit would record the same moment, because it is the state before that commit.

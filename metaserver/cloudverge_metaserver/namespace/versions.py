@@ -19,7 +19,7 @@ from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.database.authors import Authors, authors_of
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.past import FILE_IS_BACK, IS_BACK, IS_ELSEWHERE
+from cloudverge_metaserver.database.past import FILE_IS_BACK, IS_BACK, IS_ELSEWHERE, WAS_LAST
 from cloudverge_metaserver.database.places import names_above
 from cloudverge_metaserver.database.restoring import announce_restore
 from cloudverge_metaserver.database.rows import (
@@ -118,16 +118,12 @@ _LINKS: Final = f"""
     where kind <> 16384 and exists (select from meta.inodes where space = $1 and ino = b.ino and nlink > 0 offset 0)
     limit {LINKS_MAX}
 """  # noqa: S608
-# The file was deleted together with this name.
-_WAS_LAST: Final = """{0}.deleted and exists (
-    select from meta.past_inodes where space = $1 and ino = {0}.ino and deleted and version < {0}.until offset 0
-)"""
 # No restored file or folder stands for it. "case" keeps the slowest test for the end.
 _IS_MISSING: Final = (
-    f"{_WAS_LAST} and case when {IS_BACK} or {FILE_IS_BACK} then false else not {IS_ELSEWHERE} end"
+    f"{WAS_LAST} and case when {IS_BACK} or {FILE_IS_BACK} then false else not {IS_ELSEWHERE} end"
 )
 # The same for queries that drop the contents of deleted folders later.
-_IS_MISSING_AT_TOP: Final = f"""{_WAS_LAST} and case
+_IS_MISSING_AT_TOP: Final = f"""{WAS_LAST} and case
     when {{0}}.restored_as is null and {{0}}.restored_file is null then true
     when not exists (select from meta.inodes where space = $1 and ino = {{0}}.parent offset 0) then false
     else not {IS_BACK} and not {IS_ELSEWHERE} and not {FILE_IS_BACK} end
@@ -170,7 +166,7 @@ _TRASH: Final = f"""
 _LEFT_BEHIND: Final = f"""
     with recursive pairs(earlier, folder) as (
         select d.ino, d.restored_as from meta.past_dentries d
-        where d.space + 0 = $1 and {IS_BACK.format("d")} and {_WAS_LAST.format("d")}
+        where d.space + 0 = $1 and {IS_BACK.format("d")} and {WAS_LAST.format("d")}
         union
         select d.ino, n.ino from meta.past_dentries d {_SUCCESSOR.format("d.parent")}
         where d.space + 0 = $1 and d.kind = 16384 and {_IS_MISSING_AT_TOP.format("d")}

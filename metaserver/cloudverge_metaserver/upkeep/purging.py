@@ -15,7 +15,7 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past, fenced
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.keptstates import IN_SNAPSHOT
-from cloudverge_metaserver.database.past import IS_ELSEWHERE
+from cloudverge_metaserver.database.past import IS_ELSEWHERE, WAS_LAST
 from cloudverge_metaserver.database.rows import Connection, pack_operation
 from cloudverge_metaserver.upkeep.thinning import TABLES, remove, take_out
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused
@@ -62,21 +62,23 @@ _EXIST: Final = (
     "select exists (select from meta.inodes where space = $1 and ino = any($2::bigint[]) and nlink > 0)"
 )
 # These inodes, and the files from which they were restored, unless a hard link of those is still in the trash.
-_WITH_ORIGINALS: Final = """
+_WITH_ORIGINALS: Final = f"""
     with recursive found(ino) as (
         select unnest($2::bigint[])
         union
         select d.ino from found k cross join lateral (
             select ino from meta.past_dentries p where space + 0 = $1 and restored_file + 0 = k.ino and not exists (
-                select from meta.past_dentries
-                where space + 0 = $1 and ino + 0 = p.ino and deleted::int = 1 and restored_file is null offset 0
+                select from (select * from meta.past_dentries where space + 0 = $1 and ino + 0 = p.ino offset 0) n
+                where n.restored_file is null and {WAS_LAST.format("n")}
             ) offset 0
         ) d
     ) select ino from found
-"""
-_EARLIER_FOLDERS: Final = """
-    select distinct parent from unnest($2::bigint[]) k(ino)
-    cross join lateral (select parent from meta.past_dentries where space + 0 = $1 and ino + 0 = k.ino offset 0) d
+"""  # noqa: S608  # our own text
+_ALL_PARENTS: Final = """
+    select distinct parent from unnest($2::bigint[]) k(ino) cross join lateral (
+        select parent from meta.past_dentries where space + 0 = $1 and ino + 0 = k.ino
+        union all select parent from meta.dentries where space + 0 = $1 and ino + 0 = k.ino offset 0
+    ) d
 """
 # Whether the inodes $2 have a version or name from outside the seqs $3 to $4, or a later folder that can have a past.
 _HAS_OTHER_TIMES: Final = """
@@ -106,6 +108,10 @@ _IN: Final = "space = $1 and parent = any($2::bigint[])"
 # The name of a source ties it to its restored folder, so it stays unless the source itself is purged.
 _SOURCES_IN: Final = f"select ino from meta.past_dentries where {_IN} and restored_as is not null"  # noqa: S608
 _IN_BUT: Final = f"{_IN} and ino <> all($3::bigint[])"
+_NAMES: Final = f"""{_IN} and ino = any($3::bigint[]) and (ino <> all($4::bigint[]) or exists (
+    select from meta.past_dentries n
+    where n.space = $1 and n.parent = p.parent and n.name = p.name and n.ino = p.ino and n.until > $5 and n.version < $6
+))"""
 _OF: Final = "space = $1 and ino = any($2::bigint[])"
 _LOG: Final = """
     with logged as (
@@ -144,7 +150,7 @@ async def _check_all_had_the_path(
 ) -> None:
     """The user has named an old path of a folder, and does not mean what has never had that path."""
     below = list(set(found).difference(map(present, message.inodes)))
-    folders = {row["parent"] for row in await connection.fetch(_EARLIER_FOLDERS, message.space, below)}
+    folders = {row["parent"] for row in await connection.fetch(_ALL_PARENTS, message.space, below)}
     if folders.difference(found) or await connection.fetchval(
         _HAS_OTHER_TIMES, message.space, found, *period
     ):
@@ -207,15 +213,12 @@ class Purging:
     async def _remove_names(
         self, message: Purge, roots: list[InodeId], staying: set[InodeId], *, snapshots: bool
     ) -> None:
-        """The folders that are ``staying`` keep their names from outside the period."""
+        """The folders that are ``staying`` lose only the name that they had in the period."""
         async with self._database.connection() as connection:  # this reads all past names
             folders = [row["parent"] for row in await connection.fetch(_FOLDERS, message.space, roots)]
-        which = (
-            f"{_IN} and ino = any($3::bigint[]) and (ino <> all($4::bigint[]) or until > $5 and version < $6)"
-        )
         but = list(staying.intersection(roots)), *(message.period or (0, 0))
         for folder in folders:
-            await self._remove("dentries", which, message.space, [folder], roots, *but, snapshots=snapshots)
+            await self._remove("dentries", _NAMES, message.space, [folder], roots, *but, snapshots=snapshots)
 
     async def _remove(self, table: str, which: str, space: SpaceId, *keys: object, snapshots: bool) -> None:
         if not snapshots:
