@@ -26,7 +26,7 @@ async def test_changes_of_other_devices_do_not_hide_a_new_link(link):
         SimpleNamespace(people=people, given=[], is_auth_away=False),
         Remembered(),
     )
-    visit.named_places = AsyncMock(return_value={})
+    visit.shown_places = visit.named_places = AsyncMock(return_value={})
     visit.opened = {}
     visit.files, visit.places = AsyncMock(return_value=files), AsyncMock(return_value=[])  # type: ignore[method-assign]
     request = SimpleNamespace(state=SimpleNamespace(visit=visit), query_params={}, method="POST")
