@@ -5,7 +5,7 @@ import json
 import pytest
 
 from cloudverge_metaserver.access import subtree
-from cloudverge_metaserver.commit import load, restoredfolders
+from cloudverge_metaserver.commit import load, restored
 from cloudverge_metaserver.database import past
 from cloudverge_metaserver.namespace import listings, singlerows, versions
 from cloudverge_metaserver.upkeep import thinning
@@ -110,8 +110,9 @@ async def test_the_trash_is_not_read_once_for_each_of_its_files(first_deletion, 
     assert rows_read(json.loads(text)[0]["Plan"]) < 30_000, text
 
 
-async def test_the_restore_of_a_folder_does_not_read_the_rest_of_the_past(first_deletion):
-    query = f"explain (analyze, format json) {restoredfolders._RECORD}"
+@pytest.mark.parametrize("record", [restored._RECORD_FOLDER, restored._RECORD_FILE], ids=["folder", "file"])
+async def test_a_restore_does_not_read_the_rest_of_the_past(first_deletion, record):
+    query = f"explain (analyze, format json) {record}"
     ((text,),) = await first_deletion.sql(query, 1, 8, 50_000, 7, b"f8")
     assert rows_read(json.loads(text)[0]["Plan"]) < 20, text
 
