@@ -216,7 +216,7 @@ _INVITATIONS = """
 select case when u.id is null then 'invitation' else 'account' end as kind, i.created_at as at, i.id,
     coalesce('invited ' || u.name, '') as name, case when i.admin then 'administrator' else '' end as role
 from invites i left join users u on u.id = i.used_by and u.disabled_at is null
-where (u.id is not null or i.id in (select id from open_invites)) and i.id::text in (
+where (u.id is not null or i.id in (select id from unused_invites)) and i.id::text in (
     select split_part(detail, ':', 1) from audit where device_id = any($1) and action = 'invite.make'
 ) order by u.id is not null, i.id desc
 """

@@ -1,7 +1,8 @@
 """Invitations: one-time secrets for signing up, or for becoming an administrator.
 
 Only their hashes are stored. Each invitation works once, even with simultaneous attempts. The transaction of the
-sign-up uses it, so a failed sign-up leaves it valid.
+sign-up uses it, so a failed sign-up leaves it valid. An unused invitation is paused while its maker is not an active
+administrator (the view ``open_invites``).
 """
 
 import secrets
@@ -23,8 +24,11 @@ if TYPE_CHECKING:
     from asyncpg.pool import PoolConnectionProxy
 
 MAX_LISTED: Final = 1000
-NOT_VALID: Final = "this invitation is not valid: it is misspelt, used, revoked or expired. Ask for a new one"
-State = Literal["open", "used", "revoked", "expired"]
+NOT_VALID: Final = (
+    "this invitation is not valid: it is misspelt, used, revoked or expired, "
+    "or its maker may not invite any more. Ask for a new one"
+)
+State = Literal["open", "paused", "used", "revoked", "expired"]
 
 
 class Invite(msgspec.Struct, frozen=True):
@@ -93,7 +97,7 @@ async def list_invites(pool: asyncpg.Pool) -> list[Invite]:
 
 
 async def revoke(pool: asyncpg.Pool, caller: Caller, invite: int) -> None:
-    """Revoke an unused invitation; raises Refused(NOT_FOUND)."""
+    """Revoke an unused invitation, also a paused one; raises Refused(NOT_FOUND)."""
     async with transaction(pool) as connected:
         if await connected.fetchval(_REVOKE, invite) is None:
             raise Refused(Code.NOT_FOUND, "there is no such open invitation")
@@ -153,10 +157,12 @@ async def join_team(connected: "PoolConnectionProxy", secret: str, actor: Actor)
 async def claim(pool: asyncpg.Pool, caller: Caller, secret: str) -> None:
     """Make the caller an administrator; raises Denied(FORBIDDEN), or Refused(EXISTS) if the caller already is one."""
     async with transaction(pool) as connected:
-        if await connected.fetchval(_PROMOTE, caller.user) is None:
+        if await connected.fetchval(_LOCK_USER, caller.user):
             raise Refused(Code.EXISTS, "you are already an administrator; the invitation was not used")
         if not await use(connected, secret, caller.user):
             raise Denied(Code.FORBIDDEN, NOT_VALID)
+        # The promotion comes last, or it would make the caller's own paused invitation work again.
+        await connected.execute(_PROMOTE, caller.user)
         await audit.record(connected, caller, ACCOUNTS, "admin.claim", caller.user_name)
 
 
@@ -181,7 +187,8 @@ select i.id, i.admin, coalesce(m.name, '') as by, i.created_at, i.until, coalesc
         where s.id = i.space_id and s.deleted_at is null and m.disabled_at is null
     ), '') as team,
     case when i.used_at is not null then 'used' when i.revoked_at is not null then 'revoked'
-         when i.until <= now() then 'expired' when m.deleted_at is not null then 'revoked' else 'open' end as state
+         when i.until <= now() then 'expired' when m.deleted_at is not null then 'revoked'
+         when i.id in (select id from open_invites) then 'open' else 'paused' end as state
 from invites i left join users m on m.id = i.made_by left join users u on u.id = i.used_by
 order by i.id desc limit $1
 """
@@ -194,6 +201,7 @@ _TAKE_ADDRESS = """
 insert into emails (user_id, address) select $2, mailed_to from invites where hash = $1 and mailed_to <> ''
 """
 _KIND = "select admin from open_invites where hash = $1"
-_REVOKE = "update open_invites set revoked_at = now() where id = $1 returning id"
+_REVOKE = "update unused_invites set revoked_at = now() where id = $1 returning id"
 _USE = "update open_invites set used_at = now(), used_by = $2 where hash = $1 returning admin"
-_PROMOTE = "update users set admin = true where id = $1 and not admin returning id"
+_LOCK_USER = "select admin from users where id = $1 for no key update"
+_PROMOTE = "update users set admin = true where id = $1"

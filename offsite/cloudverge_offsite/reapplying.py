@@ -39,7 +39,7 @@ _LOG: Final = """
 """
 _WAYS_TO_ADMINISTER: Final = """
     select exists (select from users where admin and disabled_at is null)
-        or exists (select from open_invites where admin)
+        or exists (select from open_invites o join invites i using (id) where o.admin and i.made_by is null)
 """
 _GROUPS: Final = "groups (an owner ends one with cv member remove SPACE group:NAME)"
 _EMAILS: Final = "addresses that can reset a password (cv admin user passwd NAME removes one)"

@@ -153,14 +153,17 @@ class InviteMade(BaseModel):
 
 
 class InviteOut(BaseModel):
-    """An invitation. ``by`` is "" for the one of the operator. ``until`` in Unix seconds, 0: no end."""
+    """An invitation. ``by`` is "" for the one of the operator. ``until`` in Unix seconds, 0: no end.
+
+    An unused invitation is "paused" while its maker is not an active administrator.
+    """
 
     id: int
     admin: bool
     by: str
     created_at: datetime
     until: int
-    state: Literal["open", "used", "revoked", "expired"]
+    state: Literal["open", "paused", "used", "revoked", "expired"]
     used_by: str
     to: str = ""
     team: str = ""
