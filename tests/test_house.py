@@ -19,7 +19,7 @@ LONG_FUNCTIONS: dict[str, int] = {
     "tests/fixtures/rights/play.py::tickets": 52,
 }
 FILE_NAME = re.compile(r"`([\w./-]+\.(?:py|md|sql|toml))`")
-TEST_NAME = re.compile(r"`(test_\w+)`")
+TEST_NAME = re.compile(r"`(test_\w+|test_case\[\w+\])`")
 
 
 def tracked(pattern: str) -> list[Path]:
@@ -120,7 +120,9 @@ def test_every_promise_names_tests_that_exist():
     tests = "\n".join(path.read_text() for path in SOURCES if path.name.startswith("test_"))
     named = set(TEST_NAME.findall(promises))
     assert named
-    assert not named - set(re.findall(r"\bdef (test_\w+)", tests))
+    cases = "\n".join(path.read_text() for path in (ROOT / "tests/simulation/world").glob("*cases.py"))
+    simulated = {f"test_case[{name}]" for name in re.findall(r"\bdef (\w+)", cases)}
+    assert not named - set(re.findall(r"\bdef (test_\w+)", tests)) - simulated
     promised = [part for part in re.split(r"\n(?=- |\n)", promises) if part.startswith("- ")]
     assert not [part for part in promised if not TEST_NAME.search(part)], "a promise without a test"
 
