@@ -3,10 +3,12 @@
 import os
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 MOUNTINFO = Path("/proc/self/mountinfo")
+_START_BYTES = 64  # of a table. The kernel makes only as many lines as are read.
 
 
 class MountedThere(NamedTuple):
@@ -67,3 +69,43 @@ def filesystem_of(path: Path) -> str:
 
 def _table() -> str:
     return os.fsdecode(MOUNTINFO.read_bytes())  # paths can have any bytes
+
+
+def own_table() -> str:
+    """The text of this process's mount table. Raises OSError."""
+    return _table()
+
+
+def tables_of_all_processes() -> Iterator[str]:
+    """The text of each different mount table that a visible process has. Raises OSError.
+
+    The first line identifies a table, because a mount's id belongs to one namespace. The links in /proc/PID/ns would
+    do that, too, but only root may read those of other users.
+    """
+    seen = set[bytes]()
+    for process in filter(str.isdigit, os.listdir("/proc")):
+        # The process may have ended.
+        with suppress(OSError), open(f"/proc/{process}/mountinfo", "rb", buffering=0) as file:
+            start = file.read(_START_BYTES)
+            if start not in seen:
+                text = os.fsdecode(start + file.readall())
+                seen.add(start)
+                yield text
+
+
+def mounts_inside(text: str, device: str) -> set[str]:
+    """The files and folders of ``device`` on which something is mounted, in the text of a mount table. Pure.
+
+    The paths begin at the root of that filesystem, also if the table shows it through a bind mount of a folder.
+    """
+    if f" {device} " not in text:
+        return set()
+    # The fields are: id, id of the parent, device, folder of that filesystem, mountpoint.
+    rows = [words for line in text.split("\n") if len(words := line.split(" ", 5)) > 5]
+    outer = {row[0]: row for row in rows if row[2] == device}
+    found = set[str]()
+    for row in rows:
+        if (parent := outer.get(row[1])) is not None:
+            below = row[4].removeprefix(parent[4])
+            found.add(_unescape("/".join(filter(None, f"{parent[3]}/{below}".split("/")))))
+    return found - {""}  # the root has no name that the kernel could drop

@@ -63,6 +63,7 @@ QUICK_BYTES: Final = (
 LOG_CHANGES: Final = 2  # of a late file that is opened for each line; one can be a further save
 UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
 
+Known = Callable[[Iterable[int]], tuple[list[int], list[tuple[int, bytes]]]]  # see ``Vfs.cached_by_kernel``
 _log = structlog.get_logger()
 
 
@@ -82,7 +83,7 @@ class KernelCaches(Protocol):
     def drop(
         self, inodes: list[int], names: list[tuple[int, bytes]], done: Callable[[], None] = ...
     ) -> None: ...
-    async def shorten(self, known: Callable[[], tuple[list[int], list[tuple[int, bytes]]]]) -> None: ...
+    async def shorten(self, known: Known) -> None: ...
     def lengthen(self) -> None: ...
     def watch(self, foreign: Collection[int]) -> None: ...
     async def forget(self, units: Collection[int]) -> None: ...
@@ -103,7 +104,7 @@ class Recalls:
         leases: Leases,
         locks: SharedLocks,
         changes: RemoteChanges,
-        known: Callable[[], tuple[list[int], list[tuple[int, bytes]]]],
+        known: Known,
         lent: LentFolders,
     ) -> None:
         self.lent = lent
@@ -128,6 +129,7 @@ class Recalls:
         async for _ in Rounds(LOOK_EVERY_S, has_work=lambda: len(self._leases.known.held) > HELD_MAX // 2):
             leases = self._leases
             if leases.others and leases.is_idle(REST_AFTER_S):
+                await self._shorten()
                 await self._return(Leaving(set(), is_all=True), rests=True)
             elif len(leases.known.held) > HELD_MAX:
                 await self._return(Leaving(set[int](leases.known.held) - self._used()))
@@ -182,8 +184,7 @@ class Recalls:
                 await self._try(self._ledger.cover.secure)
         leases, asked = self._leases, set[int](recall.units)
         await self._use_turn()
-        if self.kernel is not None:
-            await self.kernel.shorten(self._known)
+        await self._shorten()
         # A file without a lease of its own here is committed only with its folder.
         above = {unit for ino in asked - leases.known.held.keys() for unit in self._guard.unit_known(ino)}
         used = set() if WHOLE_SPACE in asked else self._used() - asked - above
@@ -226,6 +227,7 @@ class Recalls:
         unit of its own here, too.
         """
         leases, asked = self._leases, set[int](recall.units)
+        await self._shorten()
         await self._ledger.cover.prepared(PREPARE_S)
         if (moves := self._guard.folder_moves) > self._committed_moves and not self._ledger.cover.is_doubtful:
             with self._ledger.cover.committing():
@@ -292,6 +294,10 @@ class Recalls:
         """See ``LeaseHolder``."""
         if not self._leases.others and self.kernel is not None:
             self.kernel.lengthen()
+
+    async def _shorten(self) -> None:
+        if self.kernel is not None:
+            await self.kernel.shorten(self._known)
 
     async def _forget(self, units: Collection[int]) -> None:
         if self.kernel is None:

@@ -76,7 +76,7 @@ from cloudverge_protocol.messages import Purge
 RETRY_EVERY_S: Final = 1.0
 END_MARKS_EVERY_S: Final = 3.0
 LOADING_CALLS: Final = ("lookup", "getattr", "readdir", "readdirplus")
-ROOT_NAMES_MAX: Final = 10_000
+CACHED_NAMES_MAX: Final = 1_000_000  # of one folder
 OUTDATED: Final = "files may be outdated: the changes of other devices are being read"
 
 _log = structlog.get_logger()
@@ -567,12 +567,15 @@ class Vfs:
         """The paths of these inodes, without asking the metaserver."""
         return KnownPaths(self.ledger.rows, inos)
 
-    def cached_by_kernel(self) -> tuple[list[int], list[tuple[int, bytes]]]:
-        """The inodes and names that the kernel must forget, so that no file of the space stays reachable."""
-        rows = self.ledger.rows
-        names = {name for name, entry in rows.changed_names(ROOT_INODE).items() if entry is not None}
-        names.update(row[1] for row in rows.replica.page(ROOT_INODE, 0, ROOT_NAMES_MAX))
-        return [ROOT_INODE, *self.handles.inodes()], [(int(ROOT_INODE), name) for name in names]
+    def cached_by_kernel(self, folders: Iterable[int] = ()) -> tuple[list[int], list[tuple[int, bytes]]]:
+        """The open files, and the known names in the root and in ``folders``, which have the kernel's numbers."""
+        rows, found = self.ledger.rows, list[tuple[int, bytes]]()
+        for folder in {int(ROOT_INODE), *folders}:
+            real = self.successors.real(folder)
+            names = {name for name, entry in rows.changed_names(real).items() if entry is not None}
+            names.update(row[1] for row in rows.replica.page(real, 0, CACHED_NAMES_MAX))
+            found += ((folder, name) for name in names)
+        return [ROOT_INODE, *self.handles.inodes()], found
 
     def abandon(self) -> None:
         """Close the files as they are, without writing to them."""

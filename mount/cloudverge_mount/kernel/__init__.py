@@ -5,7 +5,7 @@ Reading order:
 - the sub-package protocol, then device, requestloop, timeouts, polling;
 - from requests to ``FileSystem`` calls: handlers, filesizes, refusals, goneinodes, slowreads, listingsize;
 - events for programs that watch files: replayanswers;
-- the mount: bindings, mount, directmount, kernelcache, mountoptions;
+- the mount: bindings, mount, directmount, kernelcache, innermounts, mountoptions;
 - the directory under it: mounttable, emptymountpoint, watchdog;
 - the sub-package pyfuse, the second binding.
 """

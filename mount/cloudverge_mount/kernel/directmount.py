@@ -19,7 +19,13 @@ from cloudverge_mount.kernel.handlers import INTERRUPTIBLE, SLOW_TIMEOUTS_S, Han
 from cloudverge_mount.kernel.mount import BACKGROUND_MAX, KernelMount
 from cloudverge_mount.kernel.mounttable import unmount
 from cloudverge_mount.kernel.protocol import notifications
-from cloudverge_mount.kernel.protocol.abi import MINOR_OF_EPOCHS, READ_BUFFER_MIN, Init, Opcode
+from cloudverge_mount.kernel.protocol.abi import (
+    MINOR_OF_EPOCHS,
+    MINOR_OF_EXPIRY,
+    READ_BUFFER_MIN,
+    Init,
+    Opcode,
+)
 from cloudverge_mount.kernel.protocol.arguments import Init as Offer
 from cloudverge_mount.kernel.protocol.handshake import WANTED, Handshake, Unsupported, negotiate
 from cloudverge_mount.kernel.protocol.requests import BadRequest, Decoder
@@ -63,6 +69,7 @@ class DirectMount(KernelMount):
         self.missing = agreed.missing
         self.has_acls = Init.DONT_MASK in agreed.flags
         self.has_epochs = agreed.minor >= MINOR_OF_EPOCHS
+        self.has_expiry = agreed.minor >= MINOR_OF_EXPIRY
         only_uid = os.getuid() if "allow_root" in self._options else None
         # With allow_root, the mount refuses other users when they open a folder. So the kernel must ask.
         opens_folders = only_uid is not None or Init.NO_OPENDIR_SUPPORT not in agreed.flags
@@ -85,6 +92,7 @@ class DirectMount(KernelMount):
             slow_timeouts_s=SLOW_TIMEOUTS_S,
             interruptible=INTERRUPTIBLE,
             only_uid=only_uid,
+            must_stay_cached=lambda name: not self.is_revoked and self.inner_mounts.may_lead_to_one(name),
             progress=lambda opcode: self._progress(Opcode(opcode).name.lower()),
         )
 
@@ -128,7 +136,8 @@ class DirectMount(KernelMount):
 
     def invalidate_entry(self, parent: int, name: bytes) -> None:
         """See ``KernelMount``."""
-        os.write(self._fd, notifications.inval_entry(parent, name))
+        expire_only = self.has_expiry and not self.is_revoked
+        os.write(self._fd, notifications.inval_entry(parent, name, expire_only=expire_only))
 
     def renew_names(self) -> None:
         """See ``KernelMount``."""

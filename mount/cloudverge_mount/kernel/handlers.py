@@ -255,6 +255,7 @@ class Handlers:
             )
         else:
             await self._files.rename(request.node, body.name, body.new_parent, body.new_name, body.flags)
+        self._lasting.told.update((request.node, body.new_parent))  # a moved name keeps its time in the cache
         return replies.ok(request.unique)
 
     # --- attributes --------------------------------------------------------------------------------------

@@ -30,7 +30,9 @@ _NO_EFFECT: Final = {
     "dirsync": "changes of folders are stored in the background; use fsync or cv sync where it matters",
 }
 _NOT_POSSIBLE: Final = {"remount": "run mount -o remount,bind,... DIR as root instead"}
-OWN_WORDS: Final = frozenset(("preserve_owner", "nonempty", "acl", "noinotify", "nosnapshots", "noshared"))
+OWN_WORDS: Final = frozenset(
+    ("preserve_owner", "nonempty", "acl", "innermounts", "noinotify", "nosnapshots", "noshared")
+)
 LIMITS: Final = ("cache", "unsent", "upload", "download")
 OWN_VALUES: Final = frozenset(
     (
@@ -56,6 +58,8 @@ MEANINGS: Final = {
     "the local disk then.",
     "cache=SIZE, unsent=SIZE, upload=RATE, download=RATE": "The limits of cv limit, for this mount only. A rate is a "
     "size for each second, such as upload=500K.",
+    "innermounts": "Expect other filesystems to be mounted inside this mount, as by containers, and keep them mounted "
+    "on every kernel. The kernel then caches names only briefly, which is slower.",
     "nosnapshots": "Do not offer the hidden folder .snapshots.",
     "noshared": "Mount only your own space, without the folder Shared for team spaces and shared folders.",
     "noinotify": "Send no inotify events for the changes of other devices.",
@@ -89,6 +93,7 @@ class MountOptions(NamedTuple):
     preserve_owner: bool = False
     nonempty: bool = False
     acl: bool = False
+    innermounts: bool = False  # the kernel is never made to drop a name
     noinotify: bool = False  # programs get no events for changes of other devices
     nosnapshots: bool = False  # folders do not have .snapshots
     noshared: bool = False  # team spaces and shared folders are not shown

@@ -99,8 +99,8 @@ class ReplayAnswers:
 
     def _entry(self, request: Request, inode: Inode) -> bytes:
         shown = inode if inode.ino >= SIMULATED else self._current(inode)
-        if shown is None:
-            return replies.error(request.unique, errno.EAGAIN)
+        if shown is None:  # after other errors, the kernel drops the name and detaches inner mounts
+            return replies.error(request.unique, errno.ENOMEM)
         self._on_shown(shown)
         return replies.entry(request.unique, shown, 0, 0)
 

@@ -28,6 +28,7 @@ from trio.lowlevel import Task
 from cloudverge_mount.kernel.polling import Readiness
 from cloudverge_mount.kernel.protocol import replies
 from cloudverge_mount.kernel.protocol.abi import Opcode
+from cloudverge_mount.kernel.protocol.arguments import Lookup
 from cloudverge_mount.kernel.protocol.requests import BadRequest, Decoder, Request
 from cloudverge_mount.kernel.timeouts import Timeouts
 from cloudverge_protocol.checksum import Buffer
@@ -127,6 +128,7 @@ class RequestLoop:
         progress: Callable[[int], int] = lambda opcode: 0,
         interruptible: Iterable[int] = (),
         only_uid: int | None = None,
+        must_stay_cached: Callable[[bytes], bool] = lambda name: False,
     ) -> None:
         self._fd = fd
         self._decode = decoder.decode
@@ -137,6 +139,7 @@ class RequestLoop:
         self._errno_after = errno_after
         self._timeouts = Timeouts(timeout_s, slow_timeouts_s or {}, interruptible, progress)
         self._only_uid = only_uid
+        self._must_stay_cached = must_stay_cached
         self._readiness = Readiness(fd)
         self._reader: Task | None = None
         self._idle: deque[Task] = deque()
@@ -319,6 +322,8 @@ class RequestLoop:
         return request.uid in (self._only_uid, 0) or request.opcode in _OF_OPEN_FILES
 
     def _refuse(self, request: Request, verdict: int) -> None:
+        if isinstance(request.body, Lookup) and self._must_stay_cached(request.body.name):
+            verdict = errno.ENOMEM  # after other errors, the kernel drops the name and detaches inner mounts
         if request.opcode not in (Opcode.FORGET, Opcode.BATCH_FORGET):
             self._write(replies.error(request.unique, verdict))
 

@@ -22,7 +22,7 @@ from typing import Any, Final
 import structlog
 import trio
 
-from cloudverge_client.sharing.foreignevents import Event
+from cloudverge_client.sharing.foreignevents import Event, Kind, Place
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_mount.kernel.mount import KernelMount
 from cloudverge_mount.kernel.replayanswers import SIMULATED, ReplayAnswers
@@ -41,8 +41,13 @@ PAUSE_S: Final = 0.05
 IDLE_S: Final = 60.0
 RETRY_S: Final = 1.0
 ATTEMPTS: Final = 10  # of one call
-_RACES: Final = (errno.EAGAIN, errno.ENOENT)  # with a newer change, or with the lookup of a program
+_RACES: Final = (errno.ENOMEM, errno.ENOENT)  # with a newer change, or with the lookup of a program
 _log = structlog.get_logger()
+
+
+def _hidden_by(event: Event) -> tuple[Place | None, ...]:
+    """The present names that the kernel is told not to have while this event is repeated. Pure."""
+    return (event.place if event.kind in (Kind.CREATED, Kind.REPLACED, Kind.REMOVED) else None, event.to)
 
 
 class InotifyReplay:
@@ -52,6 +57,7 @@ class InotifyReplay:
         self._arguments = (str(config.mountpoint), *kernel.device.split(":"))
         is_off = config.options.noinotify or config.options.read_only  # the kernel refuses the calls then
         self._answers = None if is_off else kernel.replay
+        self._inner_mounts = kernel.inner_mounts
         self._vfs = vfs
         self._changes = vfs.foreign_changes()
         self._folders = WorkingFolders(config.mountpoint, vfs)
@@ -152,6 +158,8 @@ class InotifyReplay:
         planned = scene(event, way, way_to, self._numbers, is_alive=is_alive)
         if planned is None or not changes.is_current(event):
             return 0
+        if any(place and self._inner_mounts.may_lead_to_one(place.name) for place in _hidden_by(event)):
+            return 0  # the kernel would detach the inner mount when the helper does not find its name
         return await caller.play(
             Scene(planned.call, self._in_kernel(planned.names), self._in_kernel(planned.then))
         )

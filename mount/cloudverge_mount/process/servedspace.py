@@ -42,6 +42,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailabl
 from cloudverge_protocol.ids import InodeId
 
 T = TypeVar("T")
+INNER_MOUNTS_MAX: Final = 10  # that the status names
 OF_THE_SERVERS: Final = (ProblemKind.OFFLINE, ProblemKind.SIGN_IN, ProblemKind.UPLOAD)
 
 # Gets a folder as soon as it is ours. Returns limits for those that the mount's options leave open.
@@ -79,6 +80,7 @@ class ServedSpace:
         self.is_evicted = False  # the right has ended, and the folder is cleared
         self._servers = ServerList(space.endpoints.tls())
         self._fuse: dict[str, object] = {}  # the binding, the reason for it, missing features of the kernel
+        self._kernel_cache: KernelCache | None = None
         self._life: trio.Nursery | None = None
 
     @classmethod
@@ -140,7 +142,8 @@ class ServedSpace:
         space, vfs = self.space, self.space.vfs
         self._fuse = {"binding": kernel.binding, "reason": reason, "missing": kernel.missing}
         kernel.follow(vfs.progress)
-        cache_of_kernel = KernelCache(kernel)
+        cache_of_kernel = KernelCache(kernel, expects_inner_mounts=self._config.options.innermounts)
+        self._kernel_cache = cache_of_kernel
         replay = InotifyReplay(self._config, kernel, vfs)
         try:
             with vfs.mounted(cache_of_kernel, has_acls=kernel.has_acls):
@@ -199,6 +202,8 @@ class ServedSpace:
     async def status(self) -> MountStatus:
         """``progress``, and what only the servers know."""
         space = self.space
+        if self._kernel_cache is not None:
+            self._kernel_cache.look_for_inner_mounts()
         if space.session.contact.is_away:
             return self.progress() | {"servers": []}
         try:
@@ -212,7 +217,7 @@ class ServedSpace:
         """What this device knows."""
         space, ended = self.space, self.space.eviction.reason
         status = describe(self._config, space)
-        status |= {"space": self.entry.space_name, "right_ended": ended, "fuse": self._fuse}
+        status |= {"space": self.entry.space_name, "right_ended": ended, "fuse": self._fuse_status()}
         found = [*problems(ProblemKind.FAILURE, *space.failures), *problems_in(status)]
         if ended:  # the mount has stopped asking, so its last failures say nothing about now
             found = [each for each in found if each.kind not in OF_THE_SERVERS and each.text not in ended]
@@ -223,6 +228,19 @@ class ServedSpace:
         status["not_sent"] = [each.text for each in found if each.kind is ProblemKind.NOT_SENT]
         return status | listed([*found, *problems(ProblemKind.OTHER, place, ended)])
 
+    def _fuse_status(self) -> dict[str, object]:
+        cache = self._kernel_cache
+        return self._fuse if cache is None else {**self._fuse, "keeps_inner_mounts": cache.keeps_inner_mounts}
+
+    def _inner_mount_problems(self) -> list[Problem]:
+        paths = [] if self._kernel_cache is None else self._kernel_cache.endangered_mounts
+        texts = (
+            f"the filesystem at {self._config.mountpoint / path} is detached when another device works, and its "
+            "programs then write to the servers: mount CloudVerge again with -o innermounts"
+            for path in paths[:INNER_MOUNTS_MAX]
+        )
+        return problems(ProblemKind.OTHER, *texts)
+
     def _silent_problems(self) -> list[Problem]:
         space = self.space
         return [
@@ -231,6 +249,7 @@ class ServedSpace:
             *problems(ProblemKind.UNREADABLE, *self._unreadable()),
             *problems(ProblemKind.OTHER, *(space.on_device.troubles() if space.on_device else ())),
             *problems(ProblemKind.NOT_SENT, *saved_instead(space.folder.path)),
+            *self._inner_mount_problems(),
         ]
 
     def _missing_names(self, devices: list[str]) -> list[Problem]:

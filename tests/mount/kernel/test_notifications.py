@@ -15,6 +15,7 @@ def test_the_kernel_forgets_an_inode_with_all_pages():
 def test_the_kernel_forgets_a_name():
     head = "2a000000 03000000 0000000000000000 0100000000000000 09000000"
     assert notifications.inval_entry(1, b"hello.txt") == of(head + "00000000") + b"hello.txt\0"
+    assert notifications.inval_entry(1, b"hello.txt", expire_only=True).startswith(of(head + "01000000"))
 
 
 def test_all_names_are_looked_up_again():

@@ -58,7 +58,7 @@ async def test_only_the_process_sees_a_removed_name_until_it_removes_it(table, a
 async def test_a_file_whose_pages_are_outdated_is_not_shown(table, answers):
     answers.begin(PROCESS, lambda inode: None)
     reply = await ask(table, Opcode.LOOKUP, Lookup(b"file"))
-    assert struct.unpack_from("<i", reply, 4)[0] == -errno.EAGAIN
+    assert struct.unpack_from("<i", reply, 4)[0] == -errno.ENOMEM
 
 
 async def test_its_files_are_closed_without_its_pid(table, answers):

@@ -9,6 +9,7 @@ from typing import Final
 MAJOR: Final = 7
 MINOR: Final = 45  # the newest minor version whose layouts are known here
 MINOR_MIN: Final = 31  # the oldest kernel that is accepted
+MINOR_OF_EXPIRY: Final = 38  # the first with EXPIRE_ONLY
 MINOR_OF_EPOCHS: Final = 44  # the first with Notify.INC_EPOCH
 ROOT_NODE: Final = 1
 

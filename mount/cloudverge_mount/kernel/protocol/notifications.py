@@ -7,7 +7,7 @@ the folder or file. So a thread that has to answer a request about it must never
 from typing import Final
 
 from cloudverge_mount.kernel.protocol import layouts
-from cloudverge_mount.kernel.protocol.abi import Notify
+from cloudverge_mount.kernel.protocol.abi import EXPIRE_ONLY, Notify
 
 _INVAL_INODE: Final = int(Notify.INVAL_INODE)
 _INVAL_ENTRY: Final = int(Notify.INVAL_ENTRY)
@@ -28,7 +28,11 @@ def inval_attributes(ino: int) -> bytes:
     return layouts.INVAL_INODE.pack(layouts.INVAL_INODE.size, _INVAL_INODE, 0, ino, -1, 0)
 
 
-def inval_entry(parent: int, name: bytes) -> bytes:
-    """Forget a name in a folder."""
+def inval_entry(parent: int, name: bytes, *, expire_only: bool = False) -> bytes:
+    """Forget a name in a folder, and all that is below it. The kernel detaches what is mounted there.
+
+    ``expire_only``: only look this name up again at its next use. Needs ``MINOR_OF_EXPIRY``.
+    """
+    flags = EXPIRE_ONLY if expire_only else 0
     size = layouts.INVAL_ENTRY.size + len(name) + 1
-    return layouts.INVAL_ENTRY.pack(size, _INVAL_ENTRY, 0, parent, len(name), 0) + name + b"\0"
+    return layouts.INVAL_ENTRY.pack(size, _INVAL_ENTRY, 0, parent, len(name), flags) + name + b"\0"
