@@ -197,6 +197,8 @@ def _details(mount: MountStatus) -> Iterator[str]:
         lacks = f"; this kernel lacks {', '.join(fuse['missing'])}" if fuse["missing"] else ""
         reason = fuse.get("reason", "mounted by an older version")
         yield f"fuse       {fuse['binding']} ({reason}){lacks}"
+        if fuse.get("keeps_inner_mounts") == "no":
+            yield "           to mount other filesystems inside this one, use -o innermounts"
 
 
 def sync(
