@@ -19,6 +19,7 @@ from cloudverge_metaserver.chunks.counts import count_chunks
 from cloudverge_metaserver.chunks.servers import HEARTBEAT_S, Servers
 from cloudverge_metaserver.database.continuity import Continuity
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.earlylosses import Reason, is_at_risk, recent_loss
 from cloudverge_metaserver.database.roster import Member
 from cloudverge_metaserver.database.sharedquery import SharedQuery
 from cloudverge_metaserver.upkeep.backups import complete_backups, newest_backup_s
@@ -166,7 +167,26 @@ class Cluster:
             stored.labels(str(row.state.server)).set(row.stored_bytes)
             unheard.labels(str(row.state.server)).set(row.unheard_s)
         _measure_buckets(registry, await all_buckets(self.database, self.servers))
+        await _measure_history(registry, self.database)
         return generate_latest(registry) + self.lease_metrics() + self.meter.text()
+
+
+async def _measure_history(registry: CollectorRegistry, database: Database) -> None:
+    at_risk = Gauge(
+        "cloudverge_history_at_risk", "1 if full disks will soon delete history early", registry=registry
+    )
+    deleted = Gauge(
+        "cloudverge_history_deleted_early",
+        "What full disks have deleted recently",
+        ["kind"],
+        registry=registry,
+    )
+    async with database.connection() as connection:
+        at_risk.set(await is_at_risk(connection))
+        loss = await recent_loss(connection, Reason.DISKS)
+    deleted.labels("earlier states").set(loss.states)
+    deleted.labels("items of the trash").set(loss.trash)
+    deleted.labels("holds of backups").set(loss.holds)
 
 
 def _measure_buckets(registry: CollectorRegistry, buckets: list[Bucket]) -> None:

@@ -16,6 +16,7 @@ from cloudverge_metaserver.audit.recent import RecentOut
 from cloudverge_metaserver.audit.successors import SuccessorsOut
 from cloudverge_metaserver.chunks.buckets import all_buckets
 from cloudverge_metaserver.chunks.servers import ServerRow
+from cloudverge_metaserver.database.earlylosses import history_problems
 from cloudverge_metaserver.database.witnesses import rollback_problem
 from cloudverge_metaserver.namespace.finding import TIME_MAX_S, Finding, ListedOut, SizesOut
 from cloudverge_metaserver.namespace.paths import PathOut, Paths
@@ -24,7 +25,7 @@ from cloudverge_metaserver.upkeep.comparing import differing_problem
 from cloudverge_metaserver.upkeep.filehealth import FileHealth, HealthOut
 from cloudverge_metaserver.upkeep.repairwaits import explain
 from cloudverge_protocol.errors import Code, Denied
-from cloudverge_protocol.ids import ROOT_INODE, InodeId
+from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 from cloudverge_wire.openapi import problems
 
 INOS_PATTERN: Final = r"^[0-9]{1,18}(,[0-9]{1,18}){0,499}$"
@@ -54,7 +55,9 @@ def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
     async def servers(request: Request) -> dict[str, object]:
         rows, claims = await cluster.servers.with_gateways(), request.state.claims
         shown: dict[str, Any] = {"servers": [_shown(row) for row in rows], "is_known": False}
-        shown |= await _protection(cluster, rows)
+        shown |= await _protection(
+            cluster, rows, SpaceId(claims.space) if isinstance(claims, Identity) else None
+        )
         shown["problems"].extend(
             f"the bucket {each.name} is {each.state}: see cv nodes on the server"
             for each in await all_buckets(cluster.database, cluster.servers)
@@ -94,13 +97,18 @@ def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
         }
 
 
-async def _protection(cluster: Cluster, rows: list[ServerRow]) -> dict[str, object]:
+async def _protection(
+    cluster: Cluster, rows: list[ServerRow], space: SpaceId | None = None
+) -> dict[str, object]:
+    """With ``space``, lost history is reported only if it was that of this space."""
     backup = await complete_backups(cluster.database)
     async with cluster.database.connection() as connection:
         problems = [await rollback_problem(connection)]
+        history = await history_problems(connection, space)
     problems.append(await differing_problem(cluster.database))
     if not cluster.disk.allows_growth():
         problems.append(cluster.disk.refusal("files or accounts").message)
+    problems.extend(history)
     return {
         "backup": asdict(backup),
         "problems": [problem for problem in problems if problem],

@@ -92,15 +92,16 @@ _ALLOCATE: Final = """
     ) select chunk from made
 """
 # Whether deleted and replaced contents still use disk space. The conditions are those of the indexes.
-_FREEABLE: Final = """
+_FREEABLE: Final = f"""
     select exists (select from meta.chunks where state in (2, 3) and live_bytes = 0 and pinned_by is null)
         or exists (select from meta.replicas where state = 6 and state in (3, 4, 5, 6))
         or exists (select from meta.chunks where state = 2 and pinned_by is null and live_bytes > 0
             and (coalesce(kept_bytes, sealed_length) - live_bytes + past_bytes) * 8 > sealed_length)
-        or exists (select from meta.chunks where past_bytes > 0) and not exists (select from meta.buckets)
+        or (select coalesce(sum(past_bytes), 0) from meta.chunks where past_bytes > 0) >= {CHUNK_AT_LEAST_BYTES}
+            and not exists (select from meta.buckets)
         or exists (select from meta.chunks where space = $1 and pinned_by is not null and session = $2 and state = 2
             and (sealed_length - live_bytes) * 8 > sealed_length)
-"""
+"""  # noqa: S608  # our own number
 _APPENDABLE: Final = """
     select c.chunk, c.epoch, c.limit_bytes,
         array_agg((r.server, s.host, s.frame_port) order by r.position) as places

@@ -11,7 +11,6 @@ Only the time counts during which the metaserver and its database could have hea
 
 import math
 import time
-from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from dataclasses import astuple, dataclass, replace
@@ -25,6 +24,7 @@ from cloudverge_metaserver.access.freespace import BUCKET_HAS_ROOM, Room, shares
 from cloudverge_metaserver.activity import Activity
 from cloudverge_metaserver.chunks.idleservers import IdleServers
 from cloudverge_metaserver.chunks.placement import ServerState
+from cloudverge_metaserver.chunks.shortage import Disk, Shortage, shortage_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.database.witnesses import HAS_WITNESS
@@ -38,7 +38,6 @@ MISSED: Final = 3
 HEARD_AFTER_S: Final = 2 * HEARTBEAT_S  # every server has sent a heartbeat since then
 SILENT_AFTER_S: Final = MISSED * HEARTBEAT_S + 1.0
 TIGHT_SHARE: Final = 0.25  # of its size that a server should have free
-FULL_SHARE: Final = 0.15  # of its size that a server needs free, to have room for new contents
 # Free space is reported late, so history and daily backups do not give way while space is being freed. But a user who
 # deletes and writes all the time must not keep the servers full: after the first time, they give way during the second.
 WAIT_WHILE_FREEING_S: Final = 60.0
@@ -344,22 +343,26 @@ class Servers:
 
     async def is_tight(self) -> bool:
         """Whether one of the servers is getting full. Then unused space is freed sooner."""
-        return not all(_have_free(await self.all(), TIGHT_SHARE))
+        return any(disk.free_bytes < TIGHT_SHARE * disk.size_bytes for disk in _disks(await self.all()))
 
-    async def is_full(self) -> bool:
-        """Whether so many servers are full that new contents have no place.
+    async def shortage(self) -> Shortage | None:
+        """How little room new contents have; None: they have enough.
 
         A single server, which may belong to somebody else, cannot cause this. Servers that are away are not full.
         Nor are any while a bucket has room, even one that is away: writers can wait, and deleted history is gone.
         """
-        rows = await self.all()
-        full = _have_free(rows, FULL_SHARE).count(False)
-        if not full:
-            return False
+        disks = _disks(await self.all())
+        if not any(disk.is_low for disk in disks):
+            return None
         async with self._database.connection() as connection:
             if await connection.fetchval(_MAY_LEAVE):
-                return False
-        return len(rows) - full < await self.most_copies()
+                return None
+        return shortage_of(disks, await self.most_copies())
+
+    async def is_full(self) -> bool:
+        """Whether so many servers are full that new contents will soon have no place."""
+        shortage = await self.shortage()
+        return shortage is not None and shortage.lacking_bytes > 0
 
     async def most_copies(self) -> int:
         """The most copies that a space keeps."""
@@ -367,7 +370,7 @@ class Servers:
             return max(self.copies, await connection.fetchval("select max(replicas) from meta.spaces") or 0)
 
     async def must_give_way(self) -> bool:
-        """Whether history and daily backups must give way to new contents now."""
+        """Whether history and daily backups must give way to new contents now, if that makes room."""
         if not await self.is_full():
             self._full_since_s = None
             return False
@@ -479,13 +482,13 @@ def _room(record: asyncpg.Record, unheard_s: float, steady_s: float) -> Room:
     )
 
 
-def _have_free(rows: Sequence[ServerRow], share: float) -> list[bool]:
-    """Whether each server that answers has this share of its size free. Servers on one disk share its space."""
-    answering = [row for row in rows if not row.state.silent]
-    free_bytes, sizes = Counter[str](), dict[str, int]()
-    for row in answering:
-        disk = row.state.disk or row.uuid
-        free_bytes[disk] += row.state.free_bytes
-        sizes[disk] = max(row.capacity_bytes, sizes.get(disk, 0))
-    disks = [row.state.disk or row.uuid for row in answering]
-    return [free_bytes[disk] >= share * sizes[disk] for disk in disks]
+def _disks(rows: Sequence[ServerRow]) -> list[Disk]:
+    """The disks of the servers that answer."""
+    sharing: dict[str, list[ServerRow]] = {}
+    for row in rows:
+        if not row.state.silent:
+            sharing.setdefault(row.state.disk or row.uuid, []).append(row)
+    return [
+        Disk(tuple(row.state for row in group), max(row.capacity_bytes for row in group))
+        for group in sharing.values()
+    ]

@@ -93,11 +93,17 @@ async def snapshots_size(connection: Connection, space: SpaceId) -> int:
     """The part of ``past.size_and_limit`` that moments with a name need. Reads all their extents."""
     if not await connection.fetchval(_HAS_SNAPSHOTS, space):
         return 0
+    sizes = await snapshots_by_chunk(connection, space)
+    return int(await connection.fetchval(_ON_DISKS, list(sizes), list(sizes.values())))
+
+
+async def snapshots_by_chunk(connection: Connection, space: SpaceId) -> Counter[ChunkId]:
+    """How many of the ``past_bytes`` of each chunk belong to moments with a name."""
     sizes, last = Counter[ChunkId](), [0, 0, 0]
     while rows := await connection.fetch(_NAMED_REGIONS, space, *last):
         *last, _ = rows[-1]
         sizes.update(await asyncio.to_thread(by_chunk, [row["packed"] for row in rows]))
-    return int(await connection.fetchval(_ON_DISKS, list(sizes), list(sizes.values())))
+    return sizes
 
 
 def by_chunk(packed: Iterable[bytes]) -> Counter[ChunkId]:

@@ -4,7 +4,8 @@ Reading order: ``jobs`` (runs the others; seals abandoned chunks); ``repairplan`
 ``openchunks``, ``repairwaits`` (``cv repairs``),
 ``spreading``, ``damagereports``, ``inventory``, ``movedcopies``, ``comparing``; ``deadchunks``, ``lostchunks``,
 ``cleaning``, ``allextents``, ``backups``;
-``thinning``, ``purging``; ``orphans``, ``deletedspaces``, ``oplogpruning``, ``revokedtickets``;
+``thinning``, ``purging``; ``roomplan`` (decides, pure), ``freeable``, ``makingroom`` (history on full disks);
+``orphans``, ``deletedspaces``, ``oplogpruning``, ``revokedtickets``;
 ``serverremoval``, ``copycount``; ``filehealth`` (``cv doctor``), ``consistency`` and ``fullread`` (``cv fsck``).
 
 Buckets: ``bucketplan`` (decides, pure), ``bucketcalls``, ``moving``, ``returning``, ``bucketjob`` (runs these two),

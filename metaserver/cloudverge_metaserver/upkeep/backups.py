@@ -3,8 +3,8 @@
 A backup contains names and places of contents, not the contents. ``cv backup`` notes it in ``meta.backups`` before it
 reads the database, so everything that was in use then is kept from the start.
 
-If the chunkservers get full, the daily backups stop to keep contents, the oldest first. They can still be restored, but
-without the contents of files that were deleted since. So does the hold of a restore (see ``database.restored``).
+If the disks lack room, daily backups can lose their holds (see ``makingroom``). They can still be restored, but without
+the contents of files that were deleted since. So can the hold of a restore (see ``database.restored``).
 
 Complete backups, with contents, are made by ``cv offsite``. This module only reads their state, and tells whether the
 loss of one disk would take all copies.
@@ -14,14 +14,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from cloudverge_metaserver.chunks.servers import ServerRow, Servers
+from cloudverge_metaserver.chunks.servers import ServerRow
 from cloudverge_metaserver.database.database import Database
 
-_GIVE_WAY: Final = """
-    update meta.backups set keeps_until = clock_timestamp() where name = (
-        select name from meta.backups where automatic and keeps_until > clock_timestamp() order by taken_at limit 1
-    )
-"""
 _NEWEST: Final = """
     select coalesce(extract(epoch from meta.date_of(max(taken_at))), 0)::float8 from meta.backups
     where finished_at > taken_at
@@ -58,24 +53,20 @@ class CompleteBackups:
     wanted_bytes: int = 0
 
 
-def needed_since(unused_at: str) -> str:
-    """SQL: whether a backup needs what the chunk ``c`` contains and nothing has used since this time.
+def keeps(unused_at: str) -> str:
+    """SQL: whether the backup ``b`` needs what the chunk ``c`` contains and nothing has used since this time.
 
     A backup sees a change only after its commit, which can take a while.
     """
-    return f"""exists (
-        select from meta.backups b where b.keeps_until > clock_timestamp()
-            and b.taken_at < {unused_at} + interval '1 min' and c.created_at < coalesce(b.finished_at, 'infinity')
-            and (b.open_chunks is null or coalesce(c.sealed_length, c.limit_bytes)
-                > b.open_lengths[array_position(b.open_chunks, c.chunk)])
-    )"""
+    return f"""b.keeps_until > clock_timestamp()
+        and b.taken_at < {unused_at} + interval '1 min' and c.created_at < coalesce(b.finished_at, 'infinity')
+        and (b.open_chunks is null or coalesce(c.sealed_length, c.limit_bytes)
+            > b.open_lengths[array_position(b.open_chunks, c.chunk)])"""
 
 
-async def give_way(database: Database, servers: Servers) -> None:
-    """If the chunkservers are getting full, let the oldest daily backup keep nothing any more."""
-    if await servers.must_give_way():
-        async with database.connection() as connection:
-            await connection.execute(_GIVE_WAY)
+def needed_since(unused_at: str, which: str = "true") -> str:
+    """SQL: whether any backup ``keeps`` these contents. ``which``: SQL that selects among the backups ``b``."""
+    return f"exists (select from meta.backups b where {which} and {keeps(unused_at)})"  # noqa: S608  # our own texts
 
 
 async def newest_backup_s(database: Database) -> float:

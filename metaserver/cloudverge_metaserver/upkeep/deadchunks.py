@@ -17,7 +17,7 @@ from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.upkeep.backups import give_way, needed_since
+from cloudverge_metaserver.upkeep.backups import needed_since
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.messages import Empty, FrameType, Place, ReplicaDelete
@@ -69,7 +69,6 @@ class Deletion:
 
     async def run(self) -> bool:
         """Delete what can be deleted now; returns whether there may be more."""
-        await give_way(self._database, self._servers)
         found = await self._delete_dead()
         removed = await self._remove_doomed()
         async with self._database.connection() as connection:

@@ -4,10 +4,10 @@ First the moments are removed, and the gap between their kept neighbours is note
 that were true only in this gap are deleted, a few thousand at a time. Deleted files are in the trash, and their last
 rows stay until the time for it is over.
 
-History is limited. If it takes more than half of a quota, or if the chunkservers get full, the oldest part is removed
-earlier. Moments with a name stay, and do not count. One file can take the whole quota, and replacing or restoring it
-must not destroy it. So the states of the last day may take one quota more, and for a day after a restore, all states
-may take two more. Full disks take the last day only if that frees a noticeable amount.
+History is limited. If it takes more than half of a quota, the oldest part is removed earlier. Moments with a name stay,
+and do not count. One file can take the whole quota, and replacing or restoring it must not destroy it. So the states of
+the last day may take one quota more, and for a day after a restore, all states may take two more. ``makingroom`` asks
+for the oldest part when the disks lack room. All that is removed early is recorded (``database.earlylosses``).
 """
 
 import asyncio
@@ -19,6 +19,7 @@ import structlog
 
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.earlylosses import Loss, Reason, record_loss
 from cloudverge_metaserver.database.keptstates import (
     by_chunk,
     cluster_time_s,
@@ -28,6 +29,7 @@ from cloudverge_metaserver.database.keptstates import (
 )
 from cloudverge_metaserver.database.past import QUOTA_SHARE, size_and_limit
 from cloudverge_metaserver.database.restoring import RunningRestores
+from cloudverge_metaserver.upkeep.makingroom import MakingRoom
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.retention import DAY_S, Retention, expired, gaps, retention_of
 
@@ -36,9 +38,7 @@ _log = structlog.get_logger("cloudverge.metaserver")
 EVERY_S: Final = 600.0  # for each space
 AT_ONCE: Final = 2_000  # rows in one transaction
 PIECES_AT_ONCE: Final = 100_000  # extents in them
-# The part of the time that a history covers which is removed at once if it is too large, and if the disks are full
-OLDEST_PART: Final = {False: 1 / 8, True: 1 / 2}
-NOTICEABLE: Final = 0.05  # of the free space of the fullest chunkserver
+OLDEST_PART: Final = 1 / 8  # of the time that a history covers; it is removed at once if there is too much
 TABLES: Final = ("dentries", "inodes", "extents", "xattrs")
 
 _SPACES: Final = """
@@ -110,38 +110,42 @@ _OLDEST: Final = """
     select extract(epoch from ended_at)::float8 from meta.past_dentries where space + 0 = $1 and deleted
     order by ended_at limit 1
 """
+_IN_TRASH: Final = """
+    select count(*) from meta.past_dentries where space + 0 = $1 and deleted
+        and ended_at >= to_timestamp($2::float8) and ended_at < to_timestamp($3::float8)
+"""
+_POLICY: Final = "select retention from meta.spaces where space = $1"
 
 
 class Thinning:
     """Runs one pass at a time. ``policy``: for spaces without one of their own."""
 
     def __init__(self, database: Database, servers: Servers, policy: str) -> None:
-        self._database, self._servers, self._policy = database, servers, policy
+        self._database, self._policy = database, policy
+        self._room = MakingRoom(database, servers, self._give_way)
         self._restores = RunningRestores()
         self._done_at_s: dict[SpaceId, float] = {}  # on the cluster clock, like all times here
         self._snapshots_bytes: dict[SpaceId, int] = {}  # counted at most EVERY_S ago
 
     async def run(self) -> bool:
         """Remove what is due; returns whether there may be more soon."""
-        is_full = await self._servers.must_give_way()
         async with self._database.connection() as connection:
             switched = await connection.fetch(_SWITCHED, self._policy)
         for (space,) in switched:
             async with self._database.on_space(space) as connection:
                 await follow_policy(connection, space, self._policy)
-        last, more = 0, False
+        last = 0
         while rows := await self._spaces(last):
             for row in rows:
                 space, now_s = SpaceId(row["space"]), await self._now_s()
-                before_s = await self._cutoff(row, now_s, is_full=is_full)
+                before_s = await self._cutoff(space, now_s, await self._may_remove_until(row, now_s))
                 if before_s or now_s >= self._done_at_s.get(space, 0.0) + EVERY_S:
                     kept = retention_of(row["retention"] or self._policy)
                     if not await self.forget(space, kept, now_s, before_s):
                         continue
                     self._done_at_s[space] = 0.0 if before_s else now_s  # it may still be too large
-                    more |= before_s > 0
             last = rows[-1]["space"]
-        return more and is_full
+        return await self._room.run()
 
     async def _now_s(self) -> float:
         async with self._database.connection() as connection:
@@ -151,12 +155,18 @@ class Thinning:
         async with self._database.connection() as connection:
             return await connection.fetch(_SPACES, last)
 
-    async def _cutoff(self, row: asyncpg.Record, now_s: float, *, is_full: bool) -> float:
-        """The time before which history is removed, because there is too much of it; 0: there is not."""
-        space = SpaceId(row["space"])
-        latest_s = await self._may_remove_until(row, now_s)
-        if is_full:
-            latest_s = max(latest_s, math.inf if await self._fills_disks(space) else now_s - DAY_S)
+    async def _give_way(self, space: SpaceId, age_s: float) -> bool:
+        """Remove the oldest part of the history that has at least this age; returns whether there was any."""
+        now_s = await self._now_s()
+        before_s = await self._cutoff(space, now_s, now_s - age_s)
+        if not before_s:
+            return False
+        async with self._database.connection() as connection:
+            kept = retention_of(await connection.fetchval(_POLICY, space) or self._policy)
+        return await self.forget(space, kept, now_s, before_s, Reason.DISKS)
+
+    async def _cutoff(self, space: SpaceId, now_s: float, latest_s: float) -> float:
+        """The time at which the oldest part of the history ends, at most ``latest_s``; 0: there is no such part."""
         if not latest_s:
             return 0.0
         async with self._database.connection() as connection:
@@ -165,15 +175,7 @@ class Thinning:
         oldest_s = min((end for end in ends if end is not None), default=math.inf)
         if oldest_s >= latest_s:
             return 0.0
-        reason = "the chunkservers are almost full" if is_full else "they take too much of the quota"
-        _log.warning("the oldest states of a space are deleted early", space=space, reason=reason)
-        return min(latest_s, oldest_s + OLDEST_PART[is_full] * max(0.0, now_s - oldest_s) + 1.0)
-
-    async def _fills_disks(self, space: SpaceId) -> bool:
-        free = [row.state.free_bytes for row in await self._servers.all() if not row.state.silent]
-        async with self._database.connection() as connection:
-            size, _ = await size_and_limit(connection, space)
-        return size > NOTICEABLE * min(free, default=0)
+        return min(latest_s, oldest_s + OLDEST_PART * max(0.0, now_s - oldest_s) + 1.0)
 
     async def _may_remove_until(self, row: asyncpg.Record, now_s: float) -> float:
         """The time up to which history gives way to the quota; 0: it is small enough."""
@@ -195,10 +197,17 @@ class Thinning:
             return 0.0
         return math.inf if size > limit + quota else now_s - DAY_S
 
-    async def forget(self, space: SpaceId, kept: Retention, now_s: float, before_s: float = 0.0) -> bool:
+    async def forget(
+        self,
+        space: SpaceId,
+        kept: Retention,
+        now_s: float,
+        before_s: float = 0.0,
+        reason: Reason = Reason.QUOTA,
+    ) -> bool:
         """Remove what ``kept`` does not keep, and everything from before a time, except moments with a name.
 
-        Returns False if that must wait for a restore.
+        ``reason``: why the latter goes early. Returns False if that must wait for a restore.
         """
         if not before_s and not await self._is_due(space, kept, now_s):
             self._restores.stop_waiting(space)
@@ -208,9 +217,16 @@ class Thinning:
                 return False
             moments = await moments_of(connection, space)
             gone = expired(moments, now_s, kept)
-            gone |= {
-                each.number for each in moments if (each.ended_s or 0.0) < before_s and not each.is_named
-            }
+            if before_s:
+                early = {
+                    each.number for each in moments if (each.ended_s or 0.0) < before_s and not each.is_named
+                } - gone
+                trash = await connection.fetchval(_IN_TRASH, space, max(now_s - kept.trash_s, 0.0), before_s)
+                await record_loss(connection, space, reason, Loss(len(early), trash, until_s=before_s))
+                _log.warning(
+                    "history is deleted early", space=space, reason=reason, states=len(early), trash=trash
+                )
+                gone |= early
             if gone:
                 await connection.execute(_STORE_ENDS, space)
                 await connection.execute(_FORGET, space, list(gone))

@@ -6,6 +6,7 @@ from cloudverge_embedded.backup.holds import holds_in
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.database.restored import RAISE_COUNTERS
 from cloudverge_metaserver.upkeep.deadchunks import Deletion
+from cloudverge_metaserver.upkeep.thinning import Thinning
 from cloudverge_protocol.messages import Empty
 from cloudverge_protocol.operations import ChunkDone, Unlink
 from tests.metaserver.upkeep.test_repair import seal
@@ -14,6 +15,7 @@ pytestmark = pytest.mark.anyio
 
 DELETED = 4
 GIB = 1 << 30
+SIZE = 30 << 20
 
 
 class Obedient:
@@ -25,20 +27,27 @@ class Obedient:
 
 @pytest.fixture
 def delete(world):
-    """Runs a pass of the job."""
+    """Ends the holds that must give way, and runs a pass of the deletion."""
     job = Deletion(
         world.database, world.servers, Obedient(), TicketDesk(world.chunks._desk.key, "c" * 32), 0.0
     )
-    return job.run
+
+    async def run():
+        thinning = Thinning(world.database, world.servers, "none")
+        while await thinning.run():
+            pass
+        await job.run()
+
+    return run
 
 
 async def chunk_with_a_file(mount, name):
     (grant,) = await mount.allocate()
     file = mount.create(1, name)
-    await mount.do(file, mount.write(file.ino, grant, 100), receipts=mount.receipts(grant, 100))
+    await mount.do(file, mount.write(file.ino, grant, SIZE), receipts=mount.receipts(grant, SIZE))
     await mount.do(ChunkDone(grant.chunk))
     await mount.world.sql(
-        "update meta.chunks set state = 2, sealed_length = 100 where chunk = $1 returning 1", grant.chunk
+        "update meta.chunks set state = 2, sealed_length = $2 where chunk = $1 returning 1", grant.chunk, SIZE
     )
     return grant.chunk, Unlink(1, name, file.ino, False, 1)
 
@@ -95,7 +104,7 @@ async def test_daily_backups_give_way_when_the_chunkservers_get_full_but_manual_
         (other, [True, False]),
     ):  # one full server alone changes nothing
         await world.sql(
-            "update meta.servers set free_bytes = $1 where server = $2 returning 1", 5 * GIB, server
+            "update meta.servers set free_bytes = $1 where server = $2 returning 1", GIB // 4, server
         )
         await delete()
         assert [await is_deleted(world, chunk) for chunk in chunks] == deleted
@@ -136,13 +145,13 @@ async def test_the_hold_of_a_restore_gives_way_but_not_for_bytes_that_lost_chang
     await world.sql("insert into meta.backups (name, keeps_until) values ('running', 'infinity') returning 1")
     async with world.database.transaction() as connection:
         await connection.execute(RAISE_COUNTERS)
-    for chunk, length in zip(chunks, (100, 100, 200), strict=True):
+    for chunk, length in zip(chunks, (SIZE, SIZE, SIZE + 100), strict=True):
         await world.sql(
             "update meta.chunks set sealed_length = $2 where chunk = $1 returning 1", chunk, length
         )
     await delete()
     assert [await is_deleted(world, chunk) for chunk in chunks] == [False, False, False]
-    await world.sql("update meta.servers set free_bytes = $1 returning 1", 5 * GIB)
+    await world.sql("update meta.servers set free_bytes = $1 returning 1", GIB // 4)
     await delete()
     assert [await is_deleted(world, chunk) for chunk in chunks] == [True, True, False]
 

@@ -6,7 +6,6 @@ import time
 
 import pytest
 
-from cloudverge_metaserver.chunks.servers import Heartbeat
 from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.keptstates import cluster_losses
 from cloudverge_metaserver.database.past import enter
@@ -238,17 +237,6 @@ async def test_uploaded_bytes_wait_a_year_for_a_device_that_is_away(world, mount
     await world.sql("update meta.incarnations set fenced_at = fenced_at - $1 * interval '1 day'", days)
     await Reaper(world.database).run()
     assert await world.value("select pinned_by is not null from meta.chunks") == is_kept
-
-
-@pytest.mark.parametrize(("free", "expected"), [(1 << 30, [902, 901]), (1000, [902])])
-async def test_almost_full_disks_take_the_last_day_only_if_that_helps(world, save, free, expected):
-    await save(900, 901)
-    await let_pass(world, "25 hours")
-    await save(902)
-    for server in world.keys:
-        await world.servers.beat(server, Heartbeat(free, 100 << 30, 0, 0, False))
-    await thin(world, "all=1y")
-    assert await sizes(world, b"a") == expected
 
 
 async def test_after_full_disks_have_taken_the_last_state_the_next_change_records_one_at_once(

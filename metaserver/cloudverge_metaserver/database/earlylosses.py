@@ -1,0 +1,115 @@
+"""Records which history was deleted early, and tells users and operators about it (I33).
+
+The transaction that deletes history also writes its record, so no crash can make a deletion silent. The warning is in
+the database, too, because only one metaserver runs the job that decides, and all of them answer ``cv status``.
+"""
+
+import time
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_protocol.ids import SpaceId
+from cloudverge_protocol.plurals import count_in_words
+
+SHOWN_DAYS: Final = 3  # after the last deletion, so that a weekend cannot hide one
+AT_RISK: Final = (
+    "the disks are almost full, so the trash and earlier versions will soon be deleted early: "
+    "free some disk space, or add a disk with cv add-disk on the server"
+)
+
+_IS_SHOWN: Final = f"deleted_at > now() - interval '{SHOWN_DAYS} days'"
+_FORGET: Final = f"""
+    delete from meta.early_losses where coalesce(space, 0) = coalesce($1::bigint, 0) and not {_IS_SHOWN}
+"""  # noqa: S608  # our own texts
+_RECORD: Final = """
+    insert into meta.early_losses as l (space, reason, states, trash, holds, until, deleted_at)
+    values ($1, $2, $3, $4, $5, least(now(), to_timestamp($6::float8)), now())
+    on conflict ((coalesce(space, 0)), reason) do update set states = l.states + excluded.states,
+        trash = l.trash + excluded.trash, holds = l.holds + excluded.holds,
+        until = greatest(l.until, excluded.until), deleted_at = excluded.deleted_at
+"""
+_LOSS: Final = f"""
+    select coalesce(sum(states), 0)::bigint, coalesce(sum(trash), 0)::bigint, coalesce(sum(holds), 0)::bigint,
+        coalesce(extract(epoch from meta.date_of(max(until) filter (where space is not null))), 0)::float8, count(space)
+    from meta.early_losses where reason = $1 and ($2::bigint is null or space = $2) and {_IS_SHOWN}
+"""  # noqa: S608
+_IS_AT_RISK: Final = "select exists (select from meta.history_at_risk)"
+_WARN: Final = "insert into meta.history_at_risk default values on conflict do nothing"
+_END_WARNING: Final = "delete from meta.history_at_risk"
+
+
+class Reason(StrEnum):
+    """Why history was deleted early."""
+
+    DISKS = "disks"
+    QUOTA = "quota"
+
+
+class Loss(NamedTuple):
+    """How many states, items in the trash and holds of backups went. All of them had ended before ``until_s``."""
+
+    states: int = 0
+    trash: int = 0
+    holds: int = 0
+    until_s: float = 0.0
+    spaces: int = 0
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.states or self.trash or self.holds)
+
+
+async def record_loss(connection: Connection, space: SpaceId | None, reason: Reason, loss: Loss) -> None:
+    """Add to the record of a space, or of the backups. Call it in the transaction that deletes."""
+    if not loss.is_empty:
+        await connection.execute(_FORGET, space)
+        await connection.execute(_RECORD, space, reason, loss.states, loss.trash, loss.holds, loss.until_s)
+
+
+async def recent_loss(connection: Connection, reason: Reason, space: SpaceId | None = None) -> Loss:
+    """The sum for one space, or for the cluster. Its ``until_s`` is a date, and not on the cluster clock."""
+    return Loss(*(await connection.fetch(_LOSS, reason, space))[0])
+
+
+async def set_warning(database: Database, *, is_due: bool) -> None:
+    """Begin or end the warning. This writes nothing if it stays as it is."""
+    async with database.connection() as connection:
+        await connection.execute(_WARN if is_due else _END_WARNING)
+
+
+async def is_at_risk(connection: Connection) -> bool:
+    """Whether history will be deleted early if the disks get fuller."""
+    return bool(await connection.fetchval(_IS_AT_RISK))
+
+
+async def history_problems(connection: Connection, space: SpaceId | None) -> list[str]:
+    """For the users of a space, or for the operator. Only the users of a space hear what its own quota has cost."""
+    found = []
+    if not (loss := await recent_loss(connection, Reason.DISKS, space)).is_empty:
+        found.append(
+            f"history was deleted early, because the disks were full: {_in_words(loss)}. Free some disk space, "
+            f"or add a disk. This message ends {SHOWN_DAYS} days after the last such deletion"
+        )
+    if await is_at_risk(connection):
+        found.append(AT_RISK)
+    if space is not None and not (loss := await recent_loss(connection, Reason.QUOTA, space)).is_empty:
+        found.append(
+            f"history was deleted early, because it took too much of the quota: {_in_words(loss)}. Keep less with "
+            f"cv retention, or ask for a larger quota. This message ends {SHOWN_DAYS} days after the last such deletion"
+        )
+    return found
+
+
+def _in_words(loss: Loss) -> str:
+    parts = []
+    if loss.spaces:
+        until = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(loss.until_s + 59))
+        parts.append(
+            f"{count_in_words(loss.states, 'earlier state')} and {count_in_words(loss.trash, 'item')} of the trash "
+            f"in {count_in_words(loss.spaces, 'space')}, all from before {until}"
+        )
+    if loss.holds:
+        parts.append(f"the contents of deleted files in {count_in_words(loss.holds, 'metadata backup')}")
+    return ", and ".join(parts)

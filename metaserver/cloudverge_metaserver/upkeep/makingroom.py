@@ -1,0 +1,81 @@
+"""Warns when the disks have little room, and then frees what ``roomplan`` chooses (I33). ``thinning`` runs it."""
+
+import math
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import structlog
+
+from cloudverge_metaserver.chunks.servers import Servers
+from cloudverge_metaserver.chunks.shortage import Shortage
+from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.earlylosses import Loss, Reason, record_loss, set_warning
+from cloudverge_metaserver.upkeep.freeable import Measuring
+from cloudverge_metaserver.upkeep.roomplan import Plan, plan_room
+from cloudverge_protocol.ids import SpaceId
+from cloudverge_protocol.retention import DAY_S
+
+_log = structlog.get_logger("cloudverge.metaserver")
+
+REPORTED_AFTER_S: Final = 20.0  # released bytes have been freed by then, and the servers have said so
+STEPS_MAX: Final = 200  # in one space and pass; they reach from ten years to the last second
+
+_END_HOLD: Final = """
+    update meta.backups set keeps_until = clock_timestamp()
+    where name = $1 and automatic and keeps_until > clock_timestamp() returning extract(epoch from taken_at)::float8
+"""
+
+
+class MakingRoom:
+    """``delete_oldest`` deletes a part of a space's history that has at least an age; it returns whether there was any."""
+
+    def __init__(
+        self, database: Database, servers: Servers, delete_oldest: Callable[[SpaceId, float], Awaitable[bool]]
+    ) -> None:
+        self._database, self._servers, self._delete_oldest = database, servers, delete_oldest
+        self._measuring = Measuring(database)
+        self._released: list[tuple[float, int]] = []  # when, and how many bytes
+
+    async def run(self) -> bool:
+        """Take one step; returns whether anything was deleted, because then more may be needed."""
+        may_delete, shortage = await self._servers.must_give_way(), await self._servers.shortage()
+        if shortage is None:
+            await set_warning(self._database, is_due=False)
+            return False
+        before = await self._measuring.everything(shortage.servers)
+        self._released = [each for each in self._released if time.monotonic() < each[0] + REPORTED_AFTER_S]
+        plan = plan_room(shortage, before, sum(size for _, size in self._released))
+        await set_warning(self._database, is_due=plan.warns)
+        if not may_delete:
+            return False
+        if not await (self._end_hold(plan.hold) if plan.hold else self._delete_history(shortage, plan)):
+            return False
+        # History that a daily backup still holds is part of both totals, so the next step ends that hold.
+        after = await self._measuring.everything(shortage.servers)
+        self._released.append((time.monotonic(), max(0, before.total_bytes - after.total_bytes)))
+        return True
+
+    async def _end_hold(self, name: str) -> bool:
+        async with self._database.transaction() as connection:
+            taken_s = await connection.fetchval(_END_HOLD, name)
+            if taken_s is None:
+                return False
+            await record_loss(connection, None, Reason.DISKS, Loss(holds=1, until_s=taken_s))
+        _log.warning("a backup keeps no deleted contents any more, because the disks are full", backup=name)
+        return True
+
+    async def _delete_history(self, shortage: Shortage, plan: Plan) -> bool:
+        """No space loses its last day while another one has older history to give."""
+        wanted, has_deleted = plan.wanted_bytes, False
+        for age_s in (DAY_S, -math.inf):
+            for space in plan.spaces:
+                size = await self._measuring.with_snapshots(shortage.servers, space)
+                for _ in range(STEPS_MAX):
+                    if not size or not await self._delete_oldest(space, age_s):
+                        break
+                    left = await self._measuring.with_snapshots(shortage.servers, space)
+                    wanted, size, has_deleted = wanted - (size - left), left, True
+                    if wanted <= 0:
+                        return True
+        return has_deleted

@@ -1,0 +1,150 @@
+"""Disks with little room cost only the history whose deletion makes room, and the cluster says what went."""
+
+import pytest
+
+from cloudverge_auth.mail.health import problems_in
+from cloudverge_metaserver.chunks.servers import Heartbeat
+from cloudverge_metaserver.commit.snapshots import Snapshots
+from cloudverge_metaserver.database.earlylosses import AT_RISK, history_problems
+from cloudverge_metaserver.upkeep.thinning import TABLES, Thinning
+from cloudverge_protocol.messages import Snapshot
+from cloudverge_protocol.operations import ChunkDone, Unlink
+from tests.metaserver.conftest import GIB, NOW_NS, identity, keep_history
+from tests.metaserver.upkeep.test_backups import back_up
+
+pytestmark = pytest.mark.anyio
+
+MIB = 1 << 20
+LARGE = 60 * MIB
+NEEDED = 2 * GIB
+
+
+async def open_space(world, space=1):
+    mount = await world.open(identity(space))
+    await keep_history(world, space)
+    return mount
+
+
+async def delete_a_file(mount, name, size, snapshot=False):
+    for server in mount.world.keys:
+        await mount.world.beat(server)
+    (grant,) = await mount.allocate()
+    file = mount.create(1, name)
+    await mount.do(file, mount.write(file.ino, grant, size), receipts=mount.receipts(grant, size))
+    await mount.do(ChunkDone(grant.chunk))
+    await mount.world.sql(
+        "update meta.chunks set state = 2, sealed_length = $2 where chunk = $1", grant.chunk, size
+    )
+    await mount.world.sql("update meta.replicas set state = 2 where chunk = $1", grant.chunk)
+    if snapshot:
+        await Snapshots(mount.world.database, "all=1y").change(mount.who, Snapshot(1, 1, name))
+    await mount.do(Unlink(1, name, file.ino, False, NOW_NS))
+
+
+async def let_pass(world, days):
+    columns = [("moments", "at"), ("spaces", "changed_at"), ("early_losses", "deleted_at")]
+    for table, column in columns + [(f"past_{table}", "ended_at") for table in TABLES]:
+        await world.sql(f"update meta.{table} set {column} = {column} - interval '{days} days'")
+
+
+async def thin(world, free):
+    thinning = Thinning(world.database, world.servers, "all=1y,trash=1y")
+    for _ in range(6):
+        for server in world.keys:
+            await world.servers.beat(server, Heartbeat(free, 100 * GIB, 0, 0, False))
+        await thinning.run()
+
+
+async def trash(world):
+    rows = await world.sql("select name from meta.past_dentries where deleted order by name")
+    return [row["name"] for row in rows]
+
+
+async def holds(world):
+    rows = await world.sql("select name from meta.backups where keeps_until > clock_timestamp() order by 1")
+    return [row["name"] for row in rows]
+
+
+async def problems(world, space=None):
+    async with world.database.connection() as connection:
+        return await history_problems(connection, space)
+
+
+@pytest.mark.parametrize(("free", "size"), [(13 * GIB, 13), (13 * GIB, LARGE), (GIB, 13), (0, 13)])
+async def test_the_trash_the_states_and_the_holds_stay_unless_they_make_needed_room(world, free, size):
+    await delete_a_file(await open_space(world), b"notes", size)
+    await back_up(world, "daily", automatic=True)
+    await let_pass(world, 3)
+    moments = await world.value("select count(*) from meta.moments")
+    await thin(world, free)
+    assert await world.value("select count(*) from meta.moments") == moments
+    assert (await trash(world), await holds(world), await problems(world)) == ([b"notes"], ["daily"], [])
+
+
+async def test_a_warning_comes_first_and_ends_when_there_is_room_again(world):
+    mount = await open_space(world)
+    for name in (b"a", b"b"):
+        await delete_a_file(mount, name, LARGE)
+    await thin(world, 3 * GIB)
+    assert (await trash(world), await problems(world)) == ([b"a", b"b"], [AT_RISK])
+    await thin(world, 50 * GIB)
+    assert await problems(world) == []
+
+
+async def test_only_as_much_goes_as_is_needed_and_old_history_goes_before_the_last_day_of_any_space(world):
+    old, busy = await open_space(world, 1), await open_space(world, 2)
+    for name in (b"oldest", b"old"):
+        await delete_a_file(old, name, LARGE)
+        await let_pass(world, 10)
+    for name in (b"today 1", b"today 2", b"today 3"):
+        await delete_a_file(busy, name, LARGE)
+    await thin(world, NEEDED - MIB)
+    assert await trash(world) == [b"old", b"today 1", b"today 2", b"today 3"]
+
+
+async def test_a_full_disk_takes_the_last_day_but_not_a_small_history_and_says_so_for_three_days(world):
+    await delete_a_file(await open_space(world, 1), b"notes", 13)
+    await let_pass(world, 10)
+    await delete_a_file(await open_space(world, 2), b"film", LARGE)
+    await thin(world, 0)
+    assert await trash(world) == [b"notes"]
+    await let_pass(world, 2)
+    await thin(world, 50 * GIB)
+    (problem,) = await problems(world)
+    assert "because the disks were full: 3 earlier states and 1 item of the trash in 1 space" in problem
+    assert "ends 3 days after" in problem
+    assert (await problems(world, 1), await problems(world, 2)) == ([], [problem])
+    told = {"problems": [problem], "servers": [], "backup": {"is_set_up": False, "age_s": 0}}
+    assert list(problems_in(told, "", 0)) == ["history was deleted early, because the disks were full"]
+    await let_pass(world, 1)
+    assert await problems(world) == []
+
+
+@pytest.mark.parametrize("keeper", ["snapshot", "manual backup"])
+async def test_history_stays_if_something_else_keeps_its_bytes_anyway(world, keeper):
+    await delete_a_file(await open_space(world), b"film", LARGE, snapshot=keeper == "snapshot")
+    await back_up(world, "backup", automatic=keeper == "snapshot")
+    await let_pass(world, 3)
+    await thin(world, 0)
+    assert (await trash(world), await holds(world), await problems(world)) == ([b"film"], ["backup"], [])
+
+
+async def test_only_the_daily_backups_that_hold_the_deleted_history_lose_their_holds(world):
+    await back_up(world, "before", automatic=True)
+    await delete_a_file(await open_space(world), b"film", LARGE)
+    await back_up(world, "after", automatic=True)
+    await thin(world, 0)
+    assert (await trash(world), await holds(world)) == ([], ["before"])
+    (problem,) = await problems(world)
+    assert "the contents of deleted files in 1 metadata backup" in problem
+
+
+async def test_a_space_is_told_when_its_quota_has_ended_history(world):
+    await delete_a_file(await open_space(world), b"film", LARGE)
+    await world.sql("update meta.spaces set quota_bytes = $1", LARGE)
+    await let_pass(world, 3)
+    await thin(world, 50 * GIB)
+    (problem,) = await problems(world, 1)
+    assert "because it took too much of the quota" in problem
+    assert "1 item of the trash" in problem
+    assert (await trash(world), await problems(world)) == ([], [])

@@ -1,0 +1,62 @@
+"""History goes early only if the disks lack free bytes, and only the history whose deletion makes room."""
+
+import pytest
+
+from cloudverge_metaserver.chunks.placement import ServerState
+from cloudverge_metaserver.chunks.shortage import Disk, Shortage, shortage_of
+from cloudverge_metaserver.upkeep.roomplan import Freeable, Plan, plan_room
+
+MIB, GIB = 1 << 20, 1 << 30
+
+
+def disk(free, size, server=1, open_chunks=0):
+    return Disk((ServerState(server, "host", 1, "", free, open_chunks),), size)
+
+
+def plan(free, history=None, holds=None, coming=0, size=100 * GIB):
+    holds = holds or {}
+    freeable = Freeable(max(holds.values(), default=0), holds, history or {})
+    return plan_room(shortage_of([disk(free, size)], 1), freeable, coming)
+
+
+@pytest.mark.parametrize(("free", "size"), [(13 * GIB, 100 * GIB), (40 * GIB, 4000 * GIB), (GIB, 2 * GIB)])
+def test_a_disk_with_enough_free_bytes_has_no_shortage_at_any_percentage(free, size):
+    assert shortage_of([disk(free, size)], 1) is None
+
+
+def test_the_disk_for_the_last_copy_decides():
+    disks = [disk(GIB, 100 * GIB, 1), disk(50 * GIB, 100 * GIB, 2), disk(5 * GIB, 100 * GIB, 3)]
+    assert shortage_of(disks, 1) is None
+    assert shortage_of(disks, 2) == Shortage(5 * GIB, 2 * GIB, 0, (1, 3))
+    assert shortage_of(disks, 3).lacking_bytes == GIB
+
+
+def test_a_warning_comes_before_anything_is_deleted():
+    assert plan(5 * GIB, {1: 30 * GIB}) == Plan(warns=True)
+    assert plan(GIB, {1: 30 * GIB}) == Plan(warns=True, spaces=(1,), wanted_bytes=GIB)
+
+
+@pytest.mark.parametrize(("free", "size"), [(5 * GIB, 13), (GIB, 20 * MIB), (0, 13), (0, 20 * MIB)])
+def test_history_that_would_make_no_room_stays_without_a_warning(free, size):
+    assert plan(free, {1: size}, {"daily": size}) == Plan()
+
+
+def test_a_small_deletion_counts_if_the_disk_then_takes_a_chunk_again():
+    assert plan(50 * MIB, {1: 20 * MIB}).spaces == (1,)
+    shortage = shortage_of([disk(0, 100 * GIB, open_chunks=1)], 1)
+    assert plan_room(shortage, Freeable(0, {}, {1: 20 * MIB})).spaces == (1,)
+
+
+def test_small_histories_stay_beside_large_ones_unless_they_are_many():
+    assert plan(GIB, {1: 13, 2: GIB, 3: 30 * GIB}, {"daily": 13}).spaces == (3, 2)
+    assert len(plan(GIB, dict.fromkeys(range(1, 1001), MIB)).spaces) > 900
+
+
+def test_the_oldest_backup_that_holds_much_goes_before_any_history():
+    holds = {"monday": 13, "tuesday": GIB, "wednesday": 2 * GIB}
+    assert plan(GIB, {1: 30 * GIB}, holds) == Plan(warns=True, hold="tuesday")
+
+
+def test_bytes_that_are_being_freed_are_not_freed_twice():
+    assert plan(GIB, {1: 30 * GIB}, coming=GIB) == Plan(warns=True)
+    assert plan(GIB, {1: 30 * GIB}, coming=GIB // 2).wanted_bytes == GIB // 2
