@@ -43,6 +43,7 @@ FEEDS = {
     "await rollback_problem(connection)": "metaserver/database/witnesses:rollback_problem",
     "await differing_problem(cluster.database)": "metaserver/upkeep/comparing:differing_problem",
     "cluster.disk.refusal('files or accounts').message": "protocol/fulldisk:FULL",
+    "history": "metaserver/database/earlylosses:history_problems,AT_RISK",
     "NO_TARGET": "metaserver/api/peopleroutes:NO_TARGET",
     **dict.fromkeys(
         ["*_servers_down(folder, report)", "*_health(folder, endpoints, told)", "*_daily_backup(folder)"], ""

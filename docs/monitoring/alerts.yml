@@ -37,6 +37,20 @@ groups:
         annotations:
           summary: "storage server {{ $labels.server }} has only {{ $value | humanizePercentage }} of its space free"
 
+      - alert: HistoryAtRisk
+        expr: cloudverge_history_at_risk > 0
+        for: 1m
+        labels: {severity: warn}
+        annotations:
+          summary: "the disks are almost full, so the trash and earlier versions will soon be deleted early"
+
+      - alert: HistoryDeletedEarly
+        expr: cloudverge_history_deleted_early > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "full disks have ended {{ $value }} {{ $labels.kind }} early: see cv status on the server"
+
       - alert: DamagedChunks
         expr: cloudverge_chunkserver_damaged_chunks > 0
         for: 10m

@@ -19,7 +19,7 @@ WARNING_SHARE: Final = 0.25
 
 @dataclass(frozen=True, slots=True)
 class Disk:
-    """The chunkservers that share one disk. ``free_bytes`` excludes the reserve, and what open chunks may still take."""
+    """The chunkservers that share one disk. ``free_bytes`` excludes the reserve and the claims of open chunks."""
 
     servers: tuple[ServerState, ...]
     size_bytes: int

@@ -66,7 +66,7 @@ def keeps(unused_at: str) -> str:
 
 def needed_since(unused_at: str, which: str = "true") -> str:
     """SQL: whether any backup ``keeps`` these contents. ``which``: SQL that selects among the backups ``b``."""
-    return f"exists (select from meta.backups b where {which} and {keeps(unused_at)})"  # noqa: S608  # our own texts
+    return f"exists (select from meta.backups b where {which} and {keeps(unused_at)})"
 
 
 async def newest_backup_s(database: Database) -> float:

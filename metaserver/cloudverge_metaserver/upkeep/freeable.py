@@ -19,13 +19,15 @@ _LENGTH: Final = "coalesce(c.sealed_length, c.durable_length)"
 _NOT_PRESENT: Final = f"({_LENGTH} - c.live_bytes + c.past_bytes)"
 # A full bucket takes more contents from the disks when it has lost an object.
 _COPIES: Final = """greatest(
-    (select count(*) from meta.replicas r where r.chunk = c.chunk and r.server + 0 = any($1::bigint[]) and r.state <> 6),
+    (select count(*) from meta.replicas r where r.chunk = c.chunk and r.state <> 6
+        and r.server + 0 = any($1::bigint[])),
     exists (select from meta.objects o where o.chunk = c.chunk)::int
 )"""
 _HAS_HISTORY: Final = f"""c.past_bytes > 0 and {_NOT_PRESENT} * 8 > {_LENGTH}
     and not {needed_since("clock_timestamp()", "not b.automatic")}"""
 _HISTORY: Final = f"""
-    select space, size, array(select number from meta.snapshots n where n.space = s.space order by 1) as snapshots from (
+    select space, size, array(select number from meta.snapshots n where n.space = s.space order by 1) as snapshots
+    from (
         select c.space, sum(least(c.past_bytes, {_NOT_PRESENT}) * {_COPIES})::bigint as size from meta.chunks c
         where {_HAS_HISTORY} and {{}} group by c.space
     ) s

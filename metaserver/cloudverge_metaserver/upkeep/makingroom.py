@@ -28,7 +28,7 @@ _END_HOLD: Final = """
 
 
 class MakingRoom:
-    """``delete_oldest`` deletes a part of a space's history that has at least an age; it returns whether there was any."""
+    """``delete_oldest`` deletes a part of a space's history above an age, and returns whether there was any."""
 
     def __init__(
         self, database: Database, servers: Servers, delete_oldest: Callable[[SpaceId, float], Awaitable[bool]]
