@@ -1,5 +1,6 @@
 """A real SMTP server on loopback, which keeps what it gets."""
 
+import asyncio
 import email
 import email.policy
 import re
@@ -22,17 +23,22 @@ class OnAnyPort(Controller):
 
 
 class Mailbox:
-    """``settings``: for ``PUT /v1/admin/mail``. ``answer``: to each message."""
+    """``settings``: for ``PUT /v1/admin/mail``. ``answer``: to each message, after ``delay_s``; None hangs up."""
 
     def __init__(self):
         self.messages, self.settings, self.answer = [], {}, "250 OK"
+        self.delay_s, self.greeted_as = 0, ""
 
     async def handle_DATA(self, server, session, envelope):
-        if self.answer.startswith("250"):
+        if self.answer is None or self.answer.startswith("250"):
             message = email.message_from_bytes(envelope.content, policy=email.policy.default)
             assert envelope.rcpt_tos == [message["To"]]
             self.messages.append(message)
-        return self.answer
+        self.greeted_as = session.host_name
+        await asyncio.sleep(self.delay_s)
+        if self.answer is None:
+            server.transport.abort()
+        return self.answer or "250 too late"
 
     def take(self, to, subject=""):
         """Wait for such a message, and return its text."""

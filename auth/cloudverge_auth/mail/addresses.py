@@ -14,6 +14,7 @@ from cloudverge_auth import audit, notices, signins
 from cloudverge_auth.audit import ACCOUNTS
 from cloudverge_auth.mail import texts
 from cloudverge_auth.mail.mailer import Mailer
+from cloudverge_auth.mail.smtp import Unconfirmed
 from cloudverge_auth.passwords import hash_of
 from cloudverge_auth.signins import Caller
 from cloudverge_protocol.errors import Code, Refused
@@ -47,7 +48,7 @@ async def keep_link(
     address: str,
     secret: str,
 ) -> None:
-    """Store a link in the place of the user's last one of its kind. The user's row must be locked."""
+    """Store a link. A confirmation replaces the user's last one. The user's row must be locked."""
     life = texts.RESET_LIFE if kind == "reset" else texts.CONFIRMATION_LIFE
     await connected.execute(_KEEP_LINK, user, kind, hash_of(secret), address, life)
 
@@ -56,9 +57,11 @@ async def propose(mailer: Mailer, caller: Caller, address: str) -> None:
     """Mail a link to a new address. Raises Refused(NOT_SUPPORTED, BUSY, INVALID)."""
     await mailer.needed()
     await mailer.charge("confirmation", address, f"user {caller.user}")
-    secret = secrets.token_urlsafe(32)
+    secret, is_sent = secrets.token_urlsafe(32), True
     try:
         await mailer.deliver(address, texts.confirmation(mailer.url, caller.user_name, secret))
+    except Unconfirmed:
+        is_sent = False
     except Refused:
         raise Refused(
             Code.INVALID,
@@ -68,6 +71,11 @@ async def propose(mailer: Mailer, caller: Caller, address: str) -> None:
         await signins.lock_caller(connected, caller)
         await keep_link(connected, caller.user, "confirmation", address, secret)
         await audit.record(connected, caller, ACCOUNTS, "email.set", caller.user_name)
+    if not is_sent:
+        raise Unconfirmed(
+            Code.INVALID,
+            f"the mail server has not confirmed the message to {address}: open its link if it arrives, or try again",
+        )
 
 
 async def confirm(mailer: Mailer, caller: Caller, secret: str) -> None:
@@ -141,7 +149,8 @@ left join mail_links k on k.user_id = u.id and k.kind = 'confirmation' and k.unt
 """
 _KEEP_LINK = """
 insert into mail_links (user_id, kind, hash, address, until) values ($1, $2, $3, $4, now() + $5::interval)
-on conflict (user_id, kind) do update set hash = excluded.hash, address = excluded.address, until = excluded.until
+on conflict (user_id) where kind = 'confirmation'
+do update set hash = excluded.hash, address = excluded.address, until = excluded.until
 """
 _USE_LINK = """
 delete from mail_links where user_id = $1 and kind = 'confirmation' and hash = $2 and until > now() returning address

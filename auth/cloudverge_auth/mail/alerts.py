@@ -7,7 +7,7 @@ an hour, so one that comes and goes is told once, too. The database knows who wa
 from collections import deque
 from typing import Final
 
-from cloudverge_auth.mail import texts
+from cloudverge_auth.mail import smtp, texts
 from cloudverge_auth.mail.health import Health
 from cloudverge_auth.mail.mailer import Mailer
 from cloudverge_wire.database import connection
@@ -33,9 +33,9 @@ class Alerts:
                 await connected.execute(_FORGET, [key for each in self._looks for key in each.problems])
             due = await connected.fetch(_CLAIM, list(lasting)) if lasting else []
         for user, address, keys in due:
-            if await self._mailer.tell(
-                address, texts.alert(self._mailer.url, [lasting[key] for key in keys])
-            ):
+            message = texts.alert(self._mailer.url, [lasting[key] for key in keys])
+            # An alert that the mail server has not confirmed is sent again: a second one is better than none.
+            if await self._mailer.tell(address, message, smtp.IN_BACKGROUND_S):
                 async with connection(self._mailer.pool) as connected:
                     await connected.execute(_SENT, user, keys)
 

@@ -8,8 +8,9 @@ import math
 from typing import Final
 
 from cloudverge_auth import notices
-from cloudverge_auth.mail import texts
+from cloudverge_auth.mail import smtp, texts
 from cloudverge_auth.mail.mailer import Mailer
+from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection
 
@@ -34,7 +35,11 @@ async def _send(mailer: Mailer, user: UserId) -> None:
         to = await connected.fetchrow(_RECIPIENT, user)
     if to and (found := await notices.visible(mailer.pool, user, claimed)):
         message = texts.digest(mailer.url, to["name"], {each.id: each.text for each in found})
-        if not await mailer.tell(to["address"], message):
+        try:
+            await mailer.send(to["address"], message, smtp.IN_BACKGROUND_S)
+        except smtp.Unconfirmed:
+            pass  # each further attempt could deliver it once more, and the page shows the notices anyway
+        except CloudVergeError:
             return
     async with connection(mailer.pool) as connected:
         await connected.execute("update notices set mail_at = null where id = any($1)", claimed)

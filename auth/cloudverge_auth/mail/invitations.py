@@ -5,6 +5,7 @@ from datetime import datetime
 from cloudverge_auth import invites
 from cloudverge_auth.mail import texts
 from cloudverge_auth.mail.mailer import Mailer
+from cloudverge_auth.mail.smtp import Unconfirmed
 from cloudverge_auth.signins import Caller, need_proof
 from cloudverge_protocol.errors import Refused
 
@@ -12,7 +13,7 @@ from cloudverge_protocol.errors import Refused
 async def send(
     mailer: Mailer, caller: Caller, to: str, admin: bool, until: datetime | None, space: int | None
 ) -> None:
-    """Make an invitation and mail it. Raises Refused, and then leaves none open."""
+    """Make an invitation and mail it. Raises Refused, and then leaves it open only if the message may arrive."""
     if admin:
         need_proof(caller)
     await mailer.needed()
@@ -21,6 +22,10 @@ async def send(
     told = await invites.describe(mailer.pool, secret)
     try:
         await mailer.deliver(to, texts.invitation(mailer.url, told.by, told.team, secret, until))
+    except Unconfirmed as error:
+        raise Unconfirmed(
+            error.code, f"{error.message}. Invitation {number} stays valid: ask {to} whether it has arrived"
+        ) from None
     except Refused:
         await invites.drop_unsent(mailer.pool, number)
         raise

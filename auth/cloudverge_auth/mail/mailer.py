@@ -57,26 +57,26 @@ class Mailer:
         rates = {each.lower(): rate for each in subjects} | {"": IN_ALL}
         await loginrate.charge(self.pool, loginrate.mail_charges(kind, rates))
 
-    async def deliver(self, to: str, message: Message) -> None:
-        """Send a message that has been charged. Raises Refused(NOT_SUPPORTED, INVALID)."""
+    async def deliver(self, to: str, message: Message, within_s: float | None = None) -> None:
+        """Send a message that has been charged. Raises Refused(NOT_SUPPORTED, INVALID) or Unconfirmed."""
         settings = await self.needed()
         try:
-            await smtp.deliver(settings, to, message)
+            await smtp.deliver(settings, to, message, self.url, within_s)
         except Refused as error:
             log.warning("a message was not sent", kind=message.kind, why=error.message)
             await self._note(error.message)
             raise
         await self._note("")
 
-    async def send(self, to: str, message: Message) -> None:
+    async def send(self, to: str, message: Message, within_s: float | None = None) -> None:
         """Charge and deliver."""
         await self.charge(message.kind, to)
-        await self.deliver(to, message)
+        await self.deliver(to, message, within_s)
 
-    async def tell(self, to: str, message: Message) -> bool:
+    async def tell(self, to: str, message: Message, within_s: float | None = None) -> bool:
         """The same, where a failure must stop nothing; returns whether the server has taken it."""
         with suppress(CloudVergeError):
-            await self.send(to, message)
+            await self.send(to, message, within_s)
             return True
         return False
 

@@ -15,7 +15,7 @@ import msgspec
 
 from cloudverge_auth import audit, epochs, factors, loginrate, signins
 from cloudverge_auth.audit import ACCOUNTS, Actor
-from cloudverge_auth.mail import addresses, texts
+from cloudverge_auth.mail import addresses, smtp, texts
 from cloudverge_auth.mail.mailer import Mailer
 from cloudverge_auth.passwords import Passwords, hash_of
 from cloudverge_protocol.errors import Code, Refused
@@ -58,16 +58,28 @@ class Requests:
         async with connection(mailer.pool) as connected:
             found = await connected.fetch(_ACCOUNTS, account)
         for user, name, address in found:
-            await mailer.charge(
-                "reset", address
-            )  # first, so that a flood cannot end the last link that was sent
+            await mailer.charge("reset", address)
             secret = secrets.token_urlsafe(32)
             async with transaction(mailer.pool) as connected:
                 await signins.lock_user(connected, user)
                 if not await connected.fetchval(_IS_UNCHANGED, user, address):
                     continue
                 await addresses.keep_link(connected, user, "reset", address, secret)
-            await mailer.deliver(address, texts.reset(mailer.url, name, secret))
+            await _send(mailer, address, name, secret)
+
+
+async def _send(mailer: Mailer, address: str, name: str, secret: str) -> None:
+    """The new link works before its message can arrive. Earlier ones end only when the mail server has accepted it."""
+    try:
+        await mailer.deliver(address, texts.reset(mailer.url, name, secret), smtp.IN_BACKGROUND_S)
+    except smtp.Unconfirmed:
+        return
+    except Refused:
+        ended = "delete from mail_links where hash = $1"
+    else:
+        ended = _END_EARLIER
+    async with connection(mailer.pool) as connected:
+        await connected.execute(ended, hash_of(secret))
 
 
 async def look(pool: asyncpg.Pool, secret: str) -> Reset:
@@ -109,6 +121,10 @@ select user_id, name, address from recipients where name = $1 and has_password
 union select user_id, name, address from recipients where lower(address) = $1 and has_password order by 1 limit 5
 """
 _IS_UNCHANGED = "select has_password from recipients where user_id = $1 and address = $2"
+_END_EARLIER = """
+delete from mail_links old using mail_links new
+where new.hash = $1 and old.user_id = new.user_id and old.kind = 'reset' and old.until < new.until
+"""
 _FIND = """
 select user_id, name, address from mail_links join recipients using (user_id, address)
 where kind = 'reset' and hash = $1 and until > now() and has_password

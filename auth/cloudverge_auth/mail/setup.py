@@ -11,7 +11,7 @@ from cloudverge_auth import audit, signins
 from cloudverge_auth.audit import ACCOUNTS
 from cloudverge_auth.mail import addresses, smtp, texts
 from cloudverge_auth.mail.mailer import Mailer
-from cloudverge_auth.mail.smtp import Settings
+from cloudverge_auth.mail.smtp import Settings, Unconfirmed
 from cloudverge_auth.signins import Caller
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_wire.database import transaction
@@ -19,7 +19,7 @@ from cloudverge_wire.listen import is_loopback
 
 
 async def set_server(mailer: Mailer, caller: Caller, settings: Settings, to: str | None) -> None:
-    """Use this server, if it takes a test message for the caller. To a new address, that is also the confirmation."""
+    """Use this server, unless a test message for the caller fails. To a new address, that is also the confirmation."""
     if not mailer.url:
         raise Refused(
             Code.NOT_SUPPORTED, "messages link to the web page, and this cluster has none: run cv up --web"
@@ -33,14 +33,20 @@ async def set_server(mailer: Mailer, caller: Caller, settings: Settings, to: str
         raise Refused(Code.INVALID, "the test message needs your own e-mail address: give it with --to")
     secret = "" if to == confirmed else secrets.token_urlsafe(32)
     await mailer.charge("test", to)
-    await smtp.deliver(settings, to, texts.trial(mailer.url, caller.user_name, secret))
+    trouble = ""
+    try:
+        await smtp.deliver(settings, to, texts.trial(mailer.url, caller.user_name, secret), mailer.url)
+    except Unconfirmed as error:  # it has accepted the login and both addresses
+        trouble = error.message
     async with transaction(mailer.pool) as connected:
         await signins.lock_caller(connected, caller)
-        await connected.execute(_SET, msgspec.json.encode(settings).decode())
+        await connected.execute(_SET, msgspec.json.encode(settings).decode(), trouble)
         await connected.execute("delete from mail_links")
         if secret:
             await addresses.keep_link(connected, caller.user, "confirmation", to, secret)
         await audit.record(connected, caller, ACCOUNTS, "mail.set", settings.host)
+    if trouble:
+        raise Unconfirmed(Code.INVALID, f"{trouble}. The settings are stored: check the mailbox of {to}")
 
 
 async def send_test(mailer: Mailer, caller: Caller) -> None:
@@ -62,8 +68,8 @@ async def switch_off(mailer: Mailer, caller: Caller) -> None:
 
 
 _SET = """
-insert into mail_server (settings) values ($1)
-on conflict (one) do update set settings = excluded.settings, trouble = ''
+insert into mail_server (settings, trouble) values ($1, $2)
+on conflict (one) do update set settings = excluded.settings, trouble = excluded.trouble
 """
 _END_ALL = (
     "delete from mail_links; delete from alerts; update notices set mail_at = null where mail_at is not null"

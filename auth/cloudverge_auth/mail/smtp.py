@@ -1,20 +1,34 @@
 """Hands one message to the SMTP server. Clusters without mail never import the library."""
 
 import asyncio
+import ipaddress
 import re
 import socket
 import ssl
+from contextlib import closing, suppress
 from email.message import EmailMessage
+from email.policy import SMTP
 from email.utils import formatdate, make_msgid
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
+from urllib.parse import urlsplit
 
 import msgspec
 
 from cloudverge_auth.mail.texts import Message
 from cloudverge_protocol.errors import Code, Refused
 
+if TYPE_CHECKING:
+    import aiosmtplib
+
 WITHIN_S: Final = 20.0  # less than clients wait for auth
+# RFC 5321, 4.5.3.2, allows a server minutes for each answer. After five, another auth server would send a notice again.
+IN_BACKGROUND_S: Final = 240.0
+QUIT_WITHIN_S: Final = 1.0
 SUBJECT_CHARS: Final = 150
+# The answers of Microsoft 365 if passwords are turned off, and the library's words for a server with only OAuth.
+_NO_PASSWORDS: Final = re.compile(
+    r"^550 5\.7\.30 |^535 5\.7\.139 .*disabled|^No suitable authentication method"
+)
 
 Security = Literal["starttls", "tls", "none"]
 
@@ -34,6 +48,10 @@ class Settings(msgspec.Struct, frozen=True):
         return f"Settings({self.host!r})"
 
 
+class Unconfirmed(Refused):
+    """The mail server may have the whole message, but has neither accepted nor refused it. Its links stay valid."""
+
+
 def composed(sender: str, to: str, message: Message) -> EmailMessage:
     """The message with its headers."""
     made = EmailMessage()
@@ -50,48 +68,93 @@ def _line(text: str) -> str:
     return " ".join(text.split())
 
 
-async def deliver(settings: Settings, to: str, message: Message) -> None:
-    """Raises Refused(INVALID), with the cause in words for an administrator."""
+def greeting_name(url: str) -> str | None:
+    """The name for EHLO (RFC 5321, 4.1.3 and 4.1.4), from the address of the page. None: the machine's own name."""
+    host = urlsplit(url).hostname or ""
+    with suppress(ValueError):
+        return f"[IPv6:{host}]" if ipaddress.ip_address(host).version == 6 else f"[{host}]"
+    with suppress(UnicodeError):
+        return host.rstrip(".").encode("idna").decode() or None
+    return None
+
+
+async def deliver(
+    settings: Settings, to: str, message: Message, url: str = "", within_s: float | None = None
+) -> None:
+    """``url``: of the page. Raises Refused(INVALID) or Unconfirmed, with the cause in words for an administrator."""
     import aiosmtplib
 
+    server, limit_s = f"the mail server {settings.host}:{settings.port}", within_s or WITHIN_S
+    is_handed_over = False
     try:
-        async with asyncio.timeout(WITHIN_S):
-            await aiosmtplib.send(
-                composed(settings.sender, to, message),
-                sender=settings.sender,
-                recipients=[to],
-                hostname=settings.host,
-                port=settings.port,
-                local_hostname=settings.sender.partition("@")[2],
-                username=settings.login or None,
-                password=settings.password or None,
-                use_tls=settings.security == "tls",
-                start_tls=settings.security == "starttls",  # True fails if the server does not offer it
-                tls_context=None
-                if settings.security == "none"
-                else await asyncio.to_thread(_trust, settings.ca),
-            )
+        with closing(await _client(settings, url, limit_s)) as client:
+            async with asyncio.timeout(limit_s):
+                await client.connect()
+                await client.mail(settings.sender)
+                await client.rcpt(to)
+                content = composed(settings.sender, to, message).as_bytes(policy=SMTP)
+                is_handed_over = True
+                await client.data(content)
+            with suppress(aiosmtplib.SMTPException, OSError):  # the server has accepted the message
+                async with asyncio.timeout(QUIT_WITHIN_S):
+                    await client.quit()
     except (aiosmtplib.SMTPException, OSError, ValueError) as error:
-        raise Refused(
-            Code.INVALID, f"the mail server {settings.host}:{settings.port} {_explained(error)}"
-        ) from None
+        if is_handed_over and _reply_code(error) < 400:
+            raise Unconfirmed(
+                Code.INVALID, f"{server} has not confirmed the message, which may still arrive"
+            ) from None
+        raise Refused(Code.INVALID, f"{server} {_explained(error)}") from None
+
+
+async def _client(settings: Settings, url: str, limit_s: float) -> "aiosmtplib.SMTP":
+    import aiosmtplib
+
+    return aiosmtplib.SMTP(
+        hostname=settings.host,
+        port=settings.port,
+        local_hostname=greeting_name(url),
+        username=settings.login or None,
+        password=settings.password or None,
+        timeout=limit_s + 1,  # the library's own limit for each answer must not end the session earlier
+        use_tls=settings.security == "tls",
+        start_tls=settings.security == "starttls",  # True fails if the server does not offer it
+        tls_context=None if settings.security == "none" else await asyncio.to_thread(_trust, settings.ca),
+    )
 
 
 def _trust(ca: str) -> ssl.SSLContext:
     return ssl.create_default_context(cadata=ca or None)
 
 
+def _reply_code(error: Exception) -> int:
+    """The code with which the server has answered; 0 or less if there was no valid answer."""
+    import aiosmtplib
+
+    return error.code if isinstance(error, aiosmtplib.SMTPResponseException) else 0
+
+
 def _explained(error: Exception) -> str:
     import aiosmtplib
 
-    if isinstance(error, aiosmtplib.SMTPRecipientsRefused):
-        error = error.recipients[0]
     said = (
         f"{error.code} {error.message}" if isinstance(error, aiosmtplib.SMTPResponseException) else str(error)
     )
-    said = "".join(filter(str.isprintable, _line(said)))[:300] or "no answer in time"
+    said = "".join(filter(str.isprintable, _line(said)))[:300]
+    if not said:
+        return "has not answered in time: try again later. If that lasts, check its port and --security"
+    if 400 <= _reply_code(error) < 500:
+        return f"is busy or has a temporary fault ({said}): try again later"
+    if _NO_PASSWORDS.search(said):
+        return (
+            f"accepts no login with a password ({said}): use a relay that needs no login, such as a connector "
+            "of Microsoft 365, or another mail server"
+        )
+    if "AUTH extension is not supported" in said:
+        return "offers no login on this connection: leave out --secret-file, or check its port and --security"
     if isinstance(error, aiosmtplib.SMTPAuthenticationError):
         return f"has refused the login ({said}): check --login and its password"
+    if isinstance(error, aiosmtplib.SMTPHeloError):
+        return f"has refused the name of this server ({said}): check the address in cv up --url"
     if isinstance(error, aiosmtplib.SMTPResponseException):
         return f"has refused the message ({said}): check the addresses, and whether it needs a login"
     if "CERTIFICATE_VERIFY_FAILED" in said:
