@@ -22,7 +22,7 @@ from cloudverge_protocol.errors import Code, Refused
 RUNS: Final = Path("/run/systemd/system")
 OWN_GROUPS: Final = Path("/proc/self/cgroup")
 SYSTEM_UNITS: Final = Path("/etc/systemd/system")
-PACKAGED_UNITS: Final = Path("/lib/systemd/system")
+PACKAGED_UNITS: Final = Path("/usr/lib/systemd/system")
 PACKAGED_PROGRAMS: Final = Path("/usr/lib/cloudverge/bin")
 _LIMIT_S: Final = 500.0  # longer than a unit may take to stop and to start
 

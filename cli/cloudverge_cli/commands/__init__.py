@@ -3,7 +3,7 @@
 Reading order:
 
 - mounting: commandline, cvmount, cvumount, occupants, mounthelper, liftedoptions, umounthelper;
-- starting with the machine: systemdunits, unitfolder, autostart, adopt;
+- starting with the machine: systemdunits, unitfolder, needrestart, autostart, adopt;
 - status: status, verdict (chooses the first line of ``cv status``), localcluster, conflicts, doctor, terminal;
 - what stays on this device: pins; earlier states: past; search; the page in a browser: web, thumbnails;
 - accounts and rights: signin, proving, twofactor, devices, spaces, sharing, explain, admin, adminsignin, adminmail;

@@ -10,6 +10,7 @@ import platformdirs
 import typer
 
 from cloudverge_cli.commands.cvumount import unmount_and_wait
+from cloudverge_cli.commands.needrestart import update_rule
 from cloudverge_cli.commands.systemdunits import Unit, printable, unit_name
 from cloudverge_cli.commands.unitfolder import PROXY_VARIABLES, Units, own_units, unit_of_folder
 from cloudverge_client.account.clusteraddress import default_cluster_folder, supervisor_runs
@@ -102,6 +103,7 @@ def _add(units: Units, path: Path | None) -> None:
                 f"{unit.path} cannot be protected from root's programs while it is not mounted", err=True
             )
     systemctl("daemon-reload")
+    update_rule(units)
     if outlives_logins(units) and not _has_proxy_password():  # or what works now would stop working
         for unit in added:
             _hand_over(unit)
@@ -180,3 +182,4 @@ def _remove(units: Units, path: Path | None) -> None:
         units.remove(name)
         typer.echo(f"does not start with this machine any more: {kind} {shown}")
     systemctl("daemon-reload")
+    update_rule(units)

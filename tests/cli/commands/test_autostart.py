@@ -1,12 +1,13 @@
 """``cv autostart``: units that start the same mount again, and a mountpoint where no file is saved by mistake."""
 
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
 
-from cloudverge_cli.commands import autostart, unitfolder
+from cloudverge_cli.commands import autostart, needrestart, unitfolder
 from cloudverge_cli.commands.autostart import units_of_mount
 from cloudverge_cli.commands.commandline import MountRequest
 from cloudverge_cli.commands.cvmount import make_config
@@ -63,6 +64,35 @@ def test_a_mount_starts_after_its_cluster_until_it_is_removed(cv, cluster, tmp_p
     assert cv("--list").splitlines() == [f"cluster {cluster}"]
     cv("--remove")
     assert "no cluster or mount" in cv("--list")
+
+
+def selected_by_needrestart(rule_file, *names):
+    """Those that it would restart. Like needrestart, this evaluates the file as Perl after the default rules."""
+    script = """
+        use strict;
+        my %nrconf = (override_rc => {qr(^dbus) => 0});
+        eval do { local(@ARGV, $/) = shift; <> };
+        die $@ if $@;
+        my %rules = %{$nrconf{override_rc}};
+        for my $name (@ARGV) { print "$name\\n" unless grep { $name =~ /$_/ && !$rules{$_} } keys %rules }
+    """
+    return subprocess.check_output(["perl", "-e", script, rule_file, *names], text=True).split()
+
+
+def test_needrestart_restarts_roots_cluster_but_not_its_mount(cv, tmp_path, monkeypatch):
+    monkeypatch.setattr(needrestart, "RULE_FILE", written := tmp_path / "needrestart/conf.d/rule.conf")
+    cv(tmp_path / "my cloud")
+    assert not written.exists()
+    units = Units(tmp_path / "system", of_system=True)
+    monkeypatch.setattr(autostart, "own_units", lambda: units)
+    monkeypatch.setattr(autostart, "set_immutable", lambda *_: True)
+    cv(tmp_path / "my cloud")
+    of_cluster, of_mount = units.names()
+    packaged = Path(__file__).parents[3] / "packaging/debian/client/etc/needrestart/conf.d/cloudverge.conf"
+    for file in (written, packaged):
+        assert selected_by_needrestart(file, of_cluster, of_mount, "dbus.service") == [of_cluster]
+    cv("--remove", tmp_path / "my cloud")
+    assert not written.exists()
 
 
 def test_a_storage_node_starts_with_only_its_folder(tmp_path):
