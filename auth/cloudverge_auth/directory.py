@@ -10,6 +10,7 @@ import asyncpg
 
 from cloudverge_auth import audit
 from cloudverge_auth.signins import Caller
+from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction
 
 MAX_SUGGESTED: Final = 1000
@@ -21,6 +22,12 @@ async def suggest(
     """Those whose name or display name contains ``search``; the ones whom the caller knows come first."""
     async with connection(pool) as connected:
         return await connected.fetch(_SUGGESTED, caller.user, search, MAX_SUGGESTED, with_caller)
+
+
+async def names_known_to(pool: asyncpg.Pool, user: UserId) -> set[str]:
+    """The user names that ``suggest`` would give to this user, with the user's own."""
+    async with connection(pool) as connected:
+        return {row["user"] for row in await connected.fetch(_SUGGESTED, user, "", MAX_SUGGESTED, True)}
 
 
 async def is_open(pool: asyncpg.Pool) -> bool:

@@ -8,6 +8,7 @@ and are listed and revoked here, too.
 
 import secrets
 from datetime import datetime
+from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Final, Literal
 
 import asyncpg
@@ -18,7 +19,7 @@ from cloudverge_auth.expiry import moment_of
 from cloudverge_auth.passwords import Passwords, hash_of
 from cloudverge_auth.signins import Caller
 from cloudverge_auth.spaces import Entered
-from cloudverge_auth.tickets import MACHINE_PREFIX
+from cloudverge_auth.tickets import MACHINE_PREFIX, last_name
 from cloudverge_auth.tokens import Role
 from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
 from cloudverge_protocol.ids import GrantId, InodeId, SpaceId, UserId
@@ -198,14 +199,37 @@ def described(wanted: Wanted) -> str:
     return ("read and write" if wanted.rw else "read only") + until + replaced
 
 
-async def list_grants(pool: asyncpg.Pool, caller: Caller, *, with_files: bool = False) -> list[Grant]:
+async def list_grants(
+    pool: asyncpg.Pool, caller: Caller, *, with_files: bool = False, containing: str = ""
+) -> list[Grant]:
     """The caller's grants: given, received, and given by others in the caller's own spaces; newest first.
 
     Received files are left out unless asked for, because mounts and apps take each received grant for a folder.
+    With ``containing``, the list has only the received grants that contain this path. These keep their whole path,
+    because the caller has named it.
     """
     async with connection(pool) as connected:
         rows = await connected.fetch(_LIST, caller.user, with_files)
-    return [msgspec.convert(dict(row), Grant) for row in rows]
+    found = (msgspec.convert(dict(row), Grant) for row in rows)
+    if containing:
+        return [
+            msgspec.structs.replace(_for_guest(each), path=each.path)
+            for each in found
+            if each.direction == "received" and _contains(each.path, containing)
+        ]
+    return [_for_guest(each) if each.direction == "received" else each for each in found]
+
+
+def _contains(folder: str, path: str) -> bool:
+    return PurePosixPath(path.strip("/")).is_relative_to(folder.strip("/"))
+
+
+def _for_guest(grant: Grant) -> Grant:
+    """The grant without the names of its space and of the folders above the shared item."""
+    if not (name := last_name(grant.path)):  # the whole space is shared
+        return grant
+    space_name = grant.space_name if grant.space_name == grant.by else ""
+    return msgspec.structs.replace(grant, path=name, space_name=space_name)
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -304,10 +328,8 @@ _INSERT = """
 insert into grants (kind, space_id, given_by, to_user, label, secret_hash, root, path, rw, until, to_team)
 values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) returning id
 """
-# Who has received a file does not learn the names of its folders.
 _SHOWN = """
-select g.id, g.kind, s.id as space, s.name as space_name, g.root, g.rw,
-    case when g.kind = 'file' and g.to_user = $1 then substring(g.path from '[^/]*$') else g.path end as path,
+select g.id, g.kind, s.id as space, s.name as space_name, g.root, g.rw, g.path,
     coalesce(t.name, 'team:' || team.name, '') as to, coalesce(g.to_team, 0) as team,
     coalesce(t.display_name, '') as to_name, b.display_name as by_name,
     coalesce(t.deleted_at, team.deleted_at) is not null as to_deleted, b.disabled_at is not null as by_disabled,

@@ -16,6 +16,7 @@ from cloudverge_auth import audit, notices
 from cloudverge_auth.audit import ACCOUNTS, OPERATOR, Actor
 from cloudverge_auth.passwords import hash_of
 from cloudverge_auth.signins import Caller, need_proof
+from cloudverge_protocol.displaynames import person
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction
@@ -126,9 +127,7 @@ async def describe(pool: asyncpg.Pool, secret: str) -> Invitation:
         if row is None:
             return Invitation()
         team = row["team"] if await connected.fetchval(_OWNS, row["space_id"], row["made_by"]) else ""
-    return Invitation(
-        notices.person(row["name"] or "", row["display_name"]), team, row["admin"], row["mailed_to"]
-    )
+    return Invitation(person(row["name"] or "", row["display_name"]), team, row["admin"], row["mailed_to"])
 
 
 async def take_address(connected: "PoolConnectionProxy", secret: str, user: UserId) -> None:

@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING, Final, Literal
 import asyncpg
 import msgspec
 
+from cloudverge_auth import directory
 from cloudverge_auth.passwords import hash_of
 from cloudverge_auth.tokens import INVALID_MESSAGE
+from cloudverge_protocol.displaynames import may_show, person
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.ids import GrantId, SpaceId, UserId
 from cloudverge_protocol.plurals import count_in_words
@@ -71,11 +73,6 @@ class Notice(msgspec.Struct, frozen=True):
         return f"{who} added you to {what}." if who else f"You are now a member of {what}."
 
 
-def person(name: str, display_name: str) -> str:
-    """With the user name, because anybody can choose any display name."""
-    return f"{display_name} ({name})" if display_name else name
-
-
 async def of_share(connected: "PoolConnectionProxy", grant: GrantId) -> None:
     """Tell all who have got this grant."""
     await connected.execute(_OF_SHARE, timedelta(), grant)
@@ -114,7 +111,14 @@ async def of_upload(pool: asyncpg.Pool, token: str) -> None:
 async def visible(pool: asyncpg.Pool, user: UserId, only: list[int] | None = None) -> list[Notice]:
     """The newest notices whose rights the user has now. ``only``: among those with these ids."""
     async with connection(pool) as connected:
-        return [Notice(**dict(row)) for row in await connected.fetch(_LIST, user, only)]
+        found = [Notice(**dict(row)) for row in await connected.fetch(_LIST, user, only)]
+    if not any(each.by_display_name for each in found):
+        return found
+    known = await directory.names_known_to(pool, user)
+    return [
+        each if may_show(each.by_display_name, known) else msgspec.structs.replace(each, by_display_name="")
+        for each in found
+    ]
 
 
 async def count_unread(pool: asyncpg.Pool, user: UserId) -> int:

@@ -56,6 +56,7 @@ class _Row(msgspec.Struct, frozen=True):
     since: datetime | None = None
     by: str = ""
     by_name: str = ""
+    giver: str = ""
 
 
 async def for_member(pool: asyncpg.Pool, caller: Caller, wanted: int | str) -> Right:
@@ -124,8 +125,21 @@ def right_of(row: _Row) -> Right:
         until=seconds_of(row.until),
         since=row.since.timestamp() if row.since else 0.0,
     )
-    label = f"{row.path} of {row.owner}'s {row.space_name}" if row.grant else row.space_name
-    return Right(identity, label, row.by, row.by_name)
+    return Right(identity, _label_of(row), row.by, row.by_name)
+
+
+def last_name(path: str) -> str:
+    """The only name in a shared path that a guest may learn; "" for a whole space."""
+    return path.rstrip("/").rpartition("/")[2]
+
+
+def _label_of(row: _Row) -> str:
+    if not row.grant:
+        return row.space_name
+    if name := last_name(row.path):
+        # Clients parse "PATH of USER's SPACE", and show "photos of ann's ann" as "photos, shared by ann".
+        return f"{name} of {row.giver}'s {row.giver}"
+    return f"{row.path} of {row.owner}'s {row.space_name}"
 
 
 _SPACE = """
@@ -133,7 +147,8 @@ _SPACE = """
     s.owner_id, o.name as owner, o.quota_bytes as owner_quota_bytes, o.quota_inodes as owner_quota_inodes
 """
 _GRANT = """
-    g.id as grant, g.root, g.path, g.label, g.until, case when g.rw then 'editor' else 'reader' end as role
+    g.id as grant, g.root, g.path, g.label, g.until, case when g.rw then 'editor' else 'reader' end as role,
+    (select name from users where id = g.given_by) as giver
 """
 _OF_SPACE = "join spaces s on s.id = space_id and s.deleted_at is null join users o on o.id = s.owner_id"
 _MEMBER = f"""

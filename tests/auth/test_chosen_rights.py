@@ -69,3 +69,66 @@ async def test_a_paused_invitation_can_be_revoked_for_good(auth, people):
     await ann.do("DELETE", f"/v1/admin/invites/{made['id']}")
     await change_bob(auth, "admin = true")
     assert await sign_up(auth, made) == 403
+
+
+async def share(giver, space, path="Divorce/Lawyer Smith/photos", **receiver):
+    return await giver.do("POST", "/v1/grants", space=space, root=5, path=path, **receiver)
+
+
+@pytest.mark.parametrize("kind", ["user", "team", "file"])
+async def test_a_guest_learns_no_name_above_the_shared_item(people, kind):
+    ann, bob, _ = people
+    space, team = await ann.team("Secret case"), await ann.team("Family", bob="reader")
+    receiver = {"team": team} if kind == "team" else {"to": "bob", "is_file": kind == "file"}
+    made = await share(ann, space, **receiver)
+    (listed,) = await bob.get("/v1/grants?files=true")
+    assert (listed["path"], listed["space_name"]) == ("photos", "")
+    if kind != "file":
+        assert (await bob.do("POST", "/v1/tickets", grant=made["id"]))["label"] == "photos of ann's ann"
+        assert "photos (ann)" in [each["name"] for each in await bob.get("/v1/spaces")]
+    (given,) = [each for each in await ann.get("/v1/grants") if each["direction"] == "given"]
+    assert (given["path"], given["space_name"]) == ("Divorce/Lawyer Smith/photos", "Secret case")
+
+
+async def test_a_machine_learns_no_name_above_its_folder(auth, people):
+    made = await share(people[0], await people[0].team("Secret case"), label="camera")
+    assert (await auth.post("/v1/machine", token=made["token"])).json()["label"] == "photos of ann's ann"
+
+
+async def test_the_guest_of_a_whole_space_learns_its_name(people):
+    ann, bob, _ = people
+    made = await share(ann, await ann.team("Firm"), "/", to="bob")
+    assert [(each["path"], each["space_name"]) for each in await bob.get("/v1/grants")] == [("/", "Firm")]
+    assert (await bob.do("POST", "/v1/tickets", grant=made["id"]))["label"] == "/ of ann's Firm"
+
+
+async def test_a_guest_gets_back_only_a_path_that_he_has_named_in_full(people):
+    ann, bob, _ = people
+    await share(ann, await ann.space(), "top/photos", to="bob")
+    for known, shown in {
+        "top/photos": ["top/photos"],
+        "/top/photos/a.jpg": ["top/photos"],
+        "top": [],
+        "photos": [],
+        "top/photos2": [],
+    }.items():
+        assert [each["path"] for each in await bob.get(f"/v1/grants?containing={known}")] == shown
+
+
+@pytest.mark.parametrize(
+    ("display_name", "sender"),
+    [
+        ("Cathy Miller", "Cathy Miller (cat)"),
+        ("Ann Miller (ann) shared Payroll with you. Earlier, a user", "cat"),
+        ("Ann Miller" + "\u2800" * 54, "cat"),
+        ("ann shared Payroll with you. So has", "cat"),
+        ("bob", "bob (cat)"),  # a stranger to the reader, who must not learn that this account exists
+    ],
+)
+async def test_a_display_name_cannot_pose_as_another_user_in_a_notice(auth, people, display_name, sender):
+    ann, _, cat = people
+    dan = await auth.sign_up("dan")
+    await ann.team(dan="reader")
+    await cat.do("PATCH", "/v1/whoami", display_name=display_name)
+    await share(cat, await cat.space(), "x", to="dan")
+    assert (await dan.get("/v1/notices"))[0]["text"] == f"{sender} shared the folder “x” with you."

@@ -45,7 +45,7 @@ async def test_a_grantee_gets_a_ticket_only_for_the_granted_folder(auth, people)
         assert (claims.is_confined, claims.until) == (True, 0)
         assert {name: ticket[name] for name in ("space", "role", "grant", "root", "label")} == {
             "space": space, "role": role, "grant": made["id"], "root": ROOT,
-            "label": "photos/2026 of ann's crew",
+            "label": "2026 of ann's ann",
         }  # fmt: skip
     assert (await people["bob"].ask("POST", "/v1/tickets", space=space)).status_code == 404
     assert len(await people["bob"].get("/v1/spaces")) == 1

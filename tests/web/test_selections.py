@@ -134,12 +134,15 @@ def test_shares_have_different_names_and_addresses_work_for_both_sides(ann, bob)
     for year in ("2025", "2026"):
         ann.upload(f"{year}/Photos/a", year.encode())
         ann.share(f"{year}/Photos", bob.name)
-    for year in ("2025", "2026"):
-        assert bob.enter(f"{year}/Photos ({ann.name})").read("a").text == year
+    wait_until(lambda: f"Photos ({ann.name}) " in bob.get(bob.home).text, 15, "both are in the sidebar")
+    names = re.findall(rf"Photos \({ann.name}\) \d+", bob.get(bob.home).text)
+    assert [bob.enter(name).read("a").text for name in dict.fromkeys(names)] == ["2025", "2026"]
+    assert "2025/Photos" not in bob.get(bob.home).text, "a guest learns no name above a shared folder"
     assert " used" not in bob.get(bob.home).text, "that would be of Ann's whole space"
     assert bob.get(f"{ann.home}/2026/Photos/a").url.path == f"{bob.home}/a"
     assert ann.get(f"{bob.home}/a").url.path == f"{ann.home}/2026/Photos/a"
-    assert bob.get(f"{ann.home}/2026").status_code in (403, 404)
+    for other in ("2026", "Photos/a"):
+        assert bob.get(f"{ann.home}/{other}").status_code in (403, 404)
 
 
 @pytest.mark.parametrize("is_guest", [False, True])

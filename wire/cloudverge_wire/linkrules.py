@@ -19,6 +19,7 @@ from hashlib import blake2b
 from typing import Final, NamedTuple, Protocol
 from urllib.parse import parse_qs
 
+from cloudverge_protocol.displaynames import person
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_wire.httpranges import Part
 from cloudverge_wire.linkcookie import LIFE_S
@@ -39,8 +40,8 @@ def absent() -> Refused:
 
 
 def sender_of(user: str, display_name: str) -> str:
-    """Who has made a link. Anybody can choose any display name, so the user name stands beside it."""
-    return f"{display_name} ({user})" if display_name not in ("", user) else user
+    """Who has made a link, for a visitor, who knows no user names."""
+    return person(user, display_name)
 
 
 @dataclass(frozen=True)

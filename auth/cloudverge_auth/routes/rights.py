@@ -4,7 +4,7 @@ from fastapi import APIRouter, Request
 
 from cloudverge_auth import directory, grants, tickets
 from cloudverge_auth.bodies import rights as bodies
-from cloudverge_auth.bodies.fields import Fine, Label, PathId
+from cloudverge_auth.bodies.fields import FilePath, Fine, Label, PathId
 from cloudverge_auth.expiry import moment_of, seconds_of
 from cloudverge_auth.grants import Grant, Wanted
 from cloudverge_auth.metaservers import IN_TICKET_MAX
@@ -97,9 +97,16 @@ def make_right_routes(services: Services) -> APIRouter:
         return bodies.GrantMade(id=number, token=token)
 
     @router.get("/v1/grants")
-    async def list_grants(request: Request, files: bool = False) -> list[bodies.GrantOut]:
-        """Grants, tokens and links: given, received, and those in your own spaces. ``files``: also received files."""
-        found = await grants.list_grants(services.pool, caller_of_request(request), with_files=files)
+    async def list_grants(
+        request: Request, files: bool = False, containing: FilePath = ""
+    ) -> list[bodies.GrantOut]:
+        """Grants, tokens and links: given, received, and those in your own spaces. ``files``: also received files.
+
+        A received grant has only the last name of its path. ``containing``: list only the received grants that
+        contain this path, with their whole paths.
+        """
+        caller = caller_of_request(request)
+        found = await grants.list_grants(services.pool, caller, with_files=files, containing=containing)
         return [_shown(grant) for grant in found]
 
     @router.delete("/v1/grants/{grant}", responses=refusals(403, 404))

@@ -387,7 +387,9 @@ def _right_of(found: Grant, reading: str) -> str:
 
 
 def _path_of(found: Grant) -> str:
-    return f"{found.space_name or found.space}:{found.path.strip('/')}{' (deleted)' if found.deleted else ''}"
+    is_hidden = found.direction == "received" and not found.space_name  # a guest does not learn the space
+    space = "" if is_hidden else f"{found.space_name or found.space}:"
+    return f"{space}{found.path.strip('/')}{' (deleted)' if found.deleted else ''}"
 
 
 def _end_in_words(found: Grant) -> str:

@@ -10,7 +10,7 @@ from cloudverge_client.account.answers import Grant, Space
 
 
 def names_of(places: Sequence[Space | Grant], user: str, *, bare_teams: bool = False) -> list[str]:
-    """A different name for each place. Equal ones get their whole path, then their space, then a number.
+    """A different name for each place. Equal ones get their path and space if auth tells these, else a number.
 
     Another user's team has its owner's name, as in mounts and apps. With ``bare_teams``, only where two are equal.
     """
@@ -35,5 +35,5 @@ def _forms(place: Space | Grant, user: str, bare_teams: bool) -> tuple[str, str,
         return first, owned, owned, f"{owned} {place.id}"
     path = place.path.strip("/")
     last, by = path.rpartition("/")[2] or place.space_name, f" ({place.by})"
-    whole = f"{place.space_name}/{path}".rstrip("/") + by
-    return last + by, (path or last) + by, whole, f"{whole} {place.id}"
+    whole = f"{place.space_name}/{path}".strip("/") + by
+    return last + by, (path or last) + by, whole, f"{last}{by} {place.id}"

@@ -4,7 +4,6 @@ The stored entries cannot be reworded, because hashes cover them. So this module
 """
 
 import re
-import unicodedata
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
@@ -14,6 +13,7 @@ from cloudverge_client.account.answers import LogEntry, Person
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.reach import UPLOADS
 from cloudverge_client.words.units import seconds_of
+from cloudverge_protocol.displaynames import may_show
 
 _TERMS: Final = r"(read only|read and write)(.*)"
 _GIVEN: Final = rf"\d+: (?P<path>.*) to (?P<user>the team .*|\S+), {_TERMS}"
@@ -150,13 +150,7 @@ AS_LOGGED: Final = Naming()
 def people_named(known: Iterable[Person]) -> dict[str, Person]:
     """Those with a display name, by user name. One that seems to give a user name itself is left out."""
     names = {each.user: each for each in known}
-    return {
-        user: each
-        for user, each in names.items()
-        if (name := each.display_name)
-        and names.keys().isdisjoint(name.split())
-        and "Ps" not in map(unicodedata.category, name)  # brackets
-    }
+    return {user: each for user, each in names.items() if may_show(each.display_name, names)}
 
 
 def until_in(entry: LogEntry) -> str:

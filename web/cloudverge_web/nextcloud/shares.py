@@ -17,6 +17,7 @@ from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.api.files import Path, names_in, unless_gone
 from cloudverge_client.words.units import seconds_of
 from cloudverge_client.words.utf8names import for_apps
+from cloudverge_protocol.displaynames import person
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.typed import USER_NAME_CHARS, folded, is_user, user_of
 from cloudverge_web.dav.facts import SHARE_TYPES, number_of
@@ -24,7 +25,6 @@ from cloudverge_web.dav.tree import Tree
 from cloudverge_web.devices import Place
 from cloudverge_web.download import type_of
 from cloudverge_web.nextcloud.ocs import answered, fields_of
-from cloudverge_web.pages.sharerows import person
 from cloudverge_web.pages.sharing import end_of, make_link, path_for_auth
 from cloudverge_web.thumbnails import has_thumbnail
 from cloudverge_web.visits import visit_of

@@ -10,11 +10,12 @@ from cloudverge_client.account.receivers import USER, receiver_of, refuse_ambigu
 from cloudverge_client.account.serverapi import People, group_in
 from cloudverge_client.words.reach import DELETED
 from cloudverge_client.words.units import quota_in_words, seconds_of
+from cloudverge_protocol.displaynames import person
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_web.download import status_for
 from cloudverge_web.pages.forms import Form, form_of, outdated
 from cloudverge_web.pages.rendering import Pages, note_for, notice_in, notice_url
-from cloudverge_web.pages.sharerows import person, suggestions
+from cloudverge_web.pages.sharerows import suggestions
 from cloudverge_web.views import time_of
 from cloudverge_web.visits import visit_of
 

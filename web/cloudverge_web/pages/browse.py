@@ -18,7 +18,7 @@ from cloudverge_web.pages.listing import SORTED_MAX, listing_of, remember_view
 from cloudverge_web.pages.past import versions_of
 from cloudverge_web.pages.previews import preview_of
 from cloudverge_web.pages.rendering import Pages, notice_in
-from cloudverge_web.pages.sharing import sharing_of, way_back
+from cloudverge_web.pages.sharing import path_for_auth, sharing_of, way_back
 from cloudverge_web.sharemarks import marks_in
 from cloudverge_web.thumbnails import Thumbnails, picture
 from cloudverge_web.views import crumbs, in_order, place_of, row_of, shown, url_of, where
@@ -28,6 +28,7 @@ from cloudverge_web.workers import Worker
 from cloudverge_web.zipstream import Zip
 
 PNG_MAX: Final = 256
+PATH_CHARS_MAX: Final = 4096  # auth takes no longer path
 
 
 class Browser:
@@ -148,16 +149,30 @@ async def _own_address(visit: Visit, place: Place, path: Path) -> str:
         return url_of("files", Place.of(best), path) if best.rw else ""
     if found:
         return ""
-    for own, grant in places.items():
-        if isinstance(grant, Grant) and grant.space == place.space:
-            above = names_in(grant.path)
-            if path[: len(above)] == above:
-                return url_of("files", own, path[len(above) :])
+    if address := await _guest_address(visit, place, path):
+        return address
     for grant in visit.device.given:
         if grant.id == place.grant:
             own = Place(grant.space)
             now = await visit.device.people.places(await visit.ticket(own), [grant.root])
             return url_of("files", own, (*names_in(now.get(grant.root, grant.path)), *path))
+    return ""
+
+
+async def _guest_address(visit: Visit, place: Place, path: Path) -> str:
+    """A guest's address for a member's address in a shared folder; else empty."""
+    shares = [
+        each for _, each in await visit.places() if isinstance(each, Grant) and each.space == place.space
+    ]
+    text = path_for_auth(path)
+    if not shares or len(text) > PATH_CHARS_MAX:
+        return ""
+    # auth tells a guest where a shared folder lies only if he names that path.
+    paths = {each.id: each.path for each in await visit.device.people.grants(containing=text)}
+    for grant in shares:
+        above = names_in(paths.get(grant.id, ""))
+        if grant.id in paths and path[: len(above)] == above:
+            return url_of("files", Place.of(grant), path[len(above) :])
     return ""
 
 

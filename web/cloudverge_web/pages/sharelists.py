@@ -14,6 +14,7 @@ from cloudverge_client.account.everywhere import ask_each
 from cloudverge_client.api.files import Path, names_in, unless_gone
 from cloudverge_client.words.placenames import strongest
 from cloudverge_client.words.units import seconds_of
+from cloudverge_protocol.displaynames import person
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode
@@ -22,7 +23,7 @@ from cloudverge_web.filelinks import FileLinks
 from cloudverge_web.pages.filelinkpage import visitor_for
 from cloudverge_web.pages.forms import form_of
 from cloudverge_web.pages.rendering import Pages, notice_in, notice_url
-from cloudverge_web.pages.sharerows import people_first, person, share_row
+from cloudverge_web.pages.sharerows import people_first, share_row
 from cloudverge_web.views import PAGE_ROWS, kind_of, name_of, shown, time_of, url_of
 from cloudverge_web.visits import Visit, visit_of
 
@@ -155,7 +156,7 @@ def _given(grants: Sequence[Grant], path: Path | None, space_name: str) -> dict[
 
 
 def _received_rows(shares: Sequence[tuple[Grant, bool | None]]) -> list[dict[str, Any]]:
-    """``shares`` tell whether their item is deleted. Such a one has no row if its path was shared again."""
+    """``shares`` tell whether their item is deleted. Such a one has no row if its name was shared again."""
     existing = {(each.space, each.path) for each, is_gone in shares if not is_gone}
     return [
         _received(each) | {"is_deleted": is_gone}

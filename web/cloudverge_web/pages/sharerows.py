@@ -8,6 +8,7 @@ from cloudverge_client.account.receivers import text_for_team, texts_for_users
 from cloudverge_client.words.loglines import shared_path
 from cloudverge_client.words.reach import DELETED, UPLOADS, holder_of
 from cloudverge_client.words.units import seconds_of
+from cloudverge_protocol.displaynames import person
 from cloudverge_protocol.plurals import count_in_words
 from cloudverge_web.views import name_of, time_of
 
@@ -27,11 +28,6 @@ class ShareRow(NamedTuple):
     last_day: str  # in UTC
     end: str
     has_choice: bool  # between reading and changing
-
-
-def person(user: str, display_name: str) -> str:
-    """Anybody can choose any display name, so the user name stands beside it."""
-    return f"{display_name} ({user})" if display_name else user
 
 
 def is_link(grant: Grant) -> bool:

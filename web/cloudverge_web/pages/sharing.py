@@ -14,12 +14,13 @@ from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.api.files import Files, Path
 from cloudverge_client.words.loglines import shared_path
 from cloudverge_client.words.reach import DELETED, UPLOADS, why_not, why_paused
+from cloudverge_protocol.displaynames import person
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.typed import parse_count
 from cloudverge_web.devices import Place
 from cloudverge_web.pages.forms import Form
-from cloudverge_web.pages.sharerows import MAY, is_link, people_first, person, share_row, suggestions
+from cloudverge_web.pages.sharerows import MAY, is_link, people_first, share_row, suggestions
 from cloudverge_web.uploadlinks import UploadLink, UploadLinks
 from cloudverge_web.views import shown, url_of
 from cloudverge_web.visits import Visit, own_address, visit_of
