@@ -85,7 +85,7 @@ async def test_a_guest_learns_no_name_above_the_shared_item(people, kind):
     assert (listed["path"], listed["space_name"]) == ("photos", "")
     if kind != "file":
         assert (await bob.do("POST", "/v1/tickets", grant=made["id"]))["label"] == "photos of ann's ann"
-        assert "photos (ann)" in [each["name"] for each in await bob.get("/v1/spaces")]
+        assert "photos (ann)" in [each["name"] for each in await bob.get("/v1/spaces?view=folders")]
     (given,) = [each for each in await ann.get("/v1/grants") if each["direction"] == "given"]
     assert (given["path"], given["space_name"]) == ("Divorce/Lawyer Smith/photos", "Secret case")
 
