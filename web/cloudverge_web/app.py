@@ -29,6 +29,7 @@ from cloudverge_web.locks import AllLocks
 from cloudverge_web.nextcloud.answers import make_answer_routes, make_sign_out_routes
 from cloudverge_web.nextcloud.chunks import Chunks
 from cloudverge_web.nextcloud.finding import make_finding_routes
+from cloudverge_web.nextcloud.internallinks import make_internal_link_routes
 from cloudverge_web.nextcloud.past import make_past_routes
 from cloudverge_web.nextcloud.shares import make_share_routes
 from cloudverge_web.nextcloud.signin import make_signin_routes
@@ -198,6 +199,7 @@ def _add_apps(api: FastAPI, pages: Pages, devices: Devices, spaces: Spaces, thum
         make_past_routes(),
         make_share_routes(),
         make_finding_routes(),
+        make_internal_link_routes(),
     ):
         api.include_router(router)
     locking = Turns(1, trio.Semaphore)

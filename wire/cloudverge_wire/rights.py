@@ -176,7 +176,7 @@ WEB: Final = _routes(
         GET,POST /teams  GET,POST /teams/{space}  GET,POST /shared/by-me  GET,POST /shared/with-me
         GET,POST /files/{place}  GET,POST /files/{place}/{path:path}  GET /watch/{place}
         GET,HEAD /raw/{place}/{path:path}  GET /thumb/{place}/{path:path}
-        GET /file/{grant}  GET,HEAD /file/{grant}/{area}
+        GET /file/{grant}  GET,HEAD /file/{grant}/{area}  GET /index.php/f/{number}
         GET,POST /edit/{place}  GET,POST /edit/{place}/{path:path}
         GET,POST /zip/{place}  GET,POST /zip/{place}/{path:path}
         GET,POST /choose/{place}  GET,POST /choose/{place}/{path:path}

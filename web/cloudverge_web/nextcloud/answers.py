@@ -14,8 +14,10 @@ from cloudverge_web.nextcloud.ocs import OK
 from cloudverge_web.thumbnails import Thumbnails, picture
 from cloudverge_web.visits import visit_of
 
-VERSION: Final = (31, 0, 0, 0)  # apps refuse old versions
-VERSION_TEXT: Final = "31.0.0"
+# Android warns its users of old versions. From 33 on, iOS does not create the folders for its automatic uploads, but
+# expects that the server does.
+VERSION: Final = (32, 0, 0, 0)
+VERSION_TEXT: Final = "32.0.0"
 CAPABILITIES: Final = {
     "core": {"pollinterval": 30, "webdav-root": "remote.php/webdav"},
     "dav": {"chunking": "1.0", "httpErrorCodesThatResetFailingChunkedUploads": [400, 404, 409, 500]},

@@ -25,14 +25,13 @@ from cloudverge_web.dav.tree import Tree
 from cloudverge_web.devices import Place
 from cloudverge_web.download import type_of
 from cloudverge_web.nextcloud.ocs import answered, fields_of
+from cloudverge_web.nextcloud.permissions import CHANGE, MAY_DOWNLOAD, READ, may_change, refuse_others
 from cloudverge_web.pages.sharing import end_of, make_link, path_for_auth
 from cloudverge_web.thumbnails import has_thumbnail
 from cloudverge_web.visits import visit_of
 from cloudverge_web.wholefolders import numbers_by_name
 
 API: Final = "/ocs/{version}/apps/files_sharing/api/v1"
-READ: Final = 1
-CHANGE: Final = 2 | 4 | 8  # update, create, delete
 LISTED_MAX: Final = 500
 KINDS_OF_RECEIVERS: Final = ("users", "groups", "remotes", "remote_groups", "emails", "circles", "rooms")
 CAPABILITIES: Final = {
@@ -171,6 +170,12 @@ def _about(path: Path, number: int, is_folder: bool) -> dict[str, Any]:
 
 def _share(grant: Grant, url: str) -> dict[str, Any]:
     until_s, hidden = seconds_of(grant.until), "redacted" if grant.has_password else None
+    # Android takes each share that has the element "url" for a public link.
+    of_kind = (
+        {"token": url.rpartition("/")[2], "url": url}
+        if grant.kind == "link"
+        else {"attributes": MAY_DOWNLOAD}
+    )
     return {
         "id": str(grant.id),
         "share_type": SHARE_TYPES[grant.kind],
@@ -185,8 +190,7 @@ def _share(grant: Grant, url: str) -> dict[str, Any]:
         "password": hidden,
         "stime": int(seconds_of(grant.created_at) or 0),
         "expiration": time.strftime("%Y-%m-%d 00:00:00", time.gmtime(until_s - 1)) if until_s else None,
-        "token": url.rpartition("/")[2],
-        "url": url,
+        **of_kind,
         "can_edit": grant.direction == "given",
         "can_delete": grant.direction == "given" or not grant.team,
         "hide_download": 0,
@@ -196,27 +200,11 @@ def _share(grant: Grant, url: str) -> dict[str, Any]:
     }
 
 
-def _may_change(fields: Mapping[str, str]) -> bool:
-    wanted = fields.get("permissions", "")[:9]
-    return fields.get("publicUpload") == "true" or (wanted.isdecimal() and bool(int(wanted) & CHANGE))
-
-
-def _refuse_others(fields: Mapping[str, str], *, is_link: bool) -> None:
-    """A share must not look more limited, or more open, than it is."""
-    if fields.get("hideDownload") == "true":
-        raise Refused(Code.NOT_SUPPORTED, "downloads cannot be hidden")
-    if fields.get("note") or fields.get("label"):
-        raise Refused(Code.NOT_SUPPORTED, "shares have no notes and labels")
-    if is_link and _may_change(fields):
-        raise Refused(
-            Code.NOT_SUPPORTED, "a public link allows only reading: make a link for uploads on the page"
-        )
-
-
 async def _make(request: Request, tree: Tree, fields: Mapping[str, str]) -> int:
     files, inner = await tree.locate(await tree.stored(names_in(fields.get("path", ""))))
     inode, place, kind = await files.find(inner), tree.visit.opened[files], fields.get("shareType")
-    _refuse_others(fields, is_link=kind == "3")
+    refuse_others(fields, is_link=kind == "3")
+    rw = bool(may_change(fields, is_folder=inode.is_dir, is_new=True))
     if place.grant or kind not in ("0", "1", "3") or not fields.get("path"):
         raise Refused(
             Code.NOT_PERMITTED,
@@ -233,15 +221,16 @@ async def _make(request: Request, tree: Tree, fields: Mapping[str, str]) -> int:
         if kind == "1"
         else Receiver(named)
     )
-    body |= {"root": inode.ino} | receiver.fields(is_file=inode.is_file, rw=_may_change(fields))
+    body |= {"root": inode.ino} | receiver.fields(is_file=inode.is_file, rw=rw)
     return (await people.grant(body)).id
 
 
 async def _change(tree: Tree, number: int, fields: Mapping[str, str]) -> int:
     grant, changes = await _grant(tree, number), dict[str, object]()
-    _refuse_others(fields, is_link=grant.kind == "link")
-    if "permissions" in fields and _may_change(fields) != grant.rw:
-        changes["rw"] = not grant.rw
+    refuse_others(fields, is_link=grant.kind == "link")
+    rw = may_change(fields, is_folder=grant.kind != "file", is_new=False)
+    if rw is not None and rw != grant.rw:
+        changes["rw"] = rw
     if "expireDate" in fields:
         changes["until"] = end_of(fields["expireDate"]).get("until", 0)
     if fields.get("password", "redacted") != "redacted" and grant.kind == "link":
