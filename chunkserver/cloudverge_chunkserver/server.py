@@ -201,7 +201,8 @@ class ChunkServer(Member):
         await self._serve(host, port, self.service.handle)
 
     def background(self, poke: Callable[[], None]) -> list[Coroutine[None, None, None]]:
-        return [Scrub(self.replicas, self.workers, self._scrub_bytes_per_s).run(), self._save_damage(poke)]
+        scrub = Scrub(self.replicas, self.workers, self._scrub_bytes_per_s, self.home.folder / "scrub.json")
+        return [scrub.run(), self._save_damage(poke)]
 
     async def _save_damage(self, poke: Callable[[], None]) -> None:
         known = len(self.store.damage)

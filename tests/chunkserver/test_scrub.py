@@ -87,3 +87,27 @@ async def test_a_round_goes_on_after_a_chunk_that_cannot_be_read(cluster, monkey
     monkeypatch.setattr(server.replicas, "verify", fail)
     await Scrub(server.replicas, server.workers, 1 << 40).round()
     assert sorted(tried) == [5, 6]
+
+
+async def test_short_runs_verify_all_chunks_in_turn(cluster, monkeypatch):
+    """Each run ends during the pause after its first chunk."""
+    server, checked = await cluster.start(1), []
+    client = await cluster.client(1)
+    for chunk in (5, 6, 261):
+        await client.append(chunk, 0, DATA, sync=True)
+        await client.seal(chunk, len(DATA))
+    place = server.home.folder / "scrub.json"
+    place.write_text("no JSON")
+
+    async def note(chunk):
+        checked.append(chunk)
+
+    for _ in range(4):
+        await cluster.stop(1)
+        server, before = await cluster.start(1, scrub_bytes_per_s=1), place.read_text()
+        monkeypatch.setattr(server.replicas, "verify", note)
+        running = [asyncio.create_task(work) for work in server.background(lambda: None)]
+        await until(lambda before=before: place.read_text() != before, "the place is saved")
+        for task in running:
+            task.cancel()
+    assert checked == [5, 261, 6, 5]
