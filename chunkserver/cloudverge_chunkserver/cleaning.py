@@ -50,8 +50,10 @@ class Cleaner:
     def _table(self, held: SealedChunk, unused: Sequence[Range], merged: Crcs) -> Table:
         before, crcs = held.view(), held.table.crcs[:]
         after = before._replace(unused=merged)
+        lost = {*held.table.lost_blocks()}
         for block in _blocks_of(unused):
-            crcs[block] = self._crc(held.header.chunk, before, after, block)
+            if block not in lost or _covers(merged, Span(block * BLOCK_BYTES, before.bytes_of(block))):
+                crcs[block] = self._crc(held.header.chunk, before, after, block)
         return Table(held.header, held.length, crcs, merged)
 
     def _crc(self, chunk: ChunkId, before: View, after: View, block: int) -> int:

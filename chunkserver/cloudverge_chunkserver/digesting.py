@@ -2,7 +2,7 @@
 
 from cloudverge_chunkserver.blockchecks import Span, bad_in_span, unused_in
 from cloudverge_chunkserver.chunks import View
-from cloudverge_chunkserver.sidecar import Range, blocks_in, merged_ranges
+from cloudverge_chunkserver.sidecar import LOST_CRC, Range, blocks_in, merged_ranges
 from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.digests import by_block
 from cloudverge_protocol.errors import Code, ProtocolFault
@@ -29,7 +29,11 @@ class Digesting:
             start, end = self._range_of(block)
             if self._unused.get(block) == [(start, end)]:
                 self._leave_out(block)
-            elif self._unused.get(block) != before.get(block) or end - start != view.bytes_of(block):
+            elif (
+                self._unused.get(block) != before.get(block)
+                or end - start != view.bytes_of(block)
+                or self._crcs[block] == LOST_CRC  # ``add`` leaves it out if this copy lacks it
+            ):
                 self.spans.append(Span(start, view.bytes_of(block)))
 
     def _range_of(self, block: int) -> Range:

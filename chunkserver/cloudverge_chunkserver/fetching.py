@@ -11,6 +11,9 @@ was cleaned: then its copies may differ in bytes that no file uses.
 
 After a restore, files can use bytes again that were cleaned here. So the sources are asked for those, too.
 
+A block that no source has makes the copy fail, unless the metaserver names it as lost. The result is then a partial
+copy (``sidecar``). It keeps every good block of the replica that it replaces.
+
 Pages of zeroes are not written, so the copy of a cleaned chunk uses no more disk space than the original.
 
 Over a slow line, a copy can take longer than its ticket to read is valid. So the next request continues the copy of a
@@ -23,13 +26,22 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from cloudverge_chunkserver.blockchecks import Span, bad_in_span, unused_in
+from cloudverge_chunkserver.blockchecks import Span, bad_in_span, plan_read, unused_in
 from cloudverge_chunkserver.chunks import BrokenChunk, Chunk, OpenChunk, SealedChunk
 from cloudverge_chunkserver.connections import Links
 from cloudverge_chunkserver.disk import Part, fault_of
 from cloudverge_chunkserver.groupcommit import Workers
 from cloudverge_chunkserver.replicas import Replicas, ReplicaStatus
-from cloudverge_chunkserver.sidecar import Header, Range, Table, blocks_in, encode_table, merged_ranges
+from cloudverge_chunkserver.sidecar import (
+    LOST_CRC,
+    PARTIAL_LIMIT,
+    Header,
+    Range,
+    Table,
+    blocks_in,
+    encode_table,
+    merged_ranges,
+)
 from cloudverge_protocol.checksum import crc32c, piece_crcs
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, PAGE_BYTES, ChunkId, Epoch
@@ -48,6 +60,10 @@ class Piece(NamedTuple):
     data: memoryview
     crcs: list[int]
     unused: list[Range]
+
+
+_Own = OpenChunk | SealedChunk | None
+_Goal = tuple[Epoch, int, tuple[int, ...]]  # the epoch, the length and the lost blocks of a copy
 
 
 class NoSource(ChunkFault):
@@ -79,6 +95,16 @@ async def ask_source(links: Links, source: Place, wanted: ReplicaFetch, span: Sp
     return Piece(data, crcs, [(first, min(last, end)) for first, last in reply.unused if first < end])
 
 
+def _usable(held: Chunk | None, wanted: ReplicaFetch) -> _Own:
+    """The local replica, if the copy takes good blocks from it."""
+    if held is None or isinstance(held, BrokenChunk):
+        return None
+    if isinstance(held, SealedChunk) and held.length == wanted.length:
+        return held
+    # A replica that missed its seal is copied anew, unless it may have the last copy of a block.
+    return held if wanted.lost and held.header.space == wanted.space else None
+
+
 class Fetcher:
     """Copies chunks from other chunkservers."""
 
@@ -87,11 +113,14 @@ class Fetcher:
         self._store = replicas.store
         self._workers = workers
         self._links = links
-        # copies to be continued, by chunk: for which epoch and length, and what they contain already
-        self._unfinished: dict[ChunkId, tuple[Epoch, int, Piece]] = {}
+        # copies to be continued, by chunk: what they are to become, and what they contain already
+        self._unfinished: dict[ChunkId, tuple[_Goal, Piece]] = {}
 
     async def fetch(self, wanted: ReplicaFetch) -> ReplicaStatus:
-        """Make the replica of ``wanted.chunk`` complete and SEALED; raises if no server has a good copy of a block."""
+        """Make the replica of ``wanted.chunk`` complete and SEALED, except for ``wanted.lost``.
+
+        Raises if no server has a good copy of another block.
+        """
         chunk = wanted.chunk
         async with self._replicas.alone_with(chunk):
             held = self._store.find(chunk)
@@ -100,7 +129,7 @@ class Fetcher:
             self._check(held, wanted)
             if isinstance(held, OpenChunk):
                 self._store.fence(held, wanted.epoch, "the metaserver has sealed it")
-            own = held if isinstance(held, SealedChunk) and held.length == wanted.length else None
+            own = _usable(held, wanted)
             copied = self._begun(wanted)
             try:
                 await self._copy(wanted, own, copied)
@@ -111,7 +140,7 @@ class Fetcher:
                 else:
                     self._store.disk.remove(chunk, Part.FETCHED)
                 raise
-            log.info("replica made whole", chunk=chunk, length=wanted.length)
+            log.info("replica copied", chunk=chunk, length=wanted.length, lost_blocks=len(wanted.lost))
             return self._replicas.status(chunk)
 
     async def _is_whole(self, held: Chunk | None, wanted: ReplicaFetch) -> bool:
@@ -126,6 +155,9 @@ class Fetcher:
             raise ChunkFault(Code.CHUNK_FULL, f"a chunk of {wanted.length} bytes cannot be")
         if held is not None and not isinstance(held, BrokenChunk) and held.header.epoch > wanted.epoch:
             raise Denied(Code.FENCED, f"chunk {wanted.chunk} is at epoch {held.header.epoch} here")
+        if wanted.lost and held is not None and _usable(held, wanted) is None:
+            # Its bytes cannot be verified now, but may be the last copy of a lost block.
+            raise ChunkFault(Code.CONFLICT, f"a partial copy does not replace chunk {wanted.chunk} here")
         store = self._store
         store.capacity.check(store.disk.room(), store.claimed_bytes(), wanted.length)
 
@@ -133,24 +165,24 @@ class Fetcher:
 
     def _begun(self, wanted: ReplicaFetch) -> Piece:
         """The checksums and unused ranges of the blocks that the new file already has."""
-        epoch, length, copied = self._unfinished.pop(wanted.chunk, (0, 0, None))
+        goal, copied = self._unfinished.pop(wanted.chunk, (None, None))
         try:
             self._store.disk.size(wanted.chunk, Part.FETCHED)
         except FileNotFoundError:
             copied = None
-        if copied is not None and (epoch, length) == (wanted.epoch, wanted.length):
+        if copied is not None and goal == (wanted.epoch, wanted.length, wanted.lost):
             return copied
         self._store.disk.remove(wanted.chunk, Part.FETCHED)
         return Piece(memoryview(b""), [], [])
 
     def _continue_later(self, wanted: ReplicaFetch, copied: Piece) -> None:
-        self._unfinished[wanted.chunk] = wanted.epoch, wanted.length, copied
+        self._unfinished[wanted.chunk] = (wanted.epoch, wanted.length, wanted.lost), copied
         if len(self._unfinished) > UNFINISHED_MAX:
             oldest = next(iter(self._unfinished))
             del self._unfinished[oldest]
             self._store.disk.remove(oldest, Part.FETCHED)
 
-    async def _copy(self, wanted: ReplicaFetch, own: SealedChunk | None, whole: Piece) -> None:
+    async def _copy(self, wanted: ReplicaFetch, own: _Own, whole: Piece) -> None:
         """Write all bytes after those in ``whole`` to the new file, and add their checksums and unused ranges."""
         await self._workers.run(self._store.disk.write, wanted.chunk, Part.FETCHED, 0, b"")
         for first in range(len(whole.crcs), blocks_in(wanted.length), PIECE_BLOCKS):
@@ -158,15 +190,17 @@ class Fetcher:
             span = Span(start, min(PIECE_BLOCKS * BLOCK_BYTES, wanted.length - start))
             await self._copy_piece(wanted, own, span, whole)
 
-    async def _copy_piece(
-        self, wanted: ReplicaFetch, own: SealedChunk | None, span: Span, whole: Piece
-    ) -> None:
+    async def _copy_piece(self, wanted: ReplicaFetch, own: _Own, span: Span, whole: Piece) -> None:
         """Copy one piece whole, from here or from a source; or else each of its blocks by itself."""
         piece = await self._own_piece(wanted.chunk, own, span)
+        is_lost = span.size <= BLOCK_BYTES and span.start // BLOCK_BYTES in wanted.lost
+        if piece is None and is_lost:
+            whole.crcs.append(LOST_CRC)
+            return
         if piece is None:
             piece = await self._remote_piece(wanted, span)
         elif piece.unused and wanted.cleaned:
-            other = await self._remote_piece(wanted, span)
+            other = await self._remote_piece(wanted, span, piece if span.size <= BLOCK_BYTES else None)
             piece = other and completed(piece, other, span)
         if piece is not None and self._agrees(wanted, own, span, piece):
             await self._workers.run(self._write, wanted.chunk, span.start, piece.data)
@@ -180,28 +214,34 @@ class Fetcher:
             size = min(BLOCK_BYTES, span.start + span.size - start)
             await self._copy_piece(wanted, own, Span(start, size), whole)
 
-    def _agrees(self, wanted: ReplicaFetch, own: SealedChunk | None, span: Span, piece: Piece) -> bool:
+    def _agrees(self, wanted: ReplicaFetch, own: _Own, span: Span, piece: Piece) -> bool:
         """Whether the checksums are those that this server knows, if they must be."""
-        if own is None or wanted.cleaned:
+        if not isinstance(own, SealedChunk) or own.length != wanted.length or wanted.cleaned:
             return True
-        return list(own.table.crcs[span.start // BLOCK_BYTES :][: len(piece.crcs)]) == piece.crcs
+        known = own.table.crcs[span.start // BLOCK_BYTES :]
+        return all(ours in (theirs, LOST_CRC) for ours, theirs in zip(known, piece.crcs, strict=False))
 
-    async def _own_piece(self, chunk: ChunkId, own: SealedChunk | None, span: Span) -> Piece | None:
-        if own is None:
+    async def _own_piece(self, chunk: ChunkId, own: _Own, span: Span) -> Piece | None:
+        if own is None or own.length < span.start + span.size:
             return None
         view = own.view()
-        data = await self._workers.run(self._store.read_raw, chunk, view, span)
-        if bad_in_span(view, span, data):
+        blocks = plan_read(view, span.start, span.size)  # a longer replica's last block may hold more
+        data = await self._workers.run(self._store.read_raw, chunk, view, blocks)
+        if bad_in_span(view, blocks, data):
             return None
-        first = span.start // BLOCK_BYTES
-        crcs = list(view.all_crcs()[first : first + blocks_in(span.size)])
-        return Piece(data, crcs, list(unused_in(view, span)))
+        data = data[: span.size]
+        return Piece(data, piece_crcs(data, span.start), list(unused_in(view, span)))
 
-    async def _remote_piece(self, wanted: ReplicaFetch, span: Span) -> Piece | None:
+    async def _remote_piece(
+        self, wanted: ReplicaFetch, span: Span, if_damaged: Piece | None = None
+    ) -> Piece | None:
+        """The piece from the first source that has it; ``if_damaged`` if each source says that it has not."""
         for source in wanted.sources:
             try:
                 return await ask_source(self._links, source, wanted, span)
             except CloudVergeError as error:
+                if error.code not in (Code.DAMAGED, Code.NO_CHUNK):
+                    if_damaged = None
                 log.warning(
                     "a source failed",
                     chunk=wanted.chunk,
@@ -209,7 +249,7 @@ class Fetcher:
                     start=span.start,
                     why=str(error),
                 )
-        return None
+        return if_damaged
 
     def _write(self, chunk: ChunkId, offset: int, data: memoryview) -> None:
         """Write ``data`` without its pages of zeroes."""
@@ -230,7 +270,8 @@ class Fetcher:
     # --- taking its place -------------------------------------------------------------------------------
 
     async def _adopt(self, wanted: ReplicaFetch, copied: Piece, held: Chunk | None) -> None:
-        header = Header(wanted.chunk, wanted.space, wanted.epoch, max(wanted.length, CHUNK_BYTES))
+        limit = PARTIAL_LIMIT if wanted.lost else CHUNK_BYTES
+        header = Header(wanted.chunk, wanted.space, wanted.epoch, limit)
         table = Table(header, wanted.length, array("I", copied.crcs), merged_ranges(copied.unused))
         growth = await self._workers.run(self._replace, table)
         self._store.became_sealed(SealedChunk(table), new=held is None)

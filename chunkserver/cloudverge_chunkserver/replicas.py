@@ -16,28 +16,29 @@ from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
 from cloudverge_chunkserver.appendrules import no_chunk
-from cloudverge_chunkserver.blockchecks import Span, bad_in_span
+from cloudverge_chunkserver.blockchecks import Span, bad_in_span, unused_in
 from cloudverge_chunkserver.chunks import BrokenChunk, OpenChunk, SealedChunk, State, View
 from cloudverge_chunkserver.digesting import Digesting
 from cloudverge_chunkserver.disk import Part, fault_of
 from cloudverge_chunkserver.groupcommit import Commits, Workers
-from cloudverge_chunkserver.sidecar import Crcs, Table, encode_table
+from cloudverge_chunkserver.sidecar import Crcs, Header, Table, blocks_in, encode_table, merged_ranges
 from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_protocol.checksum import crc32c
-from cloudverge_protocol.errors import CloudVergeError, Code, Denied
-from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, Epoch
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, ProtocolFault
+from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, ChunkId, Epoch
 from cloudverge_protocol.messages import Digest, ReplicaDigest
 
 VERIFY_BYTES: Final = 1024 * 1024
 
 
 class ReplicaStatus(NamedTuple):
-    """State, epoch and verified length of one replica."""
+    """State, epoch and verified length of one replica. ``held_length``: of a DAMAGED one, with its damaged blocks."""
 
     chunk: ChunkId
     state: State
     epoch: Epoch
     length: int
+    held_length: int = 0
 
 
 class Replicas:
@@ -73,9 +74,8 @@ class Replicas:
         length = found.length if isinstance(found, SealedChunk) else found.durable
         epoch = found.epoch if isinstance(found, OpenChunk) else found.header.epoch
         state = State.SEALED if sealed else State.OPEN
-        bad = self.store.damage.blocks(chunk)
-        if bad:
-            state, length = State.DAMAGED, min(length, bad[0] * BLOCK_BYTES)
+        if bad := self.store.known_bad(chunk):
+            return ReplicaStatus(chunk, State.DAMAGED, epoch, min(length, bad[0] * BLOCK_BYTES), length)
         return ReplicaStatus(chunk, state, epoch, length)
 
     async def verify(self, chunk: ChunkId) -> tuple[int, list[int]]:
@@ -87,9 +87,9 @@ class Replicas:
             return 0, [0]
         view = found.view()
         bad = await self.bad_blocks(chunk, view)
-        if bad and (self.store.find(chunk) is None or self._was_cleaned_since(chunk, view)):
+        if bad and (self.store.find(chunk) is None or self._has_changed_since(chunk, view)):
             return await self.verify(chunk)
-        if bad:
+        if {*bad} - {*(found.table.lost_blocks() if isinstance(found, SealedChunk) else ())}:
             self.store.report_bad(chunk, bad)
         else:
             self.store.damage.forget(chunk)
@@ -114,9 +114,12 @@ class Replicas:
         except OSError:
             return 0.0
 
-    def _was_cleaned_since(self, chunk: ChunkId, view: View) -> bool:
+    def _has_changed_since(self, chunk: ChunkId, view: View) -> bool:
+        """Whether the chunk was cleaned, or has got blocks that it lacked."""
         found = self.store.find(chunk)
-        return isinstance(found, SealedChunk) and found.table.unused != view.unused
+        if not isinstance(found, SealedChunk):
+            return False
+        return found.table.unused != view.unused or found.table.crcs != view.all_crcs()
 
     async def bad_blocks(self, chunk: ChunkId, view: View) -> list[int]:
         """The damaged blocks of ``view``, read in pieces in a thread."""
@@ -206,6 +209,26 @@ class Replicas:
         except OSError:
             pass
 
+    async def restore_table(self, chunk: ChunkId, epoch: Epoch, digest: Digest) -> ReplicaStatus:
+        """Replace a damaged sidecar by the checksums of ``digest``. Raises if no block of the data fits them."""
+        if not 0 < digest.length <= CHUNK_BYTES or len(digest.crcs) != blocks_in(digest.length):
+            raise ProtocolFault(Code.BAD_REQUEST, f"this is no digest of {digest.length} bytes")
+        async with self.alone_with(chunk):
+            if isinstance(self.store.find(chunk), BrokenChunk):
+                header = Header(chunk, digest.space, epoch, CHUNK_BYTES)
+                sealed = SealedChunk(
+                    Table(header, digest.length, array("I", digest.crcs), merged_ranges(digest.unused))
+                )
+                view = sealed.view()
+                bad = await self.bad_blocks(chunk, view)
+                if not _has_used_bytes(view, {*range(len(digest.crcs))}.difference(bad)):
+                    raise ChunkFault(Code.CONFLICT, f"chunk {chunk} has other contents here")
+                await self._workers.run(self.publish, sealed.table)
+                self.store.became_sealed(sealed)
+                self.store.damage.forget(chunk)
+                self.store.report_bad(chunk, bad)
+            return self.status(chunk)
+
     # --- deleting ---------------------------------------------------------------------------------------
 
     async def delete(self, chunk: ChunkId) -> None:
@@ -236,6 +259,11 @@ class Replicas:
         disk.remove(chunk, Part.DATA)
         disk.sync_names(chunk)
         return freed
+
+
+def _has_used_bytes(view: View, blocks: set[int]) -> bool:
+    spans = (Span(block * BLOCK_BYTES, view.bytes_of(block)) for block in blocks)
+    return any(unused_in(view, span) != ((span.start, span.start + span.size),) for span in spans)
 
 
 def _check_epoch(held: Epoch, given: Epoch, chunk: ChunkId) -> None:

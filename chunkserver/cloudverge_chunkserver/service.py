@@ -238,7 +238,8 @@ class Service:
 
     def _state(self, status: ReplicaStatus) -> ReplicaState:
         receipt = self._receipt(status.chunk, status.epoch, status.length) if status.epoch else None
-        return ReplicaState(status.chunk, status.state.value, status.epoch, status.length, receipt)
+        facts = status.chunk, status.state.value, status.epoch, status.length, receipt
+        return ReplicaState(*facts, held_length=status.held_length)
 
     async def _seal(self, message: ReplicaSeal, _body: memoryview) -> Answer:
         self._rights.control(message.ticket, message.chunk)
@@ -255,6 +256,8 @@ class Service:
             if isinstance(found, SealedChunk) and found.table.unused:
                 unused = unused_in(found.view(), Span(0, found.length)) if len(message.chunks) == 1 else ()
                 state = msgspec.structs.replace(state, is_cleaned=True, unused=unused)
+            if len(message.chunks) == 1:
+                state = msgspec.structs.replace(state, bad=tuple(self._store.known_bad(chunk)))
             states.append(msgspec.structs.replace(state, verified_at_s=self.replicas.verified_at_s(chunk)))
             await asyncio.sleep(0)  # each may have to read a file, and other requests are waiting
         return ReplicaStates(tuple(states)), ()
@@ -291,4 +294,7 @@ class Service:
 
     async def _fetch(self, message: ReplicaFetch, _body: memoryview) -> Answer:
         self._rights.control(message.ticket, message.chunk)
+        if message.digest is not None:
+            status = await self.replicas.restore_table(message.chunk, message.epoch, message.digest)
+            return self._state(status), ()
         return self._state(await self._fetcher.fetch(message)), ()

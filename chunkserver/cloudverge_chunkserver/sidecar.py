@@ -21,6 +21,10 @@ above its ``durable`` are not proven, even if they can still be read.
 A table continues with one CRC per block, the unused ranges (start u32 | end u32), and a CRC over both that carries on
 from the header's. Bytes in unused ranges count as zeroes, whatever is still on the disk.
 
+The table of a partial copy has PARTIAL_LIMIT as its ``limit``, and LOST_CRC for each block that the copy lacks. The
+data file has zeroes there, which never match LOST_CRC. So a program that knows nothing of partial copies sees damaged
+blocks.
+
 Pure: bytes in, values out.
 """
 
@@ -41,6 +45,8 @@ else:
 
 MAGIC: Final = b"CVCHUNK\x00"
 VERSION: Final = 1
+PARTIAL_LIMIT: Final = 0
+LOST_CRC: Final = 0x54534F4C  # "LOST"; not the CRC of zeroes, for any length up to a block
 
 _HEADER: Final = struct.Struct("<8sHHIQQQQQI")
 _RECORD: Final = struct.Struct("<HHIII")
@@ -120,6 +126,12 @@ class Table:
     length: int
     crcs: Crcs
     unused: Crcs = field(default_factory=lambda: array("I"))
+
+    def lost_blocks(self) -> list[int]:
+        """The blocks that a partial copy lacks. In other copies, LOST_CRC is a checksum like any other."""
+        if self.header.limit != PARTIAL_LIMIT:
+            return []
+        return [block for block, crc in enumerate(self.crcs) if crc == LOST_CRC]
 
 
 def merged_ranges(ranges: Iterable[Range]) -> Crcs:

@@ -320,9 +320,18 @@ class ChunkStore:
         return data
 
     def report_bad(self, chunk: ChunkId, bad: list[int]) -> None:
-        """Remember and log damaged blocks."""
-        if self.damage.add(chunk, bad):
+        """Remember and log damaged blocks. Those that a partial copy has never had are no fault of this disk."""
+        bad = sorted({*bad} - {*self._lost_blocks(chunk)})
+        if bad and self.damage.add(chunk, bad):
             log.error("blocks fail their checksum", chunk=chunk, blocks=bad[:32])
+
+    def known_bad(self, chunk: ChunkId) -> list[int]:
+        """The blocks that are known to be damaged or lost, in order. No data is read."""
+        return sorted({*self._lost_blocks(chunk), *self.damage.blocks(chunk)})
+
+    def _lost_blocks(self, chunk: ChunkId) -> list[int]:
+        found = self.find(chunk)
+        return found.table.lost_blocks() if isinstance(found, SealedChunk) else []
 
     # --- for replicas -----------------------------------------------------------------------------------
 

@@ -51,6 +51,7 @@ class Check(msgspec.Struct):
     unreadable_files: int = 0
     reading: Reading | None = None
     rollback: str = ""
+    lost_in_history: int = 0
 
 
 class LogCheck(msgspec.Struct):
@@ -131,6 +132,11 @@ def fsck(
     if check.unreadable_files:
         typer.echo(
             "in a mount, cv doctor lists the files, and says whether they are damaged or their servers are away"
+        )
+    if check.lost_in_history:
+        typer.echo(
+            f"{count_in_words(check.lost_in_history, 'chunk has', 'chunks have')} lost blocks. No present file "
+            "needs them, but earlier versions or files in the trash that do cannot be read"
         )
     log = cluster.auth("GET", "log/check", LogCheck)
     if log.broken:

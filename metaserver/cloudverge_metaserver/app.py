@@ -71,7 +71,7 @@ from cloudverge_metaserver.namespace.versions import PastFiles
 from cloudverge_metaserver.publiclinks.filereader import Contents
 from cloudverge_metaserver.publiclinks.gateway import LinkGateway
 from cloudverge_metaserver.settings import MetaSettings
-from cloudverge_metaserver.upkeep import bucketjob, comparing, copycount, inventory, lostchunks
+from cloudverge_metaserver.upkeep import bucketjob, comparing, copycount, inventory, lostchunks, lostfiles
 from cloudverge_metaserver.upkeep.bucketcalls import Calls
 from cloudverge_metaserver.upkeep.cleaning import Cleaning
 from cloudverge_metaserver.upkeep.consistency import Consistency
@@ -466,6 +466,7 @@ def _jobs(
         Job("audit", audit.auditor.run, 1.0),
         Job("names", NameIndex(database).run, nameindex.EVERY_S),
         Job("lost chunks", lost.run, lostchunks.EVERY_S, database),
+        Job("lost files", lostfiles.LostFiles(database).run, lostfiles.EVERY_S),
         Job("buckets", buckets.run, bucketjob.EVERY_S, database, keeps_pace=lambda: buckets.has_buckets),
         Job("prune", Pruner(database).run, 3600.0),
     )

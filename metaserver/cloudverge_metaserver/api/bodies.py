@@ -188,6 +188,9 @@ class LeftOut(pydantic.BaseModel):
     open_chunks: int = pydantic.Field(description="chunks that mounts write to")
     size_bytes: int
     only_copies: int = pydantic.Field(description="chunks that no other storage server has")
+    damaged_chunks: int = pydantic.Field(
+        0, description="with lost blocks; their good blocks have been copied"
+    )
 
 
 class ChunkCount(pydantic.BaseModel):
@@ -270,6 +273,7 @@ class CheckOut(pydantic.BaseModel):
     unreadable_files: int = 0
     reading: ReadingOut | None = pydantic.Field(None, description="null: it reads no contents")
     rollback: str = pydantic.Field("", description="the problem, if the cluster was rolled back or copied")
+    lost_in_history: int = pydantic.Field(0, description="chunks with lost blocks that no present file needs")
 
 
 class PlacesOut(pydantic.BaseModel):

@@ -72,6 +72,7 @@ def _shown(progress: Progress) -> CheckOut:
             bucket_bytes=reading.bucket_bytes,
         ),
         rollback=progress.rollback,
+        lost_in_history=progress.lost_in_history,
     )
 
 

@@ -8,6 +8,7 @@ import asyncpg
 
 from cloudverge_metaserver.chunks.durability import ChunkState
 from cloudverge_metaserver.chunks.objects import HAS_ALL_COPIES, has_all_copies_now
+from cloudverge_metaserver.chunks.partial import IS_HOLDER
 from cloudverge_metaserver.chunks.servers import SILENT_AFTER_S
 from cloudverge_metaserver.database.database import Database
 
@@ -20,9 +21,9 @@ SEALED_WITHIN_S: Final = (
 _RUNS: Final = "($3 or s.last_seen > (select clock_timestamp()) - $4::float8 * interval '1 s')"
 _STEP: Final = f"""
     select max(chunk) as last, state, count(*) as chunks, sum(live_bytes)::bigint as live_bytes,
-        count(*) filter (where readable = 0) as unavailable,
-        array_agg(distinct space) filter (where readable = 0 and live_bytes > past_bytes) as spaces,
-        count(*) filter (where copies < wanted_replicas) as incomplete,
+        count(*) filter (where is_unavailable) as unavailable,
+        array_agg(distinct space) filter (where is_unavailable and live_bytes > past_bytes) as spaces,
+        count(*) filter (where copies < wanted_replicas or is_unavailable) as incomplete,
         coalesce(
             sum(coalesce(sealed_length, durable_length) * (wanted_replicas - copies))
                 filter (where copies < wanted_replicas and not {HAS_ALL_COPIES}), 0
@@ -31,17 +32,29 @@ _STEP: Final = f"""
         min(coalesce(sealed_length, durable_length)) as smallest_bytes
     from (select * from meta.chunks where chunk > $1 order by chunk limit $2) c
     left join lateral (
-        select readable + in_bucket as readable, greatest(copies, in_bucket * c.wanted_replicas) as copies from (
-            select count(*) as readable, count(*) filter (where not s.draining) as copies
+        select readable + in_bucket as readable, greatest(copies, in_bucket * c.wanted_replicas) as copies,
+            whole + in_bucket = 0 and (readable = 0 or exists (
+                select from meta.partial_chunks p where p.chunk = c.chunk and p.files is distinct from '{{}}' offset 0
+            )) as is_unavailable
+        from (
+            select count(*) as readable, count(*) filter (where r.state <> 4) as whole,
+                coalesce(nullif(count(*) filter (where not s.draining and r.state <> 4), 0),
+                    count(*) filter (where not s.draining)) as copies
             from meta.replicas r join meta.servers s on s.server = r.server
-            where r.chunk = c.chunk and r.state in (1, 2, 3) and s.removed_at is null
+            where r.chunk = c.chunk and (r.state in (1, 2, 3) or {IS_HOLDER}) and s.removed_at is null
                 and {_RUNS} and (c.state <> 3 or $5)
         ) on_disks, (select {has_all_copies_now(_RUNS)}::integer as in_bucket offset 0) stored
     ) found on c.state <> 4 and c.live_bytes > 0
     left join lateral (
         select
-            array(select server from meta.replicas where chunk = c.chunk and state in (1, 2, 3) order by 1) as holders,
-            array(select server from meta.replicas where chunk = c.chunk and state in (4, 5) order by 1) as mendable,
+            array(
+                select server from meta.replicas r
+                where chunk = c.chunk and (state in (1, 2, 3) or {IS_HOLDER}) order by 1
+            ) as holders,
+            array(
+                select server from meta.replicas r
+                where chunk = c.chunk and state in (4, 5) and not {IS_HOLDER} order by 1
+            ) as mendable,
             c.wanted_replicas as wanted, {HAS_ALL_COPIES} as is_in_bucket
         where readable > 0 and copies < c.wanted_replicas offset 0
     ) lack on true
@@ -70,8 +83,9 @@ class Lack(NamedTuple):
 class ChunkCounts(NamedTuple):
     """Chunks and their live bytes by the name of the state.
 
-    Of the chunks with data, ``unavailable`` have no copy on a running chunkserver. ``incomplete`` have fewer
-    copies than they should; copies on servers that are being emptied do not count. ``missing_bytes``: the size of the
+    Of the chunks with data, ``unavailable`` have no copy on a running chunkserver, or only partial copies that lack a
+    block of a present file. ``incomplete`` are these, and those with fewer copies than they should have; copies on
+    servers that are being emptied do not count. ``missing_bytes``: the size of the
     missing copies. ``unreadable_spaces`` have files in unavailable chunks. ``is_known`` is false while servers count
     as running that have not been heard yet.
     """

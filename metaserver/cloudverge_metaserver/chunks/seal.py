@@ -30,6 +30,7 @@ from cloudverge_metaserver.access.admission import admit, check_writer, sharer_o
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.chunks.durability import ChunkFacts, ChunkState, count_receipts
+from cloudverge_metaserver.chunks.durability import ReplicaState as Membership
 from cloudverge_metaserver.chunks.rows import load_chunks, write_receipts
 from cloudverge_metaserver.chunks.sealplan import SealPlan, plan_seal
 from cloudverge_metaserver.database.database import Database
@@ -66,7 +67,7 @@ _SEALED: Final = """
 """
 _DAMAGED: Final = "update meta.chunks set state = 3 where chunk = $1"
 _MEMBERS: Final = """
-    update meta.replicas set state = case when server = any($2::bigint[]) then 3 else 5 end,
+    update meta.replicas set state = case when server = any($2::bigint[]) then 3 else $3::smallint end,
         changed_at = clock_timestamp() where chunk = $1 and state in (1, 2, 3, 4)
 """
 _TOLD: Final = """
@@ -166,7 +167,8 @@ class Sealer:
                 return ChunkSealed(facts.durable, False)
             if facts.epoch != begun.epoch:
                 raise Unavailable(Code.UNAVAILABLE, f"chunk {chunk} is being sealed by another server")
-            plan = plan_seal(facts.durable, facts.committed_end, verified, damaged)
+            held_length = max((state.held_length for state in answers if state is not None), default=0)
+            plan = plan_seal(facts.durable, facts.committed_end, verified, damaged, held_length)
             durable = await self._record(connection, chunk, plan)
         if plan.damaged or plan.dropped:
             _log.warning(
@@ -177,9 +179,8 @@ class Sealer:
                 dropped=plan.dropped,
                 damaged=plan.damaged,
             )
-        await self.tell(
-            chunk, begun.epoch, plan.length, [p for p in begun.places if p.server in plan.members]
-        )
+        told = () if plan.damaged else plan.members or damaged
+        await self.tell(chunk, begun.epoch, plan.length, [p for p in begun.places if p.server in told])
         return ChunkSealed(durable, plan.damaged)
 
     async def _record(self, connection: Connection, chunk: ChunkId, plan: SealPlan) -> int:
@@ -188,7 +189,8 @@ class Sealer:
             await connection.execute(_DAMAGED, chunk)
             return plan.length
         durable = await connection.fetchval(_SEALED, chunk, plan.length, len(plan.members))
-        await connection.execute(_MEMBERS, chunk, list(plan.members))
+        others = Membership.STALE if plan.members else Membership.BAD  # readers need their good blocks
+        await connection.execute(_MEMBERS, chunk, list(plan.members), int(others))
         return int(durable)
 
     async def stop(self, place: Place, chunk: ChunkId, epoch: Epoch) -> ReplicaState | None:

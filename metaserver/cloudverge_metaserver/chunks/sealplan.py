@@ -5,6 +5,8 @@ nor below the end of a committed extent. If all reachable servers can prove more
 the writer may have receipts that it has not sent yet. A damaged replica does not lower the final length while another
 one is good. If none is good, the greatest length that one can prove counts. Replicas that are shorter than the final
 length are dropped. If all are shorter, the chunk is DAMAGED, and nothing is decided until one of them is long enough.
+But if one is long enough with its damaged blocks, the chunk is sealed without a good replica, so that repair can copy
+the good blocks.
 """
 
 from collections.abc import Collection, Mapping
@@ -15,7 +17,10 @@ from cloudverge_protocol.ids import ServerId
 
 @dataclass(frozen=True, slots=True)
 class SealPlan:
-    """The decision. ``damaged``: no replica reaches ``length``; all are kept and asked again later."""
+    """The decision. ``damaged``: no replica reaches ``length``; all are kept and asked again later.
+
+    Otherwise, if there are no ``members``, all replicas are kept as damaged ones.
+    """
 
     length: int
     members: tuple[ServerId, ...]
@@ -28,13 +33,19 @@ def plan_seal(
     committed_end: int,
     verified: Mapping[ServerId, int | None],
     damaged: Collection[ServerId] = (),
+    held_length: int = 0,
 ) -> SealPlan:
-    """Decide for a chunk whose replicas can prove these lengths (None: unreachable)."""
+    """Decide for a chunk whose replicas can prove these lengths (None: unreachable).
+
+    ``held_length``: that of the longest damaged replica, with its damaged blocks.
+    """
     promised = max(durable, committed_end)
     reached = {server: length for server, length in verified.items() if length is not None}
     sound = [length for server, length in reached.items() if server not in damaged]
     length = max(promised, min(sound) if sound else max(reached.values(), default=0))
     members = tuple(s for s, has in verified.items() if has is not None and has >= length)
+    if not members and held_length >= max(1, promised):
+        return SealPlan(held_length, (), ())
     if not members:
         return SealPlan(promised, (), (), damaged=True)
     return SealPlan(length, members, tuple(s for s in verified if s not in members))

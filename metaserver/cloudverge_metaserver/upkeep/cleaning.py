@@ -32,6 +32,7 @@ import structlog
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.chunks.digests import HAS_DIFFERING_COPY
+from cloudverge_metaserver.chunks.partial import IS_HOLDER
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import unpack_extents
@@ -92,11 +93,12 @@ _WAITS: Final = """
     with older as (delete from meta.unused_pages where chunk = $1 and found_at < $2)
     update meta.unused_pages set waits_for = $3::bigint[] where chunk = $1 and found_at = $2
 """
-_PLACES: Final = """
+_PLACES: Final = f"""
     select s.server, s.host, s.frame_port from meta.replicas r join meta.servers s on s.server = r.server
         and s.removed_at is null
-    where r.chunk = $1 and r.state in (2, 3) and s.server = any(coalesce($2::bigint[], array[s.server]))
-"""
+    where r.chunk = $1 and (r.state in (2, 3) or {IS_HOLDER})
+        and s.server = any(coalesce($2::bigint[], array[s.server]))
+"""  # noqa: S608
 
 
 class Worth(NamedTuple):

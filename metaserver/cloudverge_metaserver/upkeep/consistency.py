@@ -25,6 +25,7 @@ from cloudverge_metaserver.upkeep.comparing import Comparing
 from cloudverge_metaserver.upkeep.filehealth import FileHealth
 from cloudverge_metaserver.upkeep.fullread import FullRead, ReadProgress, copy_in_words
 from cloudverge_metaserver.upkeep.inventory import Inventory
+from cloudverge_metaserver.upkeep.lostfiles import count_lost_in_history
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import ChunkId, SpaceId
 
@@ -133,6 +134,7 @@ class Progress:
     unreadable_files: int = 0
     reading: ReadProgress | None = None
     rollback: str = ""
+    lost_in_history: int = 0  # chunks
 
 
 class Consistency:
@@ -258,6 +260,7 @@ class Consistency:
             progress.findings.append(
                 Finding(SpaceId(0), "chunks without a complete copy", len(damaged), shown)
             )
+        progress.lost_in_history = await count_lost_in_history(self._database)
         counts = await count_chunks(self._database)
         for fault, count in (
             ("chunks that no running storage server has", counts.unavailable),

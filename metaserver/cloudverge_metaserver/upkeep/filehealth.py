@@ -2,7 +2,7 @@
 
 The chunkservers are asked about their copies now, so an outdated database does not make a file look healthy. If no
 server has a good copy of a chunk, all its copies are verified block by block. Bytes are lost only where every copy is
-damaged.
+damaged, and a file lacks copies only if one of its own blocks does.
 
 A restored database can also refer to bytes that were cleaned after its backup. They count as lost.
 
@@ -13,7 +13,7 @@ one lacks copies or bytes, all extents of the space are read. ``cv fsck`` looks 
 import asyncio
 import time
 from bisect import bisect_right
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from functools import reduce
 from typing import Final, Literal, NamedTuple
@@ -129,6 +129,7 @@ class Copy(NamedTuple):
     state: ReplicaState | None
     length: int  # that it should have
     bucket: str = ""  # if the server is a gateway to one
+    has_file: bool = False  # it is damaged, but not in the blocks of the file in question
 
     @property
     def is_good(self) -> bool:
@@ -147,6 +148,19 @@ class Chunk(NamedTuple):
     def lacks_copies(self) -> bool:
         """Whether there are fewer good copies than there should be. An object counts as all of them."""
         return sum(self.wanted if copy.bucket else 1 for copy in self.copies if copy.is_good) < self.wanted
+
+    @property
+    def has_only_damaged_copies(self) -> bool:
+        """Whether no copy is good, but some may have good blocks."""
+        states = [copy.state.state for copy in self.copies if copy.state]
+        return not any(copy.is_good for copy in self.copies) and any(state != "ABSENT" for state in states)
+
+
+class Blocks(NamedTuple):
+    """Of a chunk that lacks copies: the blocks without any good copy, and those with too few."""
+
+    lost: frozenset[int]
+    weak: frozenset[int]
 
 
 class FileHealth:
@@ -183,18 +197,20 @@ class FileHealth:
             if hopeless:
                 await MovedCopies(self._database, self._servers, self._links, self._desk).find(hopeless)
                 chunks |= await self._copies_of(hopeless, away)
-            affected = await self._affected(space, 0, chunks)
+            affected = await self._affected(space, 0, chunks, {})
             found.update(ino for ino, size_bytes in affected.items() if size_bytes)
             if len(numbers) < ASKED_MAX:
                 return found
             last = numbers[-1]
 
     async def _affected(
-        self, space: SpaceId, file: int, chunks: Mapping[ChunkId, Chunk]
+        self, space: SpaceId, file: int, chunks: Mapping[ChunkId, Chunk], used: Mapping[ChunkId, set[int]]
     ) -> dict[InodeId, int]:
-        """The files that lack copies, and how many of their bytes are lost."""
+        """The files that lack copies, and how many of their bytes are lost. ``used``: the blocks of ``file``."""
         lost = {
-            number: await self._lost(number, each) for number, each in chunks.items() if each.lacks_copies
+            number: await self._blocks(number, each, used.get(number))
+            for number, each in chunks.items()
+            if each.lacks_copies
         }
         cleaned = {
             number: ranges for number, each in chunks.items() if (ranges := await self._cleaned(number, each))
@@ -202,8 +218,8 @@ class FileHealth:
         affected: dict[InodeId, int] = defaultdict(int)
         if lost or cleaned:  # the extents are read last, so that those which cleaning has seen end are gone
             async for ino, extent in self._extents(space, file):
-                if extent.chunk in lost:
-                    affected[ino] += lost_bytes(extent, lost[extent.chunk])
+                if (blocks := lost.get(extent.chunk)) and lost_bytes(extent, blocks.weak):
+                    affected[ino] += lost_bytes(extent, blocks.lost)
                 if size_bytes := bytes_within(extent, cleaned.get(extent.chunk, ())):
                     affected[ino] += size_bytes
         return affected
@@ -224,11 +240,12 @@ class FileHealth:
     async def _examine(self, identity: Identity, found: PathOut) -> HealthOut:
         space, above = SpaceId(identity.space), "/".join(step.name for step in found.chain[1:])
         file = 0 if found.kind == "folder" else real_ino(identity, found.ino)
-        is_complete = True
+        is_complete, used = True, dict[ChunkId, set[int]]()
         if file:
             chunks = await self._copies_of(
                 {extent.chunk async for _, extent in self._extents(space, file)}, set()
             )
+            used = await self._used_blocks(space, file, chunks)
         else:
             async with self._database.connection() as connection:
                 doubtful = [row["chunk"] for row in await connection.fetch(_DOUBTFUL, space, ASKED_MAX)]
@@ -238,7 +255,7 @@ class FileHealth:
             for number in lacking[CHUNKS_MAX:]:
                 del chunks[number]
             is_complete = len(lacking) < CHUNKS_MAX
-        affected = await self._affected(space, file, chunks)
+        affected = await self._affected(space, file, chunks, used)
         if file:
             files = [FileOut(path=above, lost_bytes=size_bytes) for size_bytes in affected.values()]
         else:
@@ -250,6 +267,17 @@ class FileHealth:
             files=files,
             is_complete=is_complete,
         )
+
+    async def _used_blocks(
+        self, space: SpaceId, file: int, chunks: Mapping[ChunkId, Chunk]
+    ) -> dict[ChunkId, set[int]]:
+        """The blocks of a file in those chunks that have only damaged copies."""
+        used = {number: set[int]() for number, each in chunks.items() if each.has_only_damaged_copies}
+        if used:
+            async for _, extent in self._extents(space, file):
+                if extent.chunk in used:
+                    used[extent.chunk].update(_blocks_of(extent))
+        return used
 
     async def _extents(self, space: SpaceId, file: int) -> AsyncIterator[tuple[InodeId, Extent]]:
         """All extents of a file, or of the whole space (0)."""
@@ -300,12 +328,14 @@ class FileHealth:
             away.add(place.server)
             return [None] * len(chunks)
 
-    async def _lost(self, number: ChunkId, chunk: Chunk) -> frozenset[int]:
-        """The blocks of which no server has a good copy."""
+    async def _blocks(self, number: ChunkId, chunk: Chunk, used: set[int] | None) -> Blocks:
+        """Also sets ``has_file`` for the copies that have all ``used`` blocks."""
         if any(copy.is_good for copy in chunk.copies):
-            return frozenset()
-        lost = _ALL_BLOCKS  # shared, because a lost disk has very many such chunks
-        for copy in chunk.copies:
+            return Blocks(frozenset(), _ALL_BLOCKS)
+        if not chunk.has_only_damaged_copies:
+            return Blocks(_ALL_BLOCKS, _ALL_BLOCKS)  # shared, because a lost disk has very many such chunks
+        copies = Counter[int]()
+        for at, copy in enumerate(chunk.copies):
             if copy.state is not None and copy.state.state != "ABSENT":
                 request = ReplicaVerify(self._desk.control(copy.place.server, time.time()), number)
                 try:
@@ -314,8 +344,11 @@ class FileHealth:
                     )
                 except CloudVergeError:
                     continue
-                lost -= set(range(-(-verified.length // BLOCK_BYTES))).difference(verified.bad)
-        return lost
+                good = set(range(-(-verified.length // BLOCK_BYTES))).difference(verified.bad)
+                copies.update(good)
+                chunk.copies[at] = copy._replace(has_file=used is not None and used <= good)
+        weak = frozenset(block for block in _ALL_BLOCKS if copies[block] < chunk.wanted)
+        return Blocks(_ALL_BLOCKS.difference(copies), weak)
 
     async def _named(self, identity: Identity, affected: Mapping[InodeId, int], above: str) -> list[FileOut]:
         """The affected files below the path ``above``, the worst first."""
@@ -341,10 +374,14 @@ def _copy(place: Place, row: asyncpg.Record, state: ReplicaState | None) -> Copy
     return Copy(place, state, row["length"], row.get("bucket", ""))
 
 
+def _blocks_of(extent: Extent) -> range:
+    return range(extent.chunk_offset // BLOCK_BYTES, -(-(extent.chunk_offset + extent.length) // BLOCK_BYTES))
+
+
 def lost_bytes(extent: Extent, lost: frozenset[int]) -> int:
     """The number of bytes of an extent in these blocks. Pure."""
     start, end = extent.chunk_offset, extent.chunk_offset + extent.length
-    blocks = range(start // BLOCK_BYTES, -(-end // BLOCK_BYTES))
+    blocks = _blocks_of(extent)
     return sum(min(end, (at + 1) * BLOCK_BYTES) - max(start, at * BLOCK_BYTES) for at in blocks if at in lost)
 
 
@@ -368,7 +405,8 @@ def _by_server(chunks: Iterable[Chunk]) -> list[CopiesOut]:
             by_place[copy.place].append(copy)
     servers = []
     for place, copies in sorted(by_place.items(), key=lambda item: item[0].server):
-        good, answers = sum(copy.is_good for copy in copies), [copy.state for copy in copies if copy.state]
+        good = sum(copy.is_good or copy.has_file for copy in copies)
+        answers = [copy.state for copy in copies if copy.state]
         servers.append(
             CopiesOut(
                 server=place.server,

@@ -1,6 +1,7 @@
 """``cv fsck --read-data``: has every copy on a disk or in a bucket read completely, and compared with its digest.
 
-It only reports. A server that finds damage tells the metaserver by itself, which then starts the repair.
+It only reports. A server that finds damage tells the metaserver by itself, which then starts the repair. Blocks
+that are known to be lost are no fault of each copy: ``cv fsck`` names the files that need them.
 """
 
 import asyncio
@@ -42,6 +43,7 @@ _SIZE: Final = f"select coalesce(sum(length), 0)::bigint from ({_COPIES}) k"  # 
 _PAGE_END: Final = """
     select max(chunk) from (select chunk from meta.chunks where chunk > $1 and chunk <= $2 order by chunk limit $3) k
 """
+_LOST: Final = "select lost from meta.partial_chunks where chunk = $1 and $2 = any(examined)"
 _NEWEST: Final = "select coalesce(max(chunk), 0) from meta.chunks"
 _VERIFIED: Final = (
     "update meta.objects set verified_at = clock_timestamp() where chunk = $1 and state + 0 = 3"
@@ -127,6 +129,9 @@ class FullRead:
             progress.bucket_bytes += size
             async with self._database.connection() as connection:
                 await connection.execute(_VERIFIED if is_good else VERIFY_AGAIN, chunk)
+        elif not is_good and verified.length >= copy["length"]:
+            async with self._database.connection() as connection:
+                is_good = {*verified.bad} <= {*(await connection.fetchval(_LOST, chunk, place.server) or ())}
         return "" if is_good else DAMAGED
 
     async def _is_listed(self, copy: asyncpg.Record) -> bool:

@@ -65,6 +65,11 @@ _FOUND: Final = """
     on conflict (chunk, server) do update set state = excluded.state, changed_at = clock_timestamp()
         where r.state in (4, 5)
 """
+# A copy with damaged or lost blocks may have the last copies of the others. Repair reads it.
+_FOUND_DAMAGED: Final = """
+    insert into meta.replicas (chunk, server, state, position)
+    select chunk, $2, 4, 100 from meta.chunks where chunk = $1 and state <> 4 on conflict do nothing
+"""
 
 
 async def _held(
@@ -112,7 +117,7 @@ class MovedCopies:
         return found
 
     async def _note(self, server: ServerState, bucket: str, row: asyncpg.Record, state: ReplicaState) -> bool:
-        """List a complete copy; returns whether that is news."""
+        """List a copy; returns whether that is news."""
         try:
             if not await self._digests.is_same(server.place, row["chunk"], is_object=bool(bucket)):
                 return False
@@ -122,6 +127,8 @@ class MovedCopies:
             if bucket:
                 facts = state.length, state.epoch, state.object_bytes, state.is_cleaned
                 return await connection.execute(_FOUND_OBJECT, row["chunk"], bucket, *facts) != "INSERT 0 0"
+            if not confirms(state, row["length"]):
+                return await connection.execute(_FOUND_DAMAGED, row["chunk"], server.server) != "INSERT 0 0"
             if await connection.execute(_FOUND, row["chunk"], server.server, state.length) == "INSERT 0 0":
                 return False
             await connection.execute(VERIFY_AGAIN, row["chunk"])
@@ -133,7 +140,9 @@ class MovedCopies:
         """Whether the server has answered."""
         held = await _held(self._links, self._desk, server, [row["chunk"] for row in rows])
         for row, state in zip(rows, held.states if held else (), strict=False):
-            if confirms(state, row["length"]) and await self._note(server, bucket, row, state):
+            is_damaged = not bucket and state.held_length >= row["length"]
+            is_useful = is_damaged or confirms(state, row["length"])
+            if is_useful and await self._note(server, bucket, row, state):
                 found.add(row["chunk"])
         due_s = time.monotonic() + (AGAIN_AFTER_S if held else FAILED_AGAIN_AFTER_S)
         self._due_s.update(((server.server, row["chunk"]), due_s) for row in rows)

@@ -6,7 +6,8 @@ answer gets no more work in the same pass.
 Replicas that were not told the final length are told now, and ``openchunks`` seals those that have lost a server. Then
 the job carries out the decisions of ``repairplan``. A replica is removed only after R others have been verified
 completely (REPLICA_VERIFY). With nothing else to do, it takes the chunks that ``spreading`` finds. A chunk in a bucket
-needs no replicas, unless it is to come back.
+needs no replicas, unless it is to come back. If no running server has a whole replica, ``salvage`` copies the blocks
+that are left.
 """
 
 import asyncio
@@ -39,6 +40,7 @@ from cloudverge_metaserver.upkeep.repairplan import (
     is_idle,
     plan_repair,
 )
+from cloudverge_metaserver.upkeep.salvage import Salvage
 from cloudverge_metaserver.upkeep.spreading import Spreading
 from cloudverge_protocol import messages
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
@@ -157,6 +159,7 @@ class Repairer:
             Digests(database, links, desk),
         )
         self._open = OpenChunks(database, sealer)
+        self._salvage = Salvage(database, servers, links, desk, self._verify, self._fetch)
         self.spreading = Spreading(database, sealer)
         self._writing = asyncio.Semaphore(WRITES_AT_ONCE)
         self._round_began_at: datetime | None = None  # by the clock of the database; None: now
@@ -306,6 +309,9 @@ class Repairer:
             return False  # the next plan leaves that copy out
         if plan.surplus:
             return await self._drop_surplus(plan)
+        is_doubtful = bool(plan.holders) and len(plan.holders) == len(plan.mend) + len(plan.take_back)
+        if is_doubtful and (has_copied := await self._salvage.run(plan)) is not None:
+            return has_copied
         missing = before = max(chunk.wanted - plan.copies, len(plan.copy_to))
         for server in plan.mend:
             missing -= await self._fetch(chunk, server, plan.sources)
@@ -338,11 +344,17 @@ class Repairer:
         await self._note(chunk, server.server, ReplicaState.GOOD)
         return True
 
-    async def _fetch(self, chunk: SealedChunk, server: ServerState, sources: Sequence[ServerState]) -> bool:
-        """Copy the chunk to ``server``, or repair it there; returns whether that worked."""
+    async def _fetch(
+        self,
+        chunk: SealedChunk,
+        server: ServerState,
+        sources: Sequence[ServerState],
+        lost: tuple[int, ...] = (),
+    ) -> bool:
+        """Copy the chunk without ``lost`` blocks to ``server``, or repair it there; returns whether that worked."""
         others = tuple(source.place for source in sources if source.server != server.server)
-        if not others:
-            return False
+        if not others:  # it may be whole again, for example with checksums from its digest
+            return not lost and await self._take_back(chunk, server)
 
         async def message() -> ReplicaFetch:
             state = chunk.replicas.get(server.server, ReplicaState.STALE)
@@ -360,6 +372,7 @@ class Repairer:
                 others,
                 self._desk.read_one(chunk.space, chunk.chunk, named, now_s),
                 chunk.is_cleaned,
+                lost,
             )
 
         try:
@@ -367,11 +380,14 @@ class Repairer:
         except CloudVergeError as error:
             _log.warning("copy failed", chunk=chunk.chunk, server=server.server, reason=error.message)
             return False
-        if not confirms(state, chunk.length) or not await self._digests.is_same(server.place, chunk.chunk):
+        is_whole = confirms(state, chunk.length)
+        is_partial = bool(lost) and state.held_length >= chunk.length
+        if not (is_whole or is_partial) or not await self._digests.is_same(server.place, chunk.chunk):
             return False
-        await self._note(chunk, server.server, ReplicaState.GOOD)
+        await self._note(chunk, server.server, ReplicaState.GOOD if is_whole else ReplicaState.BAD)
         self._copied.append((time.monotonic(), chunk.length))
-        _log.warning("replica made good", chunk=chunk.chunk, server=server.server, length=chunk.length)
+        event = "replica made good" if is_whole else "partial copy made"
+        _log.warning(event, chunk=chunk.chunk, server=server.server, length=chunk.length)
         return True
 
     async def _note(self, chunk: SealedChunk, server: ServerId, state: ReplicaState) -> bool:
@@ -396,13 +412,15 @@ class Repairer:
         async with self._writing, self._database.on_space(chunk.space) as connection:
             return bool(await connection.execute(_DOOM, chunk.chunk, list(plan.surplus), whole) != "UPDATE 0")
 
-    async def is_whole(self, chunk: SealedChunk, server: ServerState) -> bool:
-        """Whether every block of the replica is correct now. Otherwise the replica is marked BAD."""
-
+    async def _verify(self, chunk: SealedChunk, server: ServerState) -> ReplicaVerified:
         async def message() -> ReplicaVerify:
             return ReplicaVerify(self._desk.control(server.server, time.time()), chunk.chunk)
 
-        verified = await self._work(server, FrameType.REPLICA_VERIFY, message, ReplicaVerified)
+        return await self._work(server, FrameType.REPLICA_VERIFY, message, ReplicaVerified)
+
+    async def is_whole(self, chunk: SealedChunk, server: ServerState) -> bool:
+        """Whether every block of the replica is correct now. Otherwise the replica is marked BAD."""
+        verified = await self._verify(chunk, server)
         if verified.bad or verified.length < chunk.length:
             await self._note(chunk, server.server, ReplicaState.BAD)
             return False

@@ -3,6 +3,8 @@
 The chunks of a dead server cannot be copied from it. The operator can remove it anyway, and repair then makes new
 replicas at once. Chunks that had their only copy there stay in the database: they can be read again if the disk comes
 back.
+
+A replica with blocks that no server has is not in the way once its good blocks are copied. It stays on the disk.
 """
 
 import asyncio
@@ -12,6 +14,7 @@ from typing import Final
 import structlog
 
 from cloudverge_metaserver.chunks.objects import HAS_ALL_COPIES
+from cloudverge_metaserver.chunks.partial import IS_SALVAGED
 from cloudverge_metaserver.chunks.servers import ONE_AT_A_TIME, ServerRow, Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import Code, Refused
@@ -26,13 +29,19 @@ _DRAIN: Final = "update meta.servers set draining = $2 where server = $1"
 # Storage nodes come back with new credentials instead.
 _TAKE_BACK: Final = "update meta.servers set removed_at = null where server = $1 and node = ''"
 _LEFT: Final = f"""
-    select count(*) as chunks, count(*) filter (where c.state = 1) as open_chunks,
-        coalesce(sum(coalesce(c.sealed_length, c.durable_length)), 0)::bigint as size_bytes,
-        count(*) filter (where c.state <> 4 and r.state <> 6 and not {HAS_ALL_COPIES} and not exists (
+    select count(*) filter (where not is_salvaged) as chunks, count(*) filter (where c.state = 1) as open_chunks,
+        coalesce(sum(coalesce(c.sealed_length, c.durable_length)) filter (where not is_salvaged), 0)::bigint
+            as size_bytes,
+        count(*) filter (where is_salvaged) as damaged_chunks,
+        count(*) filter (where c.state <> 4 and r.state <> 6 and not (is_salvaged or {HAS_ALL_COPIES}) and not exists (
             select from meta.replicas o join meta.servers s on s.server = o.server and s.removed_at is null
-            where o.chunk = r.chunk and o.server <> $1 and o.state in (1, 2, 3)
+            where o.chunk = r.chunk and o.server <> $1 and (o.state in (1, 2, 3) or o.state = 4 and exists (
+                select from meta.partial_chunks p
+                where p.chunk = r.chunk and o.server = any(p.holders) and r.state = 4 and $1 = any(p.examined) offset 0
+            ))
         )) as only_copies
     from meta.replicas r join meta.chunks c on c.chunk = r.chunk
+    cross join lateral (select {IS_SALVAGED} as is_salvaged offset 0) salvage
     where r.server + 0 = $1
 """  # noqa: S608  # our own text
 _REMOVE: Final = """
@@ -52,6 +61,7 @@ class Left:
     open_chunks: int  # mounts append to them
     size_bytes: int
     only_copies: int
+    damaged_chunks: int = 0  # with lost blocks; they are not among ``chunks``
 
 
 class Removal:

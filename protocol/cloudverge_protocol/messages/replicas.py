@@ -88,6 +88,9 @@ class ReplicaState(Message, frozen=True, omit_defaults=True):
     ``verified_at_s``: only in the reply to REPLICA_STAT, and 0 if it is unknown. Only that reply has ``is_cleaned``,
     and, if it is about a single chunk, the ranges (start, end) that were cleaned. ``object_bytes``: only from a
     gateway, the size of the chunk's object.
+
+    A DAMAGED replica has ``length`` up to its first damaged block, and ``held_length`` with the damaged blocks.
+    ``bad``: the blocks that are known to be damaged, only in the reply to a REPLICA_STAT about a single chunk.
     """
 
     chunk: ChunkId
@@ -99,6 +102,8 @@ class ReplicaState(Message, frozen=True, omit_defaults=True):
     is_cleaned: bool = False
     unused: tuple[tuple[int, int], ...] = ()
     object_bytes: int = 0
+    held_length: int = 0
+    bad: tuple[int, ...] = ()
 
 
 class ReplicaStat(Message, frozen=True):
@@ -135,11 +140,23 @@ class ReplicaVerified(Message, frozen=True):
     bad: tuple[int, ...]
 
 
+class Digest(Message, frozen=True):
+    """The contents of a copy: one CRC-32C for each block, with zeroes in the ``unused`` ranges (start, end)."""
+
+    space: SpaceId
+    length: int
+    crcs: tuple[int, ...]
+    unused: tuple[tuple[int, int], ...] = ()
+
+
 class ReplicaFetch(Message, frozen=True):
     """Metaserver: copy the SEALED ``chunk`` of ``length`` bytes from ``sources``, block by good block.
 
     ``read_ticket`` lets the receiver READ the chunk from them. With ``cleaned``, replicas may differ in bytes that no
-    file uses.
+    file uses. ``lost``: blocks that no source has. The copy is made without them, and is DAMAGED. Gateways and
+    chunkservers of earlier releases ignore ``lost``, so their copy fails.
+
+    With ``digest``, nothing is copied: a replica whose sidecar is damaged gets these checksums, if its bytes fit them.
     """
 
     ticket: str
@@ -150,6 +167,8 @@ class ReplicaFetch(Message, frozen=True):
     sources: tuple[Place, ...]
     read_ticket: str = ""
     cleaned: bool = False
+    lost: tuple[int, ...] = ()
+    digest: Digest | None = None
 
 
 class ReplicaClean(Message, frozen=True):
@@ -169,15 +188,6 @@ class ReplicaDigest(Message, frozen=True):
     ticket: str
     chunk: ChunkId
     length: int
-    unused: tuple[tuple[int, int], ...] = ()
-
-
-class Digest(Message, frozen=True):
-    """The contents of a copy: one CRC-32C for each block, with zeroes in the ``unused`` ranges (start, end)."""
-
-    space: SpaceId
-    length: int
-    crcs: tuple[int, ...]
     unused: tuple[tuple[int, int], ...] = ()
 
 
