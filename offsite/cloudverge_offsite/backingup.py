@@ -50,6 +50,7 @@ from cloudverge_protocol.ranges import Range, common, portions, size_of, whole_p
 from cloudverge_wire.listen import client_tls
 
 AT_ONCE: Final = 3  # objects on their way
+INTERRUPTED: Final = "it was interrupted"
 ALIVE_EVERY_S: Final = 10.0
 SMALLEST_OBJECT_BYTES: Final = 1024 * 1024
 BURST_S: Final = 4  # with a rate limit, an object has the bytes of about this time
@@ -156,11 +157,14 @@ class Backup:
 
     async def run(self) -> Outcome:
         """Raises CloudVergeError if no backup was made. The database gets the result in any case."""
-        state, trouble = await self._record.state(), "it was interrupted"
+        state, trouble = await self._record.state(), INTERRUPTED
         await self._record.running("", 0, 0)
         alive = asyncio.create_task(self._stay_alive())
         try:
-            outcome = await self._run(was_cut=state is not None and state.was_cut)
+            outcome = await self._run(
+                was_cut=state is not None and state.was_cut,
+                continues=state is not None and (state.was_killed or state.trouble == INTERRUPTED),
+            )
             trouble = outcome.trouble
             return outcome
         except (CloudVergeError, OSError) as error:
@@ -178,13 +182,14 @@ class Backup:
                 await asyncio.sleep(ALIVE_EVERY_S)
                 await self._record.running(self._hold, self._sent_bytes, self._wanted_bytes)
 
-    async def _run(self, *, was_cut: bool) -> Outcome:
+    async def _run(self, *, was_cut: bool, continues: bool) -> Outcome:
         await self._writing.check()
         if was_cut:  # a target must not fill up with the metadata of failed runs
             with suppress(ChunkFault):  # pruning after the backup reports it
                 await self._writing.prune(None, spare_contents=True)
         await self._writing.leave_mark()
-        faults = await asyncio.to_thread(self._look_at_target)
+        # Reading back can take longer than a machine runs. If each run began with it, none would make a backup.
+        faults = await asyncio.to_thread(self._look_at_target, 0.0 if continues else self._config.read_back)
         self._progress.begin("reading the database")
         undecided = await self._record.undecided_chunks()  # a digest can come too late for the dump
         made, dump = await asyncio.to_thread(self._back_up_metadata)
@@ -239,7 +244,7 @@ class Backup:
             "No old backup was deleted"
         )
 
-    def _look_at_target(self) -> list[str]:
+    def _look_at_target(self, percent: float) -> list[str]:
         """Bring the catalog up to date, and read some objects back. Returns new faults."""
         vault, catalog, faults = self._vault, self._catalog, list[str]()
         catalog.compare(vault.objects())
@@ -258,9 +263,7 @@ class Backup:
                 break
             except Damaged:
                 continue  # pruning reports it
-        _, damaged = read_back(
-            vault, catalog, self._progress, everything=False, percent=self._config.read_back
-        )
+        _, damaged = read_back(vault, catalog, self._progress, everything=False, percent=percent)
         return faults + [vault.damage(name).message for name in damaged]
 
     def _older_backups(self) -> tuple[list[Head], list[str]]:

@@ -36,7 +36,7 @@ _SET: Final = """
 """
 _STATE: Final = """
     select o.history <> c.history, o.trouble, coalesce(o.running_at > now() - interval '1 min', false),
-        o.running_at is not null or o.trouble <> '', o.sent_bytes, o.wanted_bytes
+        o.running_at is not null or o.trouble <> '', o.sent_bytes, o.wanted_bytes, o.running_at is not null
     from meta.offsite o, public.cluster c
 """
 _RUNNING: Final = """
@@ -53,7 +53,10 @@ _KEY: Final = """
 
 
 class State(NamedTuple):
-    """``is_paused``: the cluster was restored. ``was_cut``: the last run failed or was killed."""
+    """``is_paused``: the cluster was restored. ``was_cut``: the last run failed or was killed.
+
+    ``was_killed``: it could not even record its end, for example because the machine was switched off.
+    """
 
     is_paused: bool
     trouble: str
@@ -61,6 +64,7 @@ class State(NamedTuple):
     was_cut: bool
     sent_bytes: int
     wanted_bytes: int
+    was_killed: bool = False
 
     @property
     def progress(self) -> str:

@@ -198,6 +198,24 @@ def test_an_interrupted_first_backup_continues_and_a_second_run_is_refused(site)
     assert site.run()["sent_bytes"] < MIB
 
 
+def test_a_run_that_continues_an_interrupted_one_makes_its_backup_without_reading_back_first(site):
+    site.run()
+    reading = (
+        signal.SIGKILL,
+        "cloudverge_offsite.checking:_is_good",
+        1,
+        "offsite",
+        "run",
+        "--dir",
+        site.cluster.home,
+    )
+    assert [site.interrupted(*reading).wait(WITHIN_S) for _ in range(3)] == [
+        -signal.SIGKILL,
+        0,
+        -signal.SIGKILL,
+    ]
+
+
 def test_the_supervisor_s_daily_run_is_due_once_a_day(site):
     folder, day_s = Folder(site.cluster.home), 24 * 3600
     assert [offsite_is_due(folder, None, time.time() + later_s) for later_s in (0, 700)] == [False, True]

@@ -163,6 +163,9 @@ class ServersOut(ProtectionOut):
 
     servers: list[ServerOut]
     has_unreadable_files: bool = pydantic.Field(False, description="in the caller's space")
+    partial_chunks: list[int] = pydantic.Field(
+        [], description="in that space, with blocks that are known to be lost"
+    )
     is_known: IsKnown = True
 
 

@@ -23,6 +23,7 @@ from cloudverge_metaserver.namespace.paths import PathOut, Paths
 from cloudverge_metaserver.upkeep.backups import complete_backups, is_on_one_disk
 from cloudverge_metaserver.upkeep.comparing import differing_problem
 from cloudverge_metaserver.upkeep.filehealth import FileHealth, HealthOut
+from cloudverge_metaserver.upkeep.lostfiles import lost_files_problems, partial_chunks_of
 from cloudverge_metaserver.upkeep.repairwaits import explain
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
@@ -38,7 +39,7 @@ _REFUSALS: Final = problems(401, 500, 503, 504)
 def make_people_routes(cluster: Cluster, paths: Paths, log: AuditLog, health: FileHealth) -> APIRouter:
     """The routes for users. Those about the cluster also accept the join token."""
     router = APIRouter(tags=["people"])
-    _add_cluster(router, cluster)
+    _add_cluster(router, cluster, paths)
     _add_space(router, paths, log)
 
     @router.get("/v1/health", responses=_REFUSALS | problems(400, 403, 404))
@@ -49,7 +50,7 @@ def make_people_routes(cluster: Cluster, paths: Paths, log: AuditLog, health: Fi
     return router
 
 
-def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
+def _add_cluster(router: APIRouter, cluster: Cluster, paths: Paths) -> None:
 
     @router.get("/v1/servers", response_model=ServersOut, responses=_REFUSALS)
     async def servers(request: Request) -> dict[str, object]:
@@ -69,6 +70,10 @@ def _add_cluster(router: APIRouter, cluster: Cluster) -> None:
             shown["has_unreadable_files"] = (
                 claims.space in spaces if isinstance(claims, Identity) else bool(spaces)
             )
+            if isinstance(claims, Identity):
+                shown["partial_chunks"] = await partial_chunks_of(cluster.database, claims)
+                if shown["has_unreadable_files"]:
+                    shown["problems"].extend(await lost_files_problems(cluster.database, paths, claims))
             shown["is_known"] = counts.is_known
             waits = explain(counts.lacks, [row for row in rows if not row.bucket], cluster.servers.lost_in_s)
             if any(each.reason == "no_target" and not each.servers for each in waits):

@@ -1,7 +1,7 @@
 """Background jobs: repair, deletion, and clean-up after sessions, spaces and revoked rights.
 
 Reading order: ``jobs`` (runs the others; seals abandoned chunks); ``repairplan`` (decides, pure), ``repair`` (acts),
-``openchunks``, ``repairwaits`` (``cv repairs``),
+``openchunks``, ``repairwaits`` (``cv repairs``), ``salvageplan``, ``salvage`` and ``lostfiles`` (lost blocks),
 ``spreading``, ``damagereports``, ``inventory``, ``movedcopies``, ``comparing``; ``deadchunks``, ``lostchunks``,
 ``cleaning``, ``allextents``, ``backups``;
 ``thinning``, ``purging``; ``roomplan`` (decides, pure), ``freeable``, ``makingroom`` (history on full disks);

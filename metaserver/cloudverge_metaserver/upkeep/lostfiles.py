@@ -11,9 +11,11 @@ from typing import Final
 
 import asyncpg
 
+from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.chunks.objects import NEEDS_NO_REPLICAS
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import unpack_extents
+from cloudverge_metaserver.namespace.paths import Paths, shown_ino
 from cloudverge_metaserver.upkeep.allextents import all_extents
 from cloudverge_metaserver.upkeep.filehealth import lost_bytes
 from cloudverge_protocol.ids import SpaceId
@@ -21,6 +23,7 @@ from cloudverge_protocol.ids import SpaceId
 EVERY_S: Final = 3.0
 FILES_MAX: Final = 20  # of one chunk; cv doctor lists all
 CHUNKS_AT_ONCE: Final = 2000
+NAMES_MAX: Final = 5
 
 _USE: Final = "concat_ws(' ', c.live_bytes, c.past_bytes, extract(epoch from c.idle_since))"
 _CHUNKS: Final = """
@@ -42,6 +45,7 @@ _IN_SPACE: Final = f"""
 """  # noqa: S608
 _STORE: Final = "update meta.partial_chunks set files = $3, files_for = $4 where chunk = $1 and lost = $2"
 _FILES: Final = f"select unnest(p.files) from {_CHUNKS} where p.chunk > 0 and c.space = $1 limit $2"  # noqa: S608
+_OF_SPACE: Final = f"select p.chunk from {_CHUNKS} where p.chunk > 0 and c.space = $1 limit $2"  # noqa: S608
 _IN_HISTORY: Final = f"""
     select count(*) from {_CHUNKS} where p.chunk > 0 and p.files = '{{}}' and c.state = 2 and c.past_bytes > 0
 """  # noqa: S608
@@ -90,6 +94,23 @@ async def files_with_lost_blocks(database: Database, space: SpaceId) -> list[int
     """Some of the inodes of ``space`` that need a lost block."""
     async with database.connection() as connection:
         return sorted({row[0] for row in await connection.fetch(_FILES, space, FILES_MAX)})
+
+
+async def lost_files_problems(database: Database, paths: Paths, identity: Identity) -> list[str]:
+    """For ``cv status``. A guest learns only the names in its own folder."""
+    inos = await files_with_lost_blocks(database, SpaceId(identity.space))
+    names = sorted((await paths.places(identity, [shown_ino(identity, ino) for ino in inos])).values())
+    shown = ", ".join(names[:NAMES_MAX]) + (", and others" if len(names) > NAMES_MAX else "")
+    advice = "start the storage servers that are away, or replace or delete these files"
+    return [f"no storage server has some bytes of {shown}: {advice}"] if names else []
+
+
+async def partial_chunks_of(database: Database, identity: Identity) -> list[int]:
+    """The chunks whose damage a mount need not report, because the metaserver names the files that it harms."""
+    if identity.is_confined:
+        return []
+    async with database.connection() as connection:
+        return [row[0] for row in await connection.fetch(_OF_SPACE, identity.space, CHUNKS_AT_ONCE)]
 
 
 async def count_lost_in_history(database: Database) -> int:

@@ -118,6 +118,11 @@ class Salvage:
         for target in plan.targets:  # chunkservers of earlier releases fail, and the next one is tried
             if len(made) < plan.missing and await self._fetch(chunk, target, sources, lost):
                 made.append(target.server)
+        if (
+            plan.targets and len(made) < plan.missing
+        ):  # a source of an earlier release reports no further damage
+            for server in chunk.replicas:
+                self._readings.pop((chunk.chunk, server), None)
         holders = sorted({*plan.now.holders, *made})
         async with self._database.on_space(chunk.space) as connection:
             await connection.execute(_STORE, chunk.chunk, lost, holders, sorted({*readings, *made}))
