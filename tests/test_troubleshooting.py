@@ -45,9 +45,8 @@ FEEDS = {
     "cluster.disk.refusal('files or accounts').message": "protocol/fulldisk:FULL",
     "history": "metaserver/database/earlylosses:history_problems,AT_RISK",
     "NO_TARGET": "metaserver/api/peopleroutes:NO_TARGET",
-    **dict.fromkeys(
-        ["*_servers_down(folder, report)", "*_health(folder, endpoints, told)", "*_daily_backup(folder)"], ""
-    ),
+    "*_servers_down(folder, report)": "host/datadisks:missing_in_words",
+    **dict.fromkeys(["*_health(folder, endpoints, told)", "*_daily_backup(folder)"], ""),
     **dict.fromkeys(["*found", "stalled", "*texts", "waiting", "*damage"], ""),
 }
 NO_PROBLEMS = {  # other texts in the same places

@@ -44,7 +44,8 @@ class Room(NamedTuple):
 
     total_bytes: int
     free_bytes: int
-    disk: str = ""  # identifies the file system: equal for all servers on it; "": unknown
+    # Equal for all servers on one file system. The part before "/" is equal for all on the same drives. "": unknown.
+    disk: str = ""
 
 
 class Disk(Protocol):

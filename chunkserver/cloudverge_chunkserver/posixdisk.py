@@ -7,6 +7,7 @@ Unexpected files are not deleted, but moved to ``lost/`` with the time in their 
 import contextlib
 import ctypes
 import errno
+import hashlib
 import os
 import re
 import time
@@ -16,6 +17,7 @@ from typing import Final
 
 from cloudverge_chunkserver.descriptors import Descriptor, Descriptors
 from cloudverge_chunkserver.disk import Part, Room, Stored
+from cloudverge_host.drives import drives_of
 from cloudverge_host.files import SCRATCH_SUFFIX, sync_path, write_atomically
 from cloudverge_host.mounts import filesystem_of
 from cloudverge_protocol.bufferpool import buffer_of
@@ -32,6 +34,12 @@ _NAME: Final = re.compile(rf"([0-9a-f]{{16}})\.({'|'.join(Part)})")
 _NOT_AT_ONCE: Final = (errno.EAGAIN, errno.EOPNOTSUPP, errno.EINVAL)
 
 
+def _name_of(folder: Path) -> str:
+    """See ``Room.disk``. The drives are hashed, because an array can have too many for a heartbeat."""
+    drives = hashlib.sha256(os.fsencode(",".join(sorted(drives_of(folder))))).hexdigest()[:16]
+    return f"{BOOT_ID.read_text().strip()}:{drives}/{folder.stat().st_dev}"
+
+
 class PosixDisk:
     """A data folder; see ``disk.Disk`` for what each call promises."""
 
@@ -42,7 +50,7 @@ class PosixDisk:
         self._files: Descriptors[tuple[int, Part]] = Descriptors(descriptors)
         self._make_folders()
         self.in_memory = _filesystem_of(self._chunks) in _MEMORY_FILESYSTEMS
-        self._name = f"{BOOT_ID.read_text().strip()}:{self._chunks.stat().st_dev}"
+        self._name = _name_of(self._chunks)
 
     def _make_folders(self) -> None:
         self._lost.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -18,7 +18,7 @@ from cloudverge_embedded.plan import HOLD, PASSED_FOLDER, ChildSpec, Finished, P
 from cloudverge_embedded.postgres import evict_leftovers
 from cloudverge_embedded.processes import Identity, leash
 from cloudverge_embedded.restarts import PROVEN_AFTER_S, Phase, Standing, pause_s
-from cloudverge_host.clusterfolder import lacks_disk
+from cloudverge_host.datadisks import lacks_disk, note_disk
 from cloudverge_host.files import read_foreign, read_optional
 
 OWN_STDERR = Path("/dev/stderr")  # as a log. It is never opened, because under systemd it is a socket.
@@ -172,6 +172,7 @@ class Child:
             evict_leftovers(ready.path.parent)
         else:
             self.spec.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+            note_disk(self.spec.data_dir)
         return _spawn(self.spec, is_held)
 
     def _became_ready(self) -> None:

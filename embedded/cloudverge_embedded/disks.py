@@ -20,7 +20,9 @@ from cloudverge_embedded.launcher import bring_up
 from cloudverge_embedded.operatorclient import ClusterFolder
 from cloudverge_embedded.ports import settle_ports
 from cloudverge_embedded.settings import Settings, Wish, chunkserver_names
-from cloudverge_host.clusterfolder import Folder, advice_for, chosen_folder, lacks_disk
+from cloudverge_host.clusterfolder import Folder, advice_for, chosen_folder
+from cloudverge_host.datadisks import forget_disk, lacks_disk, missing_in_words, place_of
+from cloudverge_host.drives import drives_of
 from cloudverge_host.files import read_optional, sync_path, write_atomically, write_json
 from cloudverge_host.locks import holder_of, wait_for_lock
 from cloudverge_host.mounts import filesystem_of
@@ -59,6 +61,7 @@ def add_disk(
             raise Refused(Code.EXISTS, f"{disk} is in this cluster already, as {name}: cv nodes shows it")
         # with a port that is in use, the whole cluster would not start any more
         settle_ports(_with(settings, name), settings.ports, random.SystemRandom())
+        neighbour = _on_same_drive(cluster, settings, disk, name)
         attach_disk(cluster, disk)
         is_running = holder_of(cluster.supervisor_lock) is not None
     if is_running:
@@ -66,9 +69,16 @@ def add_disk(
             typer.echo(reason, err=True)
     typer.echo(f"{disk} is now {name} of the cluster in {cluster.root}")
     when = "now" if is_running else "after cv up"
-    typer.echo(
-        f"files that have several copies on one disk get one there {when}: cv nodes shows how full it is"
-    )
+    if neighbour:
+        typer.echo(
+            f"warning: {disk} is on the same physical disk as {neighbour}, and is lost with it. It adds no safety: "
+            "for that, add another disk or run cv add-node",
+            err=True,
+        )
+    else:
+        typer.echo(
+            f"files that have several copies on one disk get one there {when}: cv nodes shows how full it is"
+        )
     if settings.replicas == 1:
         typer.echo("new spaces keep only one copy: for two, run cv up --replicas 2 and cv copies 2")
 
@@ -106,24 +116,21 @@ def detach_disk(folder: Folder, name: str) -> None:
     try:
         bring_up(folder.root, Wish())
     finally:
-        folder.home_of(name).unlink(missing_ok=True)
+        forget_disk(home := folder.home_of(name))
+        if home.is_symlink():
+            home.unlink()
 
 
 def disks_of(folder: Folder) -> dict[str, Path]:
-    """The data folders on added disks, by the names of their chunkservers."""
+    """The data folders on added disks and on missing ones, by the names of their chunkservers."""
     settings = Settings.load(folder)
-    links = [folder.home_of(name) for name in chunkserver_names(settings)] if settings else []
-    return {link.name: _target(link) for link in links if link.is_symlink()}
+    homes = [folder.home_of(name) for name in chunkserver_names(settings)] if settings else []
+    return {home.name: place_of(home) for home in homes if home.is_symlink() or lacks_disk(home)}
 
 
 def missing_disks(folder: Folder) -> list[str]:
     """A message for each disk that is away."""
-    return [
-        f"{name} does not run, because its disk is missing or cannot be written: {home}. Mount the disk, and it "
-        f"starts. If it is lost: cv remove-node {name} --dead"
-        for name, home in disks_of(folder).items()
-        if lacks_disk(folder.home_of(name))
-    ]
+    return [missing_in_words(home) for home in map(folder.home_of, disks_of(folder)) if lacks_disk(home)]
 
 
 def _settings(folder: Folder) -> Settings:
@@ -182,6 +189,20 @@ def _check_apart(folder: Folder, settings: Settings, disk: Path) -> None:
             )
 
 
+def _on_same_drive(folder: Folder, settings: Settings, disk: Path, own_name: str) -> str:
+    """Another chunkserver that would be lost with this disk, as on two partitions of one drive; "": none."""
+    drives = drives_of(disk)
+    for name in chunkserver_names(settings):
+        home = folder.home_of(name)
+        if (
+            name != own_name
+            and not lacks_disk(home)
+            and drives & drives_of(home if home.exists() else folder.root)
+        ):
+            return name
+    return ""
+
+
 def _home_on(disk: Path, settings: Settings) -> Path | None:
     """The data folder of this cluster on a disk, if it has one. Raises Refused for one of another cluster."""
     owners = {path: _owner(path) for path in (disk, *sorted(disk.glob(f"{_PREFIX}*")))}
@@ -217,12 +238,12 @@ def _name_for(folder: Folder, settings: Settings, disk: Path, home: Path | None)
     links = [link for link in sorted(folder.root.glob(f"{_PREFIX}*")) if link.is_symlink()]
     away = [link for link in links if link.name in names and not os.path.exists(link)]
     if home is not None:
-        moved = [link for link in away if _target(link).name == home.name]
+        moved = [link for link in away if place_of(link).name == home.name]
         if found := [link for link in links if _is_same(link, home)] or moved:
             return found[0].name
         if home.name in names and _is_unused(folder.home_of(home.name)):
             return home.name
-    elif expected := [link.name for link in away if disk in (_target(link), _target(link).parent)]:
+    elif expected := [link.name for link in away if disk in (place_of(link), place_of(link).parent)]:
         raise Refused(
             Code.INVALID,
             f"the disk of {expected[0]} belongs at {disk}, but its contents are not there: mount that disk. If this "
@@ -273,10 +294,6 @@ def _with(settings: Settings, name: str) -> Settings:
 
 def _number(name: str) -> int:
     return int(name.removeprefix(_PREFIX))
-
-
-def _target(link: Path) -> Path:
-    return Path(os.path.normpath(link.parent / link.readlink()))
 
 
 def _is_same(one: Path, other: Path) -> bool:

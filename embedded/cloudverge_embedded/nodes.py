@@ -12,7 +12,7 @@ import typer
 from cloudverge_embedded.bucketstate import Bucket, buckets_of, drain_bucket
 from cloudverge_embedded.disks import detach_disk, disks_of, missing_disks
 from cloudverge_embedded.operatorclient import ClusterFolder, RunningCluster
-from cloudverge_host.clusterfolder import lacks_disk
+from cloudverge_host.datadisks import lacks_disk
 from cloudverge_protocol.clocks import difference_in_words
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.plurals import count_in_words

@@ -16,7 +16,8 @@ from cloudverge_embedded.givenfiles import Given
 from cloudverge_embedded.plan import AUTH, METASERVER, ChildSpec, ReadyFile
 from cloudverge_embedded.secretfiles import read_dsn
 from cloudverge_embedded.settings import FRONT, LINKS, WEB, Settings, server_names
-from cloudverge_host.clusterfolder import Folder, lacks_disk
+from cloudverge_host.clusterfolder import Folder
+from cloudverge_host.datadisks import lacks_disk
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_wire import serviceusers
 from cloudverge_wire.dsn import for_asyncpg

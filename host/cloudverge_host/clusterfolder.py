@@ -43,11 +43,6 @@ def advice_for(root: Path, usual: str) -> str:
     return f"for the one in {ROOT_FOLDER}, run this command with sudo" if is_roots_meant(root) else usual
 
 
-def lacks_disk(home: Path) -> bool:
-    """Whether a data folder is a link to a disk that is away, or that has become read-only after errors."""
-    return os.path.islink(home) and not os.access(home, os.W_OK)
-
-
 @dataclass(frozen=True, slots=True)
 class Folder:
     """The paths in one cluster folder. ``root`` is absolute.

@@ -8,6 +8,8 @@ from cloudverge_embedded.accesskeys import read_credentials, secret_text
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.settings import Settings
 from cloudverge_host.clusterfolder import Folder
+from cloudverge_host.datadisks import lacks_disk
+from cloudverge_host.drives import drives_of
 from cloudverge_host.files import read_optional, write_atomically
 from cloudverge_offsite.catalog import SAMPLE_PERCENT
 from cloudverge_offsite.keeping import DEFAULT
@@ -59,8 +61,10 @@ def save_config(folder: Folder, config: Config, key: RecoveryKey) -> None:
 
 def shares_a_disk(folder: Folder, address: Address) -> bool:
     """Whether a target is lost together with a disk of the cluster. It must exist."""
-    disks = {path.stat().st_dev for path in folder.root.glob("chunkserver-*") if path.exists()}
-    return not address.location.startswith(S3) and Path(address.location).stat().st_dev in disks
+    if address.location.startswith(S3):
+        return False
+    homes = [path for path in folder.root.glob("chunkserver-*") if path.exists() and not lacks_disk(path)]
+    return any(drives_of(Path(address.location)) & drives_of(home) for home in homes)
 
 
 def stored_key(folder: Folder) -> RecoveryKey | None:

@@ -26,7 +26,8 @@ from cloudverge_chunkserver.sidecar import Header
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_embedded.backup.make import connected
 from cloudverge_embedded.settings import Settings, chunkserver_names
-from cloudverge_host.clusterfolder import Folder, lacks_disk
+from cloudverge_host.clusterfolder import Folder
+from cloudverge_host.datadisks import lacks_disk
 from cloudverge_offsite.bucketcontents import BucketContents, Held, Sources
 from cloudverge_offsite.chunkfiles import REPLACED, Replica, write_replicas
 from cloudverge_offsite.comparing import Image, proves

@@ -26,6 +26,7 @@ from cloudverge_client.status import MountStatus
 from cloudverge_client.words.pendingwork import count_in_words
 from cloudverge_client.words.protection import DAY_S, TOO_OLD_S, backup_state
 from cloudverge_host.clusterfolder import DATA_DIR_VARIABLE, REPORT, SUPERVISOR_LOCK
+from cloudverge_host.datadisks import lacks_disk, missing_in_words
 from cloudverge_host.systemd import lacks_its_data
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 
@@ -89,7 +90,10 @@ def _servers_down(folder: Path, report: dict[str, Any]) -> Iterator[str]:
     without_pid = [each["name"] for each in report.get("servers", []) if each["pid"] is None]
     advice = "run cv up" if report.get("restart") == "never" else "it is restarted automatically"
     for name in dict.fromkeys([*without_pid, *report.get("not_ready", [])]):
-        yield f"{name} is not running: {advice}; {folder / 'logs' / name}.log has the cause"
+        if lacks_disk(folder / name):
+            yield missing_in_words(folder / name)
+        else:
+            yield f"{name} is not running: {advice}; {folder / 'logs' / name}.log has the cause"
 
 
 def _health(folder: Path, endpoints: Endpoints, told: dict[str, Any]) -> Iterator[str]:

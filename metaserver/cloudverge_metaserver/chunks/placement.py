@@ -32,13 +32,18 @@ class ServerState:
     full: bool = False
     draining: bool = False
     silent: bool = False
-    disk: str = ""  # the same for servers that share one; "": unknown
+    disk: str = ""  # the same for servers that share a file system, and so its free space; "": unknown
     is_disk_stale: bool = False  # ``disk`` may be from before a reboot, which changes it
+
+    @property
+    def drive(self) -> str:
+        """Equal for servers that are lost together, as on two partitions. Released ones name only a file system."""
+        return self.disk.partition("/")[0]
 
     @property
     def on_disk(self) -> tuple[str, str]:
         """Equal for servers on one disk. Those of a machine whose disks are unknown count as sharing one."""
-        return self.host, self.disk
+        return self.host, self.drive
 
     @property
     def place(self) -> Place:
@@ -117,10 +122,10 @@ def choose(
 
 def _apart(candidates: list[ServerState], others: Sequence[ServerState]) -> list[ServerState]:
     """The candidates on other hosts, then in other racks, then on other disks than ``others``, if there are any."""
-    hosts, racks, disks = {s.host for s in others}, {s.rack for s in others}, {s.disk for s in others}
+    hosts, racks, disks = {s.host for s in others}, {s.rack for s in others}, {s.drive for s in others}
     candidates = [s for s in candidates if s.host not in hosts] or candidates
     candidates = [s for s in candidates if s.rack not in racks] or candidates
-    return [s for s in candidates if s.disk not in disks] or candidates
+    return [s for s in candidates if s.drive not in disks] or candidates
 
 
 def _draw(candidates: list[ServerState], point: float) -> ServerState:

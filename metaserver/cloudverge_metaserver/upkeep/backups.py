@@ -87,8 +87,8 @@ def is_on_one_disk(rows: Sequence[ServerRow]) -> bool | None:
 
     The name of a disk changes with each boot, so an old name that differs from the others proves no second disk.
     """
-    disks = {row.state.disk for row in rows}
+    disks = {row.state.drive for row in rows}
     if len(disks) == 1 and all(disks):
         return True
-    current = {row.state.disk for row in rows if row.state.disk and row.is_known and not row.state.silent}
+    current = {row.state.drive for row in rows if row.state.disk and row.is_known and not row.state.silent}
     return False if len(current) > 1 else None

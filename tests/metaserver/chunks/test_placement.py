@@ -88,6 +88,12 @@ def test_copies_go_to_different_disks_of_one_machine():
         assert {s.disk for s in chosen} == {"a", "b"}
 
 
+def test_two_partitions_of_one_disk_do_not_get_both_copies():
+    servers = [server(1, disk="sda/1"), server(2, disk="sda/2"), server(3, disk="sdb/3")]
+    for seed in range(20):
+        assert servers[2] in place_chunk(servers, 2, (), random.Random(seed).random).servers
+
+
 def test_on_one_machine_all_servers_may_share_the_host():
     servers = [server(n) for n in (1, 2, 3)]
     assert len(place_chunk(servers, 3, (), random.random).servers) == 3

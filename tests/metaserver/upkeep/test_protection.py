@@ -4,17 +4,22 @@ from types import SimpleNamespace
 
 import pytest
 
+from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.upkeep.backups import complete_backups, is_on_one_disk
 
 
 def server(disk, *, silent=False, is_known=True):
-    return SimpleNamespace(state=SimpleNamespace(disk=disk, silent=silent), is_known=is_known)
+    return SimpleNamespace(
+        state=ServerState(1, "host", 1, "", 0, disk=disk, silent=silent), is_known=is_known
+    )
 
 
 @pytest.mark.parametrize(
     ("rows", "expected"),
     [
         ([server("boot:1")], True),
+        ([server("boot:sda/1"), server("boot:sda/2")], True),
+        ([server("boot:sda/1"), server("boot:sdb/2")], False),
         ([server("boot:1"), server("boot:1", silent=True)], True),
         ([server("boot:1"), server("boot:2"), server("earlier:1", silent=True)], False),
         ([server("boot:1"), server("earlier:1", silent=True)], None),
