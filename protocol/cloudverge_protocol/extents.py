@@ -188,19 +188,6 @@ def _region_pieces(extents: Extents) -> Iterator[tuple[int, Extent]]:
             start = stop
 
 
-def sums_by_chunk(extents: Extents, known: dict[tuple[int, int], Extent]) -> Extents:
-    """One extent for each chunk, with the number of bytes in it: all that matters when a region is removed.
-
-    Equal sums of several regions share one object in ``known``.
-    """
-    sums: dict[ChunkId, int] = {}
-    for chunk, length in chunk_bytes(extents):
-        sums[chunk] = sums.get(chunk, 0) + length
-    return tuple(
-        known.setdefault((chunk, length), Extent(0, length, chunk, 0)) for chunk, length in sums.items()
-    )
-
-
 def bytes_in(extents: Extents) -> int:
     """The number of mapped bytes, without holes."""
     if isinstance(extents, PackedExtents):

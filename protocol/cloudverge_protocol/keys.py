@@ -105,7 +105,7 @@ def named_all(ops: Iterable[Operation]) -> Keys:
 
 
 def read_all(ops: Iterable[Operation]) -> set[Span]:
-    """The regions whose extents the operations read. Of all others in their keys, they only need the sums by chunk,
+    """The regions whose extents the operations read. Of all others in their keys, they only need the sizes,
     because they remove them.
     """
     spans: set[Span] = set()

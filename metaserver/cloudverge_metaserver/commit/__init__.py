@@ -3,6 +3,7 @@
 Reading order: ``batch`` (the transaction); ``apply`` (applies the entries in order, pure); ``workingset`` (the rows in
 memory, with undo) with ``knownkeys``; ``load`` and ``write`` (rows from and to the database); ``history`` (which rows
 stay when they are replaced), ``snapshots`` (moments with a name); ``manyextents`` (writes to very fragmented files);
+``removedregions`` (deletes and truncates them);
 ``recentrows`` (keeps rows in memory between two batches, which saves round trips); ``preserving`` (young
 states that must stay); ``restored`` (ties an item from the trash to its past).
 """

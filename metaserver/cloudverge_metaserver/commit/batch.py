@@ -36,11 +36,12 @@ from cloudverge_metaserver.commit.apply import (
     check_batch,
     fresh,
 )
-from cloudverge_metaserver.commit.history import replaced
+from cloudverge_metaserver.commit.history import Past, replaced
 from cloudverge_metaserver.commit.load import TooMuch, load_batch, presumed_absent
 from cloudverge_metaserver.commit.manyextents import commit_writes
 from cloudverge_metaserver.commit.preserving import committable, first_part, record, unrecorded
 from cloudverge_metaserver.commit.recentrows import WEIGH_EVERY, Kept, KeptSpaces
+from cloudverge_metaserver.commit.removedregions import remove_regions
 from cloudverge_metaserver.commit.restored import record_restored, restores_among
 from cloudverge_metaserver.commit.workingset import usage_of
 from cloudverge_metaserver.commit.write import (
@@ -181,7 +182,10 @@ async def _commit(
             await _load(connection, kept, ops)
         kept.admitted, unpreserved = await record(connection, ops, kept.ws, kept.admitted)
         room = await _attribute_room(connection, admitted, ops)
-        applied, statement, used_bytes = _apply(kept, batch, open_elsewhere, confinement, unpreserved, room)
+        applied, statement, used_bytes, past = _apply(
+            kept, batch, open_elsewhere, confinement, unpreserved, room
+        )
+        await remove_regions(connection, admitted.space, kept.ws, past)
         write_space(statement, applied, used_bytes)
         await statement.run(connection)
         await record_restored(connection, admitted.space, (entry.op for entry in applied.entries))
@@ -220,7 +224,7 @@ async def _commit_kept(
     The receipt keys of servers are not rows of the space. If receipts seem to be missing, the entries are tried again
     with fresh keys.
     """
-    applied, statement, used_bytes = _apply(kept, batch, open_elsewhere)
+    applied, statement, used_bytes, _ = _apply(kept, batch, open_elsewhere)
     if isinstance(applied.error, ChunkFault):
         return None
     write_space_at(statement, applied, used_bytes, kept.admitted.revision, absent)
@@ -273,9 +277,9 @@ def _apply(
     confinement: Confinement | None = None,
     unpreserved: frozenset[InodeId] = frozenset(),
     attribute_room: int | None = None,
-) -> tuple[Applied, Statement, int]:
-    """Apply the entries to the rows in memory; returns the result, the statement, and by how much the used bytes have
-    grown.
+) -> tuple[Applied, Statement, int, Past]:
+    """Apply the entries to the rows in memory; returns the result, the statement, by how much the used bytes have
+    grown, and the rows that stay as history.
     """
     admitted, ws, chunks = kept.admitted, kept.ws, kept.chunks
     ws.open_elsewhere = open_elsewhere
@@ -301,7 +305,7 @@ def _apply(
     if is_limited(admitted.limits):
         grown_inodes = applied.used_inodes - admitted.used_inodes
         write_growth(statement, admitted.session, usage.used_bytes, grown_inodes)
-    return applied, statement, usage.used_bytes
+    return applied, statement, usage.used_bytes, past
 
 
 def _incarnations_of(batch: Batch) -> set[Incarnation]:

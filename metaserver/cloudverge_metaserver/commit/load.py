@@ -4,7 +4,7 @@
 loaded: either the create is applied and there are none, or the batch ends there.
 
 Files with random writes can have more extents than fit into memory. If a batch only removes regions, because it
-deletes or truncates a file, their extents are loaded a part at a time, and only the sums by chunk are kept.
+deletes or truncates a file, only the size of each region is kept, and ``removedregions`` writes the result.
 
 ``lateral ... offset 0`` forces lookups by primary key. Otherwise, after the planner has seen a small table, it reads
 the whole space once per key.
@@ -18,9 +18,8 @@ from cloudverge_metaserver.commit.workingset import BatchSet
 from cloudverge_metaserver.database.past import enter
 from cloudverge_metaserver.database.rows import DENTRY, INODE, Connection, dentry_of, inode_of, unpack_extents
 from cloudverge_protocol.errors import Code, ProtocolFault
-from cloudverge_protocol.extents import sums_by_chunk
+from cloudverge_protocol.extents import bytes_in
 from cloudverge_protocol.ids import Incarnation, InodeId, SessionId, SpaceId, region_of
-from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.keys import Keys, Name, Span, named_all, read_all, then_all
 from cloudverge_protocol.moments import at_moment, moment_of, present
 from cloudverge_protocol.operations import Create, Link, Operation, Rename, Write
@@ -38,7 +37,6 @@ _DENTRIES = f"""
 PIECES_MAX = 1_000_000  # of the regions that one batch touches
 WRITTEN_MAX = 200_000  # the same for writes in more regions than ``manyextents`` needs at a time
 REGIONS_AT_ONCE = 6
-SUMS_MAX = 4_000_000  # of regions that it removes: a file of about 100 GiB with random writes
 ATTRIBUTE_BYTES_MAX = 32 << 20
 MOMENTS_MAX = 100  # from which it copies files
 CHAIN_MAX = 100_000  # folders above those that are moved
@@ -177,7 +175,7 @@ async def _load(
         rows = await connection.fetch(_REGIONS, space, inos, lows, highs, most)
         if rows and rows[0]["packed"] is None:
             await _check_extents(connection, space, ops, most)
-            keys.spans = await _load_sums(connection, space, keys.spans, read_all(ops), ws)
+            keys.spans = await _load_sizes(connection, space, keys.spans, read_all(ops), ws)
             rows = []
         for ino, region, version, packed in rows:
             if (ino, region) not in ws.before:
@@ -255,15 +253,13 @@ async def _load_past(connection: Connection, space: SpaceId, keys: Keys, ws: Bat
         values_bytes += values[-1]["so_far"] if values else 0
 
 
-async def _load_sums(
+async def _load_sizes(
     connection: Connection, space: SpaceId, wanted: set[Span], read: set[Span], ws: BatchSet
 ) -> set[Span]:
-    """Load the regions in ``read`` completely, and only the sums of the others; returns the complete ones."""
+    """Load the regions in ``read`` completely, and only the sizes of the others; returns the complete ones."""
     whole_of: dict[InodeId, list[tuple[int, int]]] = {}
     for ino, first, last in merged(read):
         whole_of.setdefault(ino, []).append((first, last))
-    known: dict[tuple[int, int], Extent] = {}
-    count = 0
     for ino, low, high in merged(wanted):
         whole = whole_of.get(ino, ())
         while rows := await connection.fetch(_SOME_REGIONS, space, ino, low, high):
@@ -274,10 +270,7 @@ async def _load_sums(
                 if any(first <= region <= last for first, last in whole):
                     ws.load_region(ino, region, extents, version)
                 else:
-                    sums = sums_by_chunk(extents, known)
-                    count += len(sums)
-                    _check_load(count, SUMS_MAX)
-                    ws.load_sums(ino, region, sums, version)
+                    ws.load_size(ino, region, bytes_in(extents), version)
             low = rows[-1]["region"] + 1
     return read & wanted
 

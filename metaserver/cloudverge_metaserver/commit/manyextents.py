@@ -28,6 +28,7 @@ from cloudverge_metaserver.commit.apply import (
 )
 from cloudverge_metaserver.commit.history import replaced
 from cloudverge_metaserver.commit.load import REGIONS_AT_ONCE, load_batch
+from cloudverge_metaserver.commit.removedregions import remove_regions
 from cloudverge_metaserver.commit.workingset import BatchSet, Usage, usage_of
 from cloudverge_metaserver.commit.write import write_chunks, write_growth, write_log, write_rows, write_space
 from cloudverge_metaserver.database.rows import Connection
@@ -207,6 +208,7 @@ async def _commit_part(
     for chunk, end in result.ends.items():
         applied.ends[chunk] = max(end, applied.ends.get(chunk, 0))
     statement = Statement(space)
+    await remove_regions(connection, space, ws, past)
     write_rows(statement, ws, standing.session, past)
     await statement.run(connection)
     return usage_of(ws, past.regions)

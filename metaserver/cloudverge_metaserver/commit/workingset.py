@@ -26,7 +26,7 @@ from cloudverge_metaserver.access.subtree import Openers
 from cloudverge_metaserver.commit.knownkeys import KnownKeys
 from cloudverge_protocol.extents import bytes_in, chunk_bytes, chunk_changes
 from cloudverge_protocol.ids import ChunkId, Incarnation, InodeId, Seq, SessionId
-from cloudverge_protocol.inodes import Dentry, Extents, Inode, Upload
+from cloudverge_protocol.inodes import Dentry, Extent, Extents, Inode, Upload
 from cloudverge_protocol.keys import Keys, Name
 
 Region = tuple[InodeId, int]
@@ -60,7 +60,7 @@ class BatchSet:
         self.open_elsewhere: Mapping[InodeId, Openers] = {}  # with a name; set before the entries are applied
         self.orphans_elsewhere: dict[InodeId, Openers] = {}
         self.before: dict[Region, Extents] = {}  # regions as they were loaded
-        self.sums: set[Region] = set()  # regions that were not loaded completely
+        self.sized: set[Region] = set()  # regions of which only the number of mapped bytes was loaded
         self.versions = Versions()
         # files and folders that have lost their last name, or were deleted without one: when they were created
         self.ended: dict[InodeId, int] = {}
@@ -103,10 +103,10 @@ class BatchSet:
         self.before[ino, region] = extents
         self.versions.regions[ino, region] = version
 
-    def load_sums(self, ino: InodeId, region: int, sums: Extents, version: Seq) -> None:
-        """A region that the batch can only remove, as sums by chunk."""
-        self.load_region(ino, region, sums, version)
-        self.sums.add((ino, region))
+    def load_size(self, ino: InodeId, region: int, mapped_bytes: int, version: Seq) -> None:
+        """A region that the batch can only remove. One extent without a chunk stands for all of its extents."""
+        self.load_region(ino, region, (Extent(0, mapped_bytes, ChunkId(0), 0),), version)
+        self.sized.add((ino, region))
 
     def load_xattr(self, ino: InodeId, name: bytes, value: bytes, version: Seq) -> None:
         self.attributes.setdefault(ino, {})[name] = value
@@ -154,10 +154,10 @@ class BatchSet:
             self.left_elsewhere,
         ):
             changed.clear()
-        for ino, region in self.sums:
+        for ino, region in self.sized:
             self.before.pop((ino, region), None)
             self.content[ino].pop(region, None)
-        self.sums.clear()
+        self.sized.clear()
         self._log.clear()
 
     @property
@@ -350,6 +350,9 @@ def usage_of(ws: BatchSet, kept: Collection[Region]) -> Usage:
     used_bytes = 0
     for key in ws.changed_regions:
         old, new = ws.before.get(key, ()), ws.extents(*key)
+        if key in ws.sized:  # ``removedregions`` counts its chunks
+            used_bytes -= bytes_in(old)
+            continue
         if old is not new:
             for chunk, change in chunk_changes(old, new):
                 used_bytes += change

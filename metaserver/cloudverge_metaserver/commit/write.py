@@ -102,7 +102,9 @@ _AND_ABSENT: Final = """ where not exists (
 
 
 def write_rows(statement: Statement, ws: BatchSet, session: SessionId, past: Past) -> None:
-    """Add all changed rows of the namespace, and the history."""
+    """Add all changed rows of the namespace, and the history, except those of ``removedregions``."""
+    if ws.sized:
+        past = past._replace(regions={key: end for key, end in past.regions.items() if key not in ws.sized})
     write_past(statement, past)
     _write_inodes(statement, ws)
     _write_dentries(statement, ws)
@@ -140,7 +142,7 @@ def _write_content(statement: Statement, ws: BatchSet) -> None:
         extents: Extents = ws.extents(ino, region)
         if extents:
             regions.append((ino, region, len(extents), pack_extents(extents), seq))
-        elif (ino, region) in ws.before:
+        elif (ino, region) in ws.before and (ino, region) not in ws.sized:
             empty.append((ino, region))
     statement.add_rows(_PUT_REGIONS, regions)
     statement.add_rows(_DROP_REGIONS, empty)

@@ -18,6 +18,7 @@ from cloudverge_metaserver.access.leases import fence, release_incarnation
 from cloudverge_metaserver.commit.apply import Applied
 from cloudverge_metaserver.commit.history import replaced
 from cloudverge_metaserver.commit.load import load_batch
+from cloudverge_metaserver.commit.removedregions import remove_regions
 from cloudverge_metaserver.commit.workingset import BatchSet, usage_of
 from cloudverge_metaserver.commit.write import write_chunks, write_log, write_rows, write_space
 from cloudverge_metaserver.database.database import Database
@@ -155,6 +156,7 @@ async def _reap(connection: Connection, space: SpaceId, session: SessionId, inos
         applied.entries.append(Entry(Incarnation(0), EntryNumber(0), op))
     past = replaced(ws, LastMoment(counters["moment_seq"], False, counters["moment_every_s"]), time.time_ns())
     usage = usage_of(ws, past.regions)
+    await remove_regions(connection, space, ws, past)
     statement = Statement(space)
     write_chunks(statement, applied, usage, {})
     write_rows(statement, ws, session, past)

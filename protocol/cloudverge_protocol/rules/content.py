@@ -139,7 +139,7 @@ def punch_hole(op: PunchHole, ws: WorkingSet) -> None:
     before = {region: ws.extents(op.ino, region) for region in _regions_within(ws, op.ino, start, end)}
     inside, freed = range(region_of(start + REGION_BYTES - 1), region_of(end)), 0
     for region, extents in before.items():
-        if region in inside:  # nothing is left of it, so the metaserver may have loaded only its sums
+        if region in inside:  # nothing is left of it, so the metaserver may have loaded only its size
             freed += arithmetic.bytes_in(extents)
             ws.put_extents(op.ino, region, ())
         elif within := arithmetic.bytes_within(extents, start, end):
