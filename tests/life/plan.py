@@ -14,7 +14,7 @@ KINDS = {
     "rollback": ("roll_back_and_restore", "roll_back_and_go_on"),
     "copy": ("run_a_copy", "run_a_copy_first"),
     "leap": ("leap_forward", "leap_back"),
-    "full-disk": ("fill_the_disk",),
+    "full-disk": ("fill_the_disk", "share_the_disk"),
     "everyday": EVERYDAY,
 }
 STEPS = (*EVERYDAY, *sorted({name for names in KINDS.values() for name in names} - {*EVERYDAY}))

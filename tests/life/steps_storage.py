@@ -3,17 +3,24 @@
 import contextlib
 import errno
 import os
+import secrets
 
 from cloudverge_protocol.errors import CloudVergeError
+from tests.fixtures.cluster import wait_until
 from tests.life.edits import Edit, remove, save
 from tests.life.life import MIB, THINNING_S
 from tests.life.oracle import DAY_S
 from tests.life.tree import expect_equal, scan
+from tests.life.world import SETTLED_WITHIN_S
 
 LEFT_FREE_BYTES = 800 * MIB
 PIECE_BYTES = 16 * MIB
 ATTRIBUTE_BYTES = 60_000
 REFUSED_WITHIN_S = 15
+# Another program takes the disk in these steps. It stops above the reserve of the database.
+OTHERS_LEAVE_BYTES = range(LEFT_FREE_BYTES, 250 * MIB, -30 * MIB)
+WARNING = "will soon be deleted early"
+LOSS = "history was deleted early, because the disks were full"
 
 
 class StorageSteps:
@@ -63,6 +70,70 @@ class StorageSteps:
             world.bucket.limit("none")
         life.memory.forgive()
         life.check_from_a_new_device()
+
+    def share_the_disk(self):
+        """Another program slowly fills the disk. A large history gives way after a warning, and a small one stays."""
+        life, world, desktop = self._life, self._world, self._world.desktop
+        life.idle([8 * DAY_S])  # a new history keeps all contents for a week
+        if world.bucket:
+            life.save(desktop, size=MIB)
+            self.move_to_the_bucket()
+            world.bucket.limit("1K")
+        team, large = self._new_team(), desktop.mountpoint / "large"
+        save(team / "notes", b"notes")
+        save(team / "thesis", b"monday")
+        save(large, os.urandom(3 * PIECE_BYTES))
+        desktop.cv("sync", desktop.mountpoint)
+        life.idle([2 * 3600])  # after a day, only one state of each hour stays
+        save(team / "thesis", b"tuesday")
+        for path in (team / "notes", large):
+            path.unlink()
+        desktop.cv("sync", desktop.mountpoint)
+        life.idle([3 * DAY_S])
+        life.memory.forgive()
+        small = self._history_of(team)
+        assert small == (1, [len(b"tuesday"), len(b"monday")]), f"the history before the disk fills: {small}"
+        said = self._let_another_program_write()
+        assert self._history_of(team) == small, "a few bytes of history were deleted, which made no room"
+        assert LOSS in said[-1], f"cv status --check does not say what went: {said[-1]}"
+        assert any(WARNING in each and LOSS not in each for each in said), f"no warning came first: {said}"
+        world.cluster.free_the_disk()
+        if world.bucket:
+            world.bucket.limit("none")
+        world.pass_time_until(lambda: WARNING not in self._problems(), "the warning ends")
+        life.idle([3 * DAY_S])
+        world.pass_time_until(lambda: LOSS not in self._problems(), "the report ends after three days")
+        desktop.cv("space", "delete", team.name, "--yes")
+
+    def _new_team(self):
+        """The folder of a new space."""
+        desktop = self._world.desktop
+        team = desktop.mountpoint / "Shared" / f"small-{secrets.token_hex(3)}"
+        desktop.cv("space", "create", team.name)
+        self._life.idle([130])
+        wait_until(team.is_symlink, SETTLED_WITHIN_S, "the share has appeared")
+        return team
+
+    def _history_of(self, team):
+        """The number of items in the trash, and the sizes of the versions of the thesis."""
+        desktop = self._world.desktop
+        versions = desktop.cv("history", team / "thesis", "--json")
+        return len(desktop.cv("trash", team, "--json")), [row["size"] for row in versions]
+
+    def _let_another_program_write(self):
+        """Returns the problems after each step. The last step is the one that has reported a loss, if any has."""
+        said = []
+        for size in OTHERS_LEAVE_BYTES:
+            self._world.cluster.leave_free(size)
+            self._life.idle([35])
+            said.append(self._problems())
+            if LOSS in said[-1]:
+                break
+        return said
+
+    def _problems(self):
+        done = self._world.desktop.try_cv("status", "--check", self._world.desktop.mountpoint)
+        return done.stdout if done.returncode else ""
 
     def _accepts(self, path, size):
         try:

@@ -45,6 +45,11 @@ def test_no_byte_is_wrong_after_rollbacks_a_copy_wrong_dates_and_a_full_disk():
     assert live(1, *steps) == 0
 
 
+@pytest.mark.timeout(2 * ENDS_WITHIN_S)
+def test_another_program_that_fills_the_disk_costs_only_history_that_makes_room():
+    assert live(1, "share_the_disk", "--without=offsite", "--without=bucket") == 0
+
+
 @pytest.mark.soak
 @pytest.mark.timeout(SOAK_S + 2 * LONG_ENDS_WITHIN_S)
 def test_nothing_is_lost_in_an_hour_of_new_lives():
