@@ -35,6 +35,9 @@ FEEDS = {
         "client/space/ondevice:troubles client/pins/pinlist:trouble"
     ),
     "*saved_instead(space.folder.path)": "client/space/salvage:saved_instead",
+    "*saved_before_following(space.folder.path)": "client/space/salvage:saved_before_following",
+    "*copies": "client/space/salvage:saved_before_following",
+    "space.room.trouble if space.room else ''": "client/space/startingroom:trouble",
     "*saved": "client/space/salvage:saved_instead",
     "*(why for _, why in self._waiting.values())": "mount/process/shares/allshares:why",
     "session.trouble": "client/servers/session:trouble",

@@ -54,6 +54,8 @@ class Task(Enum):
     TENDING = "tending", OnFailure.RESTART
     UPLOAD_MARKS = "ending upload marks", OnFailure.RESTART
     OUTAGE = "probing servers", OnFailure.RESTART
+    LAST_COPIES = "saving last copies", OnFailure.RESTART
+    STARTING_ROOM = "returning to the local disk", OnFailure.RESTART
     LISTINGS = "listings", OnFailure.RESTART
     PINS = "pins", OnFailure.RESTART
     PINNED_BYTES = "pinned bytes", OnFailure.RESTART

@@ -143,6 +143,11 @@ def test_what_was_saved_while_the_servers_were_away_is_not_lost(story):
     assert (story.mount / "made offline" / "new").read_bytes() == b"offline" + RANDOM
     versions = {path.read_bytes() for path in story.mount.path.glob("edited offline*")}
     assert b"offline" in versions
+    [saved] = story.mount.cache.glob("recovery/*-last-copies")
+    assert (saved / "changed").read_bytes() == b"after the backup"
+    assert (saved / "lost").read_bytes() == b"after the backup" * 100_000
+    assert not (saved / "untouched").exists()
+    shutil.rmtree(saved)
     # A chunkserver that started late can lack bytes for a moment. The mount asks again.
     wait_until(lambda: story.mount.status()["degraded"] == [], BACK_WITHIN_S, "nothing is wrong")
 

@@ -75,6 +75,7 @@ class Content:
         tls: ssl.SSLContext | None = None,
         blocks: Path | None = None,
         kept: Kept | None = None,
+        must_keep_cache: Callable[[], bool] = lambda: False,
     ) -> None:
         self._sink, self._kept, self._cluster = sink, kept, cluster
         self.waiting_reads = 0  # of programs, for bytes that are not pinned
@@ -86,8 +87,13 @@ class Content:
         self._budget = Budget(self._budgets.dirty_bytes)
         self._folders = cache_dir, blocks or cache_dir / "blocks"
         first_number = time.time_ns() // 1000
-        self._spill = Spill(cache_dir / "spill", self._budgets.spill_bytes, first_number, self._give_way)
-        self._disk = DiskCache(self._folders[1], self._budgets.disk_cache_bytes, is_tagged=blocks is not None)
+        self._spill = Spill(cache_dir / "spill", self._budgets.spill_bytes, first_number, self.give_way)
+        self._disk = DiskCache(
+            self._folders[1],
+            self._budgets.disk_cache_bytes,
+            is_tagged=blocks is not None,
+            must_keep=must_keep_cache,
+        )
         self._tickets = TicketBook(meta, rights)
         self._seqs, self._seq = itertools.count(1), 0
         self._upload_pace, self._download_pace = Pace(), Pace()
@@ -95,14 +101,8 @@ class Content:
         self._troubles = Troubles(meta, rights)
         # set while bytes of closed files are only in memory
         self._spill_trouble = DiskTrouble(cache_dir, SPARE_BYTES + ROOM_BYTES)
-        self._keeper = keeper = Keeper(
-            self._files, self._spill, sink.log_spill, self._troubles.note, rights.contact
-        )
-        self.free, self.spill_files = self._spill.free, self._spill.files
-        self.discard = self._spill.discard
-        self.restore, self.rewritten, self.is_whole = keeper.restore, keeper.rewritten, keeper.is_whole
-        self.finish_restore, self.unstored_pieces = keeper.finish_restore, keeper.unstored_pieces
-        self.cached_pieces = self._disk.pieces
+        self._keeper = Keeper(self._files, self._spill, sink.log_spill, self._troubles.note, rights.contact)
+        self._offer_parts()
         self._uploader = Uploader(
             self._files, meta, rights, self._tickets, self._clients, self._keeper, self._budget, sink,
             keep=self._disk.appended, pace=self._upload_pace,
@@ -112,6 +112,14 @@ class Content:
         )
         self._cache = BlockCache(self._budgets.cache_bytes)
         self._reader = self._make_reader(meta, rights)
+
+    def _offer_parts(self) -> None:
+        keeper = self._keeper
+        self.free, self.spill_files = self._spill.free, self._spill.files
+        self.discard = self._spill.discard
+        self.restore, self.rewritten, self.is_whole = keeper.restore, keeper.rewritten, keeper.is_whole
+        self.finish_restore, self.unstored_pieces = keeper.finish_restore, keeper.unstored_pieces
+        self.disk_cache, self.cached_pieces = self._disk, self._disk.pieces
 
     def _make_reader(self, meta: MetaClient, rights: Rights) -> Reader:
         locations = Locations(meta, rights, self._uploader.places_of)
@@ -297,8 +305,8 @@ class Content:
 
     # --- spill ------------------------------------------------------------------------------------------
 
-    def _give_way(self, count: int) -> int:
-        """The disk cache frees space for the spill, if both are on one disk."""
+    def give_way(self, count: int) -> int:
+        """The disk cache frees space for the spill or the journal, if they are on one disk."""
         try:
             is_shared = len({folder.stat().st_dev for folder in self._folders}) == 1
         except OSError:

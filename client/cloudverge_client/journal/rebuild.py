@@ -41,7 +41,12 @@ class Gate:
 
     def __init__(self) -> None:
         self.closed: trio.Event | None = None
+        self.progress = 0  # grows while long work behind the closed gate advances (invariant I30)
         self._lock = trio.Lock()
+
+    def advance(self) -> None:
+        """The work behind the closed gate has made a step."""
+        self.progress += 1
 
     async def passed(self) -> None:
         """Wait until the gate is open."""

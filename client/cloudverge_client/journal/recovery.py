@@ -28,13 +28,14 @@ from cloudverge_client.metadata.database import FORMAT, Replica
 from cloudverge_client.metadata.manyrows import load_all
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.codec import encode
-from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
+from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import RESTORE_JUMP, InodeId, Seq
 from cloudverge_protocol.messages import Feed, FeedReply, Load, LoadReply
 from cloudverge_protocol.moments import PURGED
 from cloudverge_protocol.touched import inodes_met
 
 FOREIGN_MAX: Final = 20_000  # operations of others; for more, a new database is cheaper
+NO_ROOM: Final = ("SQLITE_FULL", "SQLITE_IOERR_SHMOPEN", "SQLITE_IOERR_SHMSIZE")
 
 _log = structlog.get_logger()
 
@@ -56,6 +57,11 @@ def open_replica(path: Path) -> Replica:
             return replica
         replica.close()
     except sqlite3.DatabaseError as error:
+        if getattr(error, "sqlite_errorname", "") in NO_ROOM:  # its rows may name last copies, so they stay
+            raise NoRoom(
+                Code.NO_SPACE,
+                f"{path} cannot be opened, because its disk is full: free some space, and mount again",
+            ) from None
         _log.warning("the local database is damaged and will be rebuilt", path=str(path), error=str(error))
     return new_replica(path)
 
@@ -81,6 +87,19 @@ def keep_fallback(replica: Replica) -> None:
     except (sqlite3.Error, OSError) as error:
         _log.warning("the local database cannot be copied", error=str(error))
         scratch.unlink(missing_ok=True)
+
+
+def move_replica(replica: Replica, path: Path) -> None:
+    """Continue with a copy at ``path``, which replaces any database there. Raises sqlite3.Error and OSError."""
+    scratch = path.with_name(path.name + "-copying")
+    try:
+        scratch.unlink(missing_ok=True)
+        replica.copy_to(scratch)
+        scratch.replace(_fallback_of(path))
+    finally:
+        scratch.unlink(missing_ok=True)
+    fall_back(path)
+    replica.continue_at(path)
 
 
 def drop_fallback(path: Path) -> None:

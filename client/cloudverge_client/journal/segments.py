@@ -62,6 +62,7 @@ class Journal:
         self._header = header
         self.trouble = DiskTrouble(folder)
         self.appended = Signal()
+        self.make_room: Callable[[int], bool] = lambda _: False  # for a record of this size; True: try again
         self._fd, self._is_closed = -1, False
         self._bytes = {segment: self._path(segment).stat().st_size for segment in self._segments_on_disk()}
         self.segment = max(self._bytes, default=0)
@@ -113,14 +114,17 @@ class Journal:
         """Write one record. Returns its segment."""
         if self._is_closed:
             raise Unavailable(Code.UNAVAILABLE, "this space was closed")
-        try:
-            if self._fd < 0 or self._offset >= SEGMENT_BYTES:
-                self._begin()
-            segment = self.segment
-            self._write(frame(segment, kind, payload))
-        except CloudVergeError as error:
-            self.trouble.write_failed(error)
-            raise
+        while True:
+            try:
+                if self._fd < 0 or self._offset >= SEGMENT_BYTES:
+                    self._begin()
+                segment = self.segment
+                self._write(frame(segment, kind, payload))
+                break
+            except CloudVergeError as error:
+                if not (isinstance(error, NoRoom) and self.make_room(len(payload))):
+                    self.trouble.write_failed(error)
+                    raise
         self.trouble.write_succeeded()
         self.appended.notify()
         return segment

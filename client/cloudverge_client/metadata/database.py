@@ -90,6 +90,27 @@ class Replica:
         link.execute("pragma temp_store = memory")
         return link
 
+    def continue_at(self, path: Path) -> None:
+        """Use the copy at ``path`` from now on. No write may be in progress."""
+        former, self.path = self.path, path
+        try:
+            reader, writer = self._connect(), self._connect()
+        except sqlite3.Error:
+            self.path = former
+            raise
+        self.close()
+        self._reader, self._writer, self._select = reader, writer, reader.execute
+
+    def outlast_name(self) -> None:
+        """The files are about to be unlinked. ``write`` cannot see the log's size then, so SQLite limits it."""
+        self._writer.execute("pragma wal_autocheckpoint = 1000")
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of a copy."""
+        query = "select page_count * page_size from pragma_page_count, pragma_page_size"
+        return int(self._select(query).fetchone()[0])
+
     def close(self) -> None:
         """Close both connections."""
         self._reader.close()

@@ -14,6 +14,7 @@ import structlog
 import trio
 
 from cloudverge_client.metadata.cache import Rows
+from cloudverge_client.metadata.database import Replica
 from cloudverge_client.waiting import IdlePace, RetryPolicy, Signal, tick_within
 from cloudverge_protocol.errors import Code, Unavailable
 
@@ -102,6 +103,16 @@ class ReplicaWriter:
         """``write``, so that the rows outlast a power cut."""
         await self.write()
         await self._sync()
+
+    @property
+    def size_bytes(self) -> int:
+        """Of the database."""
+        return self._rows.replica.size_bytes
+
+    async def exclusively(self, work: Callable[[Replica], None]) -> None:
+        """Do ``work`` while nothing reads or writes the database."""
+        async with self._lock:
+            work(self._rows.replica)
 
     async def _sync(self) -> bool:
         try:

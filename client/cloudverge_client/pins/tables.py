@@ -114,7 +114,18 @@ class Tables:
                 return None
         return result
 
-    def _gaps(self, extent: Extent) -> Iterator[Extent]:
+    def pieces(self, extent: Extent) -> list[tuple[int, bytes]]:
+        """The parts of an extent that are here and pass their checksums, with their offsets in the chunk."""
+        low, high = extent.chunk_offset, extent.chunk_offset + extent.length
+        query = f"select start, crc, data from piece where {_AMONG} order by start"  # noqa: S608
+        return [
+            (max(start, low), data[max(0, low - start) : high - start])
+            for start, crc, data in self._run(query, (extent.chunk, low, high)).fetchall()
+            if crc32c(data) == crc
+        ]
+
+    def gaps(self, extent: Extent) -> Iterator[Extent]:
+        """The parts of an extent that are not here."""
         at, end = extent.chunk_offset, extent.chunk_offset + extent.length
         query = f"select start, length from piece where {_AMONG} order by start"  # noqa: S608
         for start, length in [*self._run(query, (extent.chunk, at, end)), (end, 0)]:
@@ -124,12 +135,12 @@ class Tables:
 
     def missing(self, version: int) -> list[Extent]:
         """The parts of a version that are not here."""
-        return [gap for extent in self.extents(version) for gap in self._gaps(extent)]
+        return [gap for extent in self.extents(version) for gap in self.gaps(extent)]
 
     def put(self, extent: Extent, data: bytes) -> None:
         """Store the verified bytes of an extent."""
         with self._link:
-            for gap in list(self._gaps(extent)):
+            for gap in list(self.gaps(extent)):
                 at, end = gap.chunk_offset, gap.chunk_offset + gap.length
                 while at < end:
                     stop = min(end, at - at % PIECE_BYTES + PIECE_BYTES)
@@ -216,7 +227,7 @@ class Tables:
             return self._at(version.folder, version.name, WANTED) == version and self._settle(version)
 
     def _settle(self, version: Version) -> bool:
-        if any(True for extent in self.extents(version.id) for _ in self._gaps(extent)):
+        if any(True for extent in self.extents(version.id) for _ in self.gaps(extent)):
             return False
         if (older := self._at(version.folder, version.name, WHOLE)) is not None:
             replaced = self._at(version.folder, version.name, REPLACED)

@@ -34,7 +34,10 @@ _DETOUR_GROWTH: Final = 8
 
 
 class HomeLink(Link):
-    """``address`` gives the metaserver that the cluster has named, and ``further`` HOST:PORT of those in the ticket."""
+    """``address`` gives the metaserver that the cluster has named, and ``further`` HOST:PORT of those in the ticket.
+
+    ``admit`` gets the history of each new connection before its first call, and raises if the link must not use it.
+    """
 
     def __init__(
         self,
@@ -46,9 +49,10 @@ class HomeLink(Link):
         distrusted: Callable[[], None] | None = None,
         contact: Contact | None = None,
         further: Callable[[], Sequence[str]] = tuple,
+        admit: Callable[[str], None] = lambda _: None,
     ) -> None:
         super().__init__(address, self._greeting, nursery, tls=tls, distrusted=distrusted, contact=contact)
-        self._plain_hello, self._further = hello, further
+        self._plain_hello, self._further, self._admit = hello, further, admit
         self._known: list[Address] = []
         self._tried: list[Address] = []  # the one tried last is the last
         self._former: set[Connection] = set()  # until their calls are answered
@@ -125,7 +129,14 @@ class HomeLink(Link):
 
     async def _try(self, address: Address, timeout_s: float) -> Connection:
         self._tried = [*(each for each in self._tried if each != address), address]
-        return await super()._connect(address, timeout_s)
+        connection = await super()._connect(address, timeout_s)
+        assert connection.server is not None
+        try:
+            self._admit(connection.server.history)
+        except CloudVergeError:
+            connection.close()
+            raise
+        return connection
 
     def _age(self, address: Address) -> int:
         return self._tried.index(address) if address in self._tried else -1

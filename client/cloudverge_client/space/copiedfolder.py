@@ -73,7 +73,7 @@ def settle(folder: Path) -> None:
         return
     if last is not None:
         if not has_unsent(folder):
-            begin_anew(folder)
+            begin_anew(folder, keeps_rows=True)
         elif last.machine != here.machine or share_an_id(folder, Path(last.path)):
             raise Refused(
                 Code.INVALID,
@@ -84,8 +84,11 @@ def settle(folder: Path) -> None:
     _note(folder / "place", jsontext.encode(here))
 
 
-def begin_anew(folder: Path) -> None:
-    """Drop the session of this folder. Its id goes last, because no other session can send its journal."""
+def begin_anew(folder: Path, *, keeps_rows: bool = False) -> None:
+    """Drop the session of this folder. Its id goes last, because no other session can send its journal.
+
+    ``keeps_rows``: the local database stays until a start replaces it, because it names the last copies (I34).
+    """
     (folder / LAST_SESSION).unlink(missing_ok=True)
     with contextlib.suppress(FileNotFoundError):
         for segment in sorted((folder / "journal").iterdir()):  # acknowledgements outlast their entries
@@ -93,7 +96,7 @@ def begin_anew(folder: Path) -> None:
     for name in ("journal", "spill"):
         shutil.rmtree(folder / name, ignore_errors=True)
     for path in (
-        *folder.glob("replica.sqlite3*"),
+        *(() if keeps_rows else folder.glob("replica.sqlite3*")),
         folder / "sent",
         folder / "cache-id",
         folder / "incarnation",

@@ -1,74 +1,223 @@
-"""Saves pinned files as plain ones when a restore of the servers has taken the right to them.
+"""Saves the files that restored servers lack as plain ones, because this device may have the last copies (I34).
 
-The backup was older than the space or the grant then, and this device may have the last copy.
+Only equal extents, size and mtime prove that the servers have a file. Whether another state of theirs is older cannot
+be known, because seqs repeat after a rollback. A pin is saved as a whole, so that a repository or a database in it is
+usable by itself. The folder gets its name when all of it is durable, so a crash leaves none that is cut short.
 """
 
+import errno
+import itertools
+import os
 import shutil
-import sqlite3
+import stat
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Final
 
-import structlog
 import trio
 
-from cloudverge_client.metadata.knownpaths import KnownPaths
-from cloudverge_client.pins.store import KeptStore
-from cloudverge_client.pins.tables import Damaged, Tables, Version
-from cloudverge_client.space.salvage import BEFORE_RESTORE, keep
-from cloudverge_host.files import sync_path, sync_tree
-from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_client.localdisk import ROOM_BYTES
+from cloudverge_client.metadata.manyrows import load_all
+from cloudverge_client.space.heldfiles import HeldFile, HeldFiles
+from cloudverge_client.space.plaincopies import DISK_BLOCK_BYTES, Copies, disk_bytes
+from cloudverge_host.files import make_folder, sync_path, sync_tree
+from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.extents import clip
-from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.ids import InodeId, SpaceId, region_of
+from cloudverge_protocol.inodes import Extent, Inode
+from cloudverge_protocol.messages import Load, LoadReply
 
-STEP_BYTES: Final = 1 << 20
+UNFINISHED: Final = "unfinished-copies"
+FILES_AT_ONCE: Final = 500
 
-_log = structlog.get_logger()
-
-
-async def save_pinned(
-    kept: Path, paths_of: Callable[[Iterable[InodeId]], KnownPaths], recovery: Path
-) -> tuple[Path | None, bool]:
-    """Returns the new folder, if there are pinned files, and whether all are in it. Only then may ``kept`` go."""
-    store, folder = KeptStore(kept), recovery / f"{time.strftime('%Y%m%d-%H%M%S')}{BEFORE_RESTORE}"
-    try:
-        versions = [] if store.is_empty else await store.read(Tables.whole)
-        if not versions:
-            return None, True
-        if store.size_bytes > shutil.disk_usage(kept).free:
-            return None, False
-        paths = paths_of(InodeId(each.folder) for each in versions)
-        places = [(each, paths.in_folder(each.folder, each.name, each.ino)) for each in versions]
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        is_whole = await store.read(lambda tables: all([_save(tables, folder, *each) for each in places]))
-        await trio.to_thread.run_sync(sync_tree, folder)
-        sync_path(recovery.parent)
-    except (CloudVergeError, OSError) as error:
-        _log.error("pinned files could not be saved", folder=str(folder), error=str(error))
-        return None, False
-    finally:
-        store.close()
-    return folder, is_whole
+Ask = Callable[[Load], Awaitable[LoadReply]]
 
 
-def _save(tables: Tables, folder: Path, version: Version, path: Path) -> bool:
-    try:
-        return keep(folder, path, InodeId(version.ino), _pieces(tables, version))
-    except (Damaged, sqlite3.Error) as error:
-        _log.error("a pinned file is damaged, and was saved in part", path=str(path), error=repr(error))
+class Shortage(OSError):
+    """The disk of the recovery folder has fewer than ``needed_bytes`` free."""
+
+    def __init__(self, needed_bytes: int) -> None:
+        super().__init__(errno.ENOSPC, f"they need {-(-needed_bytes >> 20):,} MiB of free space")
+        self.needed_bytes = needed_bytes
+
+
+# --- choosing --------------------------------------------------------------------------------------------
+
+
+async def lacking_on_servers(held: HeldFiles, ask: Ask, space: SpaceId) -> list[HeldFile]:
+    """The files that the servers lack or have in another state, with all files of their pins."""
+    files, differing = await held.listed(), set[HeldFile]()
+    for start in range(0, len(files), FILES_AT_ONCE):
+        try:
+            differing.update(await _differing(held, files[start : start + FILES_AT_ONCE], ask, space))
+        except CloudVergeError as error:
+            if error.code != Code.NOT_FOUND:
+                raise
+            return files  # the backup is older than the first mount of the space
+    # The earlier version of a file is no last copy if the servers have the one that this device shows.
+    current = {file.place for file in files if not file.version and file not in differing}
+    differing = {file for file in differing if not (file.version and file.place in current)}
+    pins = {file.pin for file in differing} - {None}
+    return [file for file in files if file in differing or file.pin in pins]
+
+
+async def _differing(held: HeldFiles, files: Sequence[HeldFile], ask: Ask, space: SpaceId) -> list[HeldFile]:
+    rows, names = dict[int, Inode](), dict[tuple[int, bytes], int]()
+    extents = defaultdict[int, list[Extent]](list)
+
+    def take(_: object, reply: LoadReply) -> bool:
+        rows.update((row.ino, row) for row in reply.inodes)
+        names.update(((entry.parent, entry.name), entry.ino) for entry in reply.dentries)
+        return True
+
+    def take_regions(_: object, reply: LoadReply) -> bool:
+        for ino, _, found in reply.regions:
+            extents[ino] += found
+        return True
+
+    def is_alike(file: HeldFile) -> bool:
+        """Outside of pins, a file that has only another name there is not lost."""
+        is_in_place = file.pin is None or names.get(file.place) == file.row.ino
+        return is_in_place and _is_alike(file.row, rows.get(file.row.ino))
+
+    async def has_other_bytes(file: HeldFile) -> bool:
+        ours = await held.extents(file)
+        theirs = clip(tuple(sorted(extents[file.row.ino], key=lambda each: each.offset)), 0, file.row.size)
+        return held.has_unsent_bytes(file) or (ours is not None and tuple(ours) != tuple(theirs))
+
+    inos, places = list({file.row.ino for file in files}), list({file.place for file in files if file.pin})
+    await load_all(ask, inos, lambda part: Load(space, inodes=tuple(part)), take)
+    await load_all(ask, places, lambda part: Load(space, dentries=tuple(part)), take)
+    sizes = {file.row.ino: file.row.size for file in files if file.row.is_file and is_alike(file)}
+    regions = [(ino, at) for ino, size in sizes.items() if size for at in range(region_of(size - 1) + 1)]
+    await load_all(ask, regions, lambda part: Load(space, regions=tuple(part)), take_regions)
+    return [
+        file for file in files if not is_alike(file) or (file.row.is_file and await has_other_bytes(file))
+    ]
+
+
+def _is_alike(ours: Inode, theirs: Inode | None) -> bool:
+    """Whether two rows can have the same contents. Pure."""
+    if theirs is None or not theirs.nlink or stat.S_IFMT(ours.mode) != stat.S_IFMT(theirs.mode):
         return False
+    if ours.is_file:
+        return bool(ours.upload and ours.upload == theirs.upload) or (
+            (ours.size, ours.mtime_ns) == (theirs.size, theirs.mtime_ns)
+        )
+    return ours.target == theirs.target
 
 
-def _pieces(tables: Tables, version: Version) -> Iterator[tuple[int, bytes]]:
-    extents = tables.extents(version.id)
-    if version.size:
-        yield version.size - 1, b"\0"  # the file may end with a hole
-    for extent in clip(extents, 0, version.size):
-        end = extent.offset + extent.length
-        for at in range(extent.offset, end, STEP_BYTES):
-            stop = min(end, at + STEP_BYTES)
-            data = tables.read(clip((extent,), at, stop), at, stop - at)
-            if data is None:
-                raise Damaged(extent.chunk, extent.chunk_offset)
-            yield at, bytes(data)
+# --- saving ----------------------------------------------------------------------------------------------
+
+
+async def write_copies(held: HeldFiles, files: Sequence[HeldFile], recovery: Path) -> None:
+    """The first step of saving, which needs the rows. ``publish`` must follow. Raises OSError or CloudVergeError."""
+    make_folder(recovery)
+    await discard_unfinished(recovery)
+    needed, counted = ROOM_BYTES, set[tuple[InodeId, int]]()
+    for file in files:
+        needed += DISK_BLOCK_BYTES if file.row.is_dir else 0
+        if file.row.is_file and (file.row.ino, file.version) not in counted:
+            counted.add((file.row.ino, file.version))
+            needed += disk_bytes(await held.ranges(file))
+    if needed > shutil.disk_usage(recovery).free:  # a retry must not fill the disk each time
+        raise Shortage(needed)
+    (recovery / UNFINISHED).mkdir(mode=0o700)
+    try:
+        await _write_tree(held, files, Copies(recovery / UNFINISHED))
+    except Exception:
+        await discard_unfinished(recovery)
+        raise
+
+
+async def discard_unfinished(recovery: Path) -> None:
+    """Delete what a failed or interrupted attempt has written."""
+    await trio.to_thread.run_sync(shutil.rmtree, recovery / UNFINISHED, True)
+
+
+async def publish(recovery: Path, suffix: str) -> Path:
+    """Make the copies durable, and give their folder its name. Raises OSError."""
+    await trio.to_thread.run_sync(sync_tree, recovery / UNFINISHED)
+    folder = (recovery / UNFINISHED).rename(_free_name(recovery, suffix))
+    sync_path(recovery)
+    return folder
+
+
+def _free_name(recovery: Path, suffix: str) -> Path:
+    now = time.strftime("%Y%m%d-%H%M%S")
+    names = itertools.chain([now], (f"{now}-{number}" for number in itertools.count(2)))
+    return next(path for name in names if not os.path.lexists(path := recovery / f"{name}{suffix}"))
+
+
+async def _write_tree(held: HeldFiles, files: Sequence[HeldFile], copies: Copies) -> None:
+    for file in files:
+        with suppress(OSError):  # the files of a path that is too long get other names
+            (copies.folder / (file.path if file.row.is_dir else file.path.parent)).mkdir(
+                parents=True, exist_ok=True
+            )
+    whole = dict[tuple[InodeId, int], Path]()
+    for is_earlier in (False, True):  # an earlier version gets the name that a partial copy has left
+        for file in files:
+            if file.row.is_file and bool(file.version) == is_earlier:
+                await _write_file(held, file, copies, whole)
+        copies.mark_partial()
+    for file in files:  # last, so that nothing is written through a symlink
+        if stat.S_ISLNK(file.row.mode):
+            _write_symlink(file, copies)
+    for file in files:
+        if file.row.is_dir and _is_plain_folder(copies.folder, file.path):
+            _set_attributes(held, file, copies.folder / file.path, stat.S_IRWXU)
+
+
+async def _write_file(
+    held: HeldFiles, file: HeldFile, copies: Copies, whole: dict[tuple[InodeId, int], Path]
+) -> None:
+    """``whole``: the complete copies so far, for hard links."""
+    key = file.row.ino, file.version
+    if key in whole:
+        with suppress(OSError):  # then this name gets a copy of its own
+            return os.link(whole[key], copies.folder / file.path)
+    needed = await held.ranges(file)
+    with copies.new(file.path, file.row.ino) as copy:
+        async with aclosing(held.pieces(file)) as pieces:
+            async for piece in pieces:
+                copy.put(*piece)
+        copy.end(file.row.size, needed)
+        if held.is_uncertain(file):
+            copy.missing = [(0, file.row.size)]
+    _set_attributes(held, file, copy.path, stat.S_IRUSR)
+    if not copy.missing and file.row.nlink > 1:
+        whole[key] = copy.path
+
+
+def _write_symlink(file: HeldFile, copies: Copies) -> None:
+    place = copies.folder / file.path
+    if not _is_plain_folder(copies.folder, file.path.parent) or os.path.lexists(place):
+        place = copies.spare_place(file.row.ino)
+    try:
+        os.symlink(file.row.target, place)
+    except OSError:  # the path is too long, or this file system has no symlinks
+        with copies.new(file.path, file.row.ino) as copy:
+            copy.put(0, file.row.target)
+    else:
+        os.utime(place, ns=(file.row.atime_ns, file.row.mtime_ns), follow_symlinks=False)
+
+
+def _is_plain_folder(top: Path, path: Path) -> bool:
+    """Whether ``path`` is a folder below ``top`` to which no symlink leads."""
+    steps = (top / each for each in (path, *path.parents[:-1]))
+    return os.path.isdir(top / path) and not any(map(os.path.islink, steps))
+
+
+def _set_attributes(held: HeldFiles, file: HeldFile, place: Path, least_mode: int) -> None:
+    """As far as the local file system has them. Other users' files must not become this user's setuid programs."""
+    for name, value in held.rows.xattrs(file.row.ino).items():
+        if name.startswith(b"user."):
+            with suppress(OSError):
+                os.setxattr(place, name, value)
+    with suppress(OSError):
+        os.utime(place, ns=(file.row.atime_ns, file.row.mtime_ns))
+        place.chmod(file.row.mode & 0o777 | least_mode)

@@ -89,6 +89,8 @@ def supersede(folder: Path, last: LastSession) -> None:
         with contextlib.suppress(FileNotFoundError):
             (folder / LAST_SESSION).unlink()
             sync_path(folder)
+        with contextlib.suppress(OSError):  # the room of the earlier file can be enough
+            store(folder, last)
 
 
 def bar(folder: Path) -> None:

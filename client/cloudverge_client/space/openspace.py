@@ -36,10 +36,18 @@ from cloudverge_client.space.copiedfolder import Lineage, begin_anew
 from cloudverge_client.space.offlinenotes import OfflineNotes
 from cloudverge_client.space.ondevice import OnDevice
 from cloudverge_client.space.refusedfiles import save_files
+from cloudverge_client.space.restoreguard import (
+    SAVING,
+    RestoreGuard,
+    held_by_mount,
+    held_in_folder,
+    stored_history,
+)
 from cloudverge_client.space.revoked import Eviction
 from cloudverge_client.space.salvage import try_salvage
 from cloudverge_client.space.seenmark import SeenMark
 from cloudverge_client.space.stalls import Stalls
+from cloudverge_client.space.startingroom import StartingRoom
 from cloudverge_client.space.startup import OwnerPolicy, Sharing, Vfs, open_vfs
 from cloudverge_client.space.unsent import has_unsent, note_all_sent
 from cloudverge_client.tasks import Task
@@ -54,6 +62,9 @@ CLOSE_WAIT_S: Final = 5.0
 WATCH_EVERY_S: Final = 1.0
 REFUSED_S: Final = 2.0  # a mount that can start offline does so after failures for this long,
 SILENT_S: Final = 8.0  # or after this time without any answer
+FOLLOW_S: Final = (
+    20.0  # after a restore, a start waits this long for the last copies, and then begins offline
+)
 PROBED: Final = 3  # servers of each kind
 COPIED: Final = "a copy of its folder is used by another mount: unmount and mount again"
 
@@ -135,11 +146,17 @@ class OpenSpace:
         self._ticket = ticket  # the last one: it also tells where the metaserver is
         self._locate = locate
         self._use = use
+        self.room = StartingRoom(folder.path) if use.names else None
         self._lineage, self._mark = Lineage(folder.path), SeenMark(folder.path)
         self._offline = OfflineNotes(folder.path, use.names)
+        last = self._offline.last
+        history = last.history if last else stored_history(folder.path) if use.names else ""
+        self._guard = RestoreGuard(
+            folder, SpaceId(ticket.space), history, self._unguarded_client, self._check_right
+        )
         self._is_taken = False  # a copy of the folder has continued its session
         self.needs_sign_in = False  # auth has refused the last request for a ticket
-        self._is_serving = False
+        self._is_serving, self._may_resume = False, True
         self._dead_work = ""
 
     async def run(self, work: Callable[[trio.Nursery], Awaitable[None]]) -> None:
@@ -148,10 +165,12 @@ class OpenSpace:
         Raises CloudVergeError if the space cannot be opened.
         """
         try:
-            while not self._is_serving:  # twice at most: nobody else knows a new id
+            while (
+                not self._is_serving
+            ):  # again after a failed resumption, and with a new id that nobody else knows
                 async with trio.open_nursery() as nursery:
-                    await self._open(nursery)
-                    await (self._give_way() if self._is_taken else self._serve(work))
+                    if await self._open(nursery):
+                        await (self._give_way() if self._is_taken else self._serve(work))
                     nursery.cancel_scope.cancel()
         finally:
             if self.on_device is not None:
@@ -162,6 +181,7 @@ class OpenSpace:
         """Auth has refused a start. Do what a running mount does then, and return the error for the user."""
 
         async def let_go(_: trio.Nursery) -> None:
+            await self.content.disk_cache.scanned()  # it may have last copies
             await self.eviction.run(self.folder.path, tuple, self.vfs, self.content, lambda *_: None)
 
         if isinstance(refusal, SignedOut):
@@ -178,12 +198,27 @@ class OpenSpace:
         self._is_serving = True
         async with trio.open_nursery() as life:
             await life.start(self._live)
+            if self._guard.is_due:
+                await self._await_following()
             await work(life)
             shipped = await self.ship(DRAIN_S)
             if shipped and self.on_device is not None:
                 await self.on_device.finish()
             life.cancel_scope.cancel()
         await self._close(shipped and await self._ship_rest())
+
+    async def _await_following(self) -> None:
+        """After a restore, programs should see the new state from the start, unless that takes long."""
+        contact = self.session.contact
+        with trio.move_on_after(FOLLOW_S):
+            await self._guard.attempted()
+            if self._guard.trouble:
+                contact.lapsed(Unavailable(Code.OLDER_STATE, self._guard.trouble))
+                return
+            await contact.changed.until(lambda: not contact.is_away)
+            async for _ in Rounds(0.05, at_once=True):
+                if self.eviction.is_lost or (self.session.is_open and not self.vfs.changes.is_outdated):
+                    return
 
     async def _give_way(self) -> None:
         """Leave the session to the copy. That may have sent our changes, so they are saved instead."""
@@ -207,10 +242,7 @@ class OpenSpace:
 
     async def _vet(self, reply: SessionReply) -> None:
         if (last := self._offline.last) is not None and last.history != self.session.history:
-            # A ticket from before a restore opens a space that the backup lacks as an empty one. Following that
-            # would remove the pinned files, which may be the last copies.
-            await self.identity.history()  # raises while auth is away, when the old ticket would be used
-            await self._is_entitled()
+            await self._check_right()
         self._is_taken = not self._lineage.follow(reply, self.session.history, self._offline.last)
         if not self._is_taken:
             self._offline.opened(reply, self.session, self._ticket, self.identity.account)
@@ -218,6 +250,11 @@ class OpenSpace:
             self.eviction.headline = "this mount has stopped"
             self.eviction.lost(Denied(Code.FENCED, COPIED))
             await trio.sleep_forever()
+
+    async def _check_right(self) -> None:
+        """A ticket from before a restore opens a space that the backup lacks as an empty one, so get a new one."""
+        await self.identity.history()  # raises while auth is away, when the old ticket would be used
+        await self._is_entitled()
 
     async def _ask_ticket(self) -> Ticket:
         """With an expired sign-in, the servers count as away until ``cv login``."""
@@ -250,14 +287,16 @@ class OpenSpace:
                 self._signed_out()
             raise
 
-    async def _was_restored(self) -> bool:
-        """Whether auth has another database than at the last opening of the session. True if it does not say."""
+    async def _was_restored(self) -> bool | None:
+        """Whether auth has another database than at the last opening of the session. None if it does not say."""
+        if self._guard.is_due:
+            return True
         if (last := self._offline.last) is None or not last.ticket.history:
             return False
         try:
             return await briefly(self.identity.history) != last.ticket.history
         except CloudVergeError:
-            return True
+            return None
 
     def _signed_out(self) -> None:
         self.eviction.is_signed_out = True
@@ -270,11 +309,18 @@ class OpenSpace:
             _log.info("the cluster's endpoints cannot be read again", reason=error.message)
         return self.endpoints.metaserver
 
-    async def _open(self, nursery: trio.Nursery) -> None:
+    def _further(self) -> list[str]:
+        return [each.frames for each in self._ticket.further]
+
+    def _unguarded_client(self, nursery: trio.Nursery) -> MetaClient:
+        return MetaClient(HomeLink(self._address, self._hello, nursery, tls=self._tls, further=self._further))
+
+    async def _open(self, nursery: trio.Nursery) -> bool:
+        """Returns False if it must be called again."""
         use, tls, contact = self._use, self.endpoints.tls(), Contact()
         link = self._link = HomeLink(
             self._address, self._hello, nursery, tls=tls, distrusted=self._distrusted, contact=contact,
-            further=lambda: [each.frames for each in self._ticket.further],
+            further=self._further, admit=self._guard.admit if use.names else lambda _: None,
         )  # fmt: skip
         self.meta, self._tls = MetaClient(link), tls
         space, host = SpaceId(self._ticket.space), readable(socket.gethostname())
@@ -292,15 +338,22 @@ class OpenSpace:
         )
         session.on_revoked(self.eviction.lost)
         session.on_mark(self._mark.note)
-        spare_ids = await self._open_session(session)
+        spare_ids = await self._open_past_guard(session)
         if spare_ids is None:
             nursery.start_soon(self.keep, Task.SESSION, session.run)
-        await self._open_files(tls, self._ticket.device_name or host, spare_ids)
+        try:
+            await self._open_files(tls, self._ticket.device_name or host, spare_ids)
+        except Unavailable:
+            if spare_ids is None or not self._guard.is_due:
+                raise
+            self._may_resume = False  # the rows do not allow an offline start, but the servers answer
+            return False
         if spare_ids is not None:
             if not self.eviction.is_lost:  # only now can all parts hear of its opening
                 nursery.start_soon(self.keep, Task.SESSION, session.run)
         elif use.read_only and (self.vfs.status()["pending_entries"] or self.content.pending_files):
             await session.take_lease()
+        return True
 
     async def _open_files(self, tls: ssl.SSLContext | None, device: str, spare_ids: range | None) -> None:
         use, cache, meta, session = self._use, self.folder.path, self.meta, self.session
@@ -309,8 +362,11 @@ class OpenSpace:
         def make_content(sink: Sink) -> Content:
             cluster, blocks = self.identity.cluster, self.folder.blocks
             self.content = Content(
-                meta, session, cluster, cache, sink, use.budgets, tls=tls, blocks=blocks, kept=store
-            )
+                meta, session, cluster, cache, sink, use.budgets, tls=tls, blocks=blocks, kept=store,
+                must_keep_cache=lambda: self._guard.is_due or self.eviction.is_lost,
+            )  # fmt: skip
+            if self.room is not None:
+                self.room.cache_gives_way = self.content.give_way
             return self.content
 
         self.vfs = await open_vfs(
@@ -326,6 +382,7 @@ class OpenSpace:
             save_files=(lambda *each: save_files(self.content, *each)) if use.saves_refused else None,
             is_resumable=bool(use.names),
             spare_ids=spare_ids,
+            room=self.room,
         )
         session.on_reopened(self.content.reopened)
         if store is not None:
@@ -333,6 +390,17 @@ class OpenSpace:
                 self.vfs, self.content, store, cache, use.limits, is_on_servers_disk=use.is_on_servers_disk
             )
             session.contact.on_change(lambda _: self._offline.note_use(session))
+
+    async def _open_past_guard(self, session: Session) -> range | None:
+        """``_open_session``. After a restore, it resumes instead, to save the files as programs saw them."""
+        if not self._guard.is_due:
+            with self._guard.until_due():
+                return await self._open_session(session)
+        if self._may_resume and (reply := self._offline.reply_to_resume(reads=self._use.read_only)):
+            return self._offline.resume(session, reply, Unavailable(Code.UNAVAILABLE, SAVING))
+        await self._guard.save(partial(held_in_folder, self.folder))
+        await session.open()
+        return None
 
     async def _open_session(self, session: Session) -> range | None:
         """Returns the ids of the spare if the session was resumed instead."""
@@ -366,6 +434,10 @@ class OpenSpace:
                 Task.OUTAGE.start(nursery, partial(watch_outages, self.session.contact, self._probes))
                 if self.on_device is not None:
                     nursery.start_soon(self.on_device.run)
+                    held = partial(held_by_mount, self.vfs, self.content, self.folder.path)
+                    Task.LAST_COPIES.start(nursery, partial(self._guard.run, held))
+                if self.room is not None:
+                    Task.STARTING_ROOM.start(nursery, partial(self.room.run, self.vfs.writer))
                 task_status.started()
         self.eviction.life_ended.set()
 

@@ -1,12 +1,10 @@
 """Copies the files of refused changes to the recovery folder, before the mount drops their bytes.
 
 A copy has the file as this device shows it. Bytes that were uploaded come from the caches or from the chunkservers. The
-mount answers no call meanwhile, so committed bytes are copied only within limits of size and time. A copy that lacks
-bytes has zeroes in their place. Its name ends in ``.partial``, and a ``.missing`` file beside it lists these ranges.
+mount answers no call meanwhile, so committed bytes are copied only within limits of size and time.
 """
 
 import errno
-import os
 import shutil
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -23,11 +21,12 @@ from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.localdisk import ROOM_BYTES
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.metadata.workingset import LocalSet, NotLoaded
-from cloudverge_client.space.salvage import create_copy, uploaded_extents
+from cloudverge_client.space.plaincopies import Copies, disk_bytes
+from cloudverge_client.space.salvage import uploaded_extents
 from cloudverge_host.files import sync_tree
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.extents import clip
-from cloudverge_protocol.ids import FILE_BYTES_MAX, NAME_MAX, InodeId
+from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId
 from cloudverge_protocol.inodes import Extent
 
 COMMITTED_BYTES_MAX: Final = 64 << 20  # for all files of one refusal
@@ -36,7 +35,6 @@ READ_BYTES: Final = 256 << 10
 READ_WITHIN_S: Final = 10.0
 ONLY_COPY_WITHIN_S: Final = 30.0
 SILENT_CHUNKS_MAX: Final = 3  # with more, the servers are away, and the refused changes wait for them
-DISK_BLOCK_BYTES: Final = 4096
 
 _log = structlog.get_logger()
 
@@ -64,19 +62,16 @@ async def save_files(
     if not plans:
         return
     # The caller tries again every few seconds, and must not fill the disk each time.
-    needed = ROOM_BYTES + sum(_disk_bytes(plan.ranges) for plan in plans)
+    needed = ROOM_BYTES + sum(disk_bytes(plan.ranges) for plan in plans)
     if needed > shutil.disk_usage(folder.parent).free:
         raise OSError(errno.ENOSPC, f"it needs {-(-needed >> 20):,} MiB")
     # Any other refusal can mean that the chunkservers have lost the bytes for good.
     copier = _Copier(content, needs_uploaded=isinstance(refusal, NoRoom))
-    incomplete = []
+    copies = Copies(folder)
     for plan in plans:
-        fd, path = create_copy(folder, paths.of(plan.ino), plan.ino)
-        with open(fd, "wb") as file:  # noqa: ASYNC230  nothing else may run meanwhile
-            if missing := await copier.copy(plan, file):
-                incomplete.append((path, plan.ino, missing))
-    for each in incomplete:
-        _mark_partial(*each)
+        with copies.new(paths.of(plan.ino), plan.ino) as copy:
+            copy.missing = await copier.copy(plan, copy.file)
+    copies.mark_partial()
     sync_tree(folder)
 
 
@@ -102,23 +97,6 @@ def _plans(content: Content, ledger: Ledger, inodes: Iterable[InodeId]) -> Itera
         if ends := [end for _, end in ranges]:
             own = Ranges((each.offset, each.end) for each in uploaded.get(ino, ()))
             yield _Plan(ino, size or ends[-1], extents, records, ranges, is_whole, own)
-
-
-def _disk_bytes(ranges: Ranges) -> int:
-    """The space for a sparse file with these ranges. Pure."""
-    blocks = Ranges((start // DISK_BLOCK_BYTES, -(-end // DISK_BLOCK_BYTES)) for start, end in ranges)
-    return DISK_BLOCK_BYTES * sum(end - start for start, end in blocks)
-
-
-def _mark_partial(path: Path, ino: InodeId, missing: Iterable[tuple[int, int]]) -> None:
-    endings = ".partial", ".missing"
-    if any(len(os.fsencode(path.name + end)) > NAME_MAX or os.path.exists(f"{path}{end}") for end in endings):
-        name = f"inode-{ino}"
-    else:
-        name = path.name
-    copy, listing = (path.with_name(name + end) for end in endings)
-    path.rename(copy)
-    listing.write_text("".join(f"{start} {end - start}\n" for start, end in missing))
 
 
 class _Copier:

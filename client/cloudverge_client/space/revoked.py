@@ -6,12 +6,13 @@ folder holds of the space is removed. The mountpoint stays, answering EACCES, so
 below it.
 
 If only the sign-in has ended, or ``salvage`` fails, the journal and the spill stay for the next mount. If the servers
-were restored since the last session, pinned files are saved, too (``lastcopies``).
+were restored since the last session, pinned and wholly cached files are saved, too (``lastcopies``).
 
 What had been read before cannot be unread; this is for an honest mount. Must never ship or apply anything.
 """
 
 import shutil
+import sqlite3
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -23,9 +24,9 @@ import trio
 from cloudverge_client.filedata.content import Content
 from cloudverge_client.pins.pinlist import PINS
 from cloudverge_client.pins.store import KEPT
-from cloudverge_client.space import lastsession
-from cloudverge_client.space.lastcopies import save_pinned
-from cloudverge_client.space.salvage import try_salvage
+from cloudverge_client.space import lastcopies, lastsession
+from cloudverge_client.space.restoreguard import held_by_mount
+from cloudverge_client.space.salvage import BEFORE_RESTORE, LAST_COPIES, try_salvage
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied
 
@@ -45,11 +46,12 @@ async def _never() -> bool:
 class Eviction:
     """``lost`` when the right is gone; ``run`` beside the mount does the rest; ``reason`` tells people.
 
-    ``was_restored``: whether the servers may have been restored from a backup since the last session.
+    ``was_restored``: whether the servers were restored from a backup since the last session; None if they do not
+    say. Then only pinned files are saved, so that a sign-out without a network still removes the cache.
     """
 
     def __init__(
-        self, blocks: Path | None = None, was_restored: Callable[[], Awaitable[bool]] = _never
+        self, blocks: Path | None = None, was_restored: Callable[[], Awaitable[bool | None]] = _never
     ) -> None:
         self._was_restored = was_restored
         self.reason = ""
@@ -107,13 +109,16 @@ class Eviction:
             folder, is_saved = try_salvage(vfs.ledger, content, cache / "recovery", error)
         stays = not is_saved and await _keep_unsent(vfs, content)
         pinned, may_go = None, True
-        if await self._has_last_copies(cache):
-            pinned, may_go = await save_pinned(cache / KEPT, vfs.known_paths, cache / "recovery")
+        if await self._has_last_copies(cache, was_restored := await self._was_restored()):
+            suffix = LAST_COPIES if self.is_signed_out and was_restored else BEFORE_RESTORE
+            pinned, may_go = await _save_last_copies(
+                cache, vfs, content, suffix, cached_too=bool(was_restored)
+            )
         await content.aclose()
         vfs.abandon()
-        given = [] if stays else [cache / name for name in GIVEN if may_go or name not in DATABASE]
+        given = [] if stays else [cache / name for name in GIVEN if may_go or name in ("journal", "spill")]
         await trio.to_thread.run_sync(_remove, given)
-        await self._forget_contents(cache, pinned_too=may_go)
+        await self._forget_contents(cache, may_go=may_go)
         _log.critical("the right to the space is lost", reason=error.message, kept=str(folder or ""))
         if stays:
             self.reason = f"{reason}; unsent changes are kept in {cache} for the next mount"
@@ -126,16 +131,34 @@ class Eviction:
 
     async def forget_contents(self, cache: Path) -> None:
         """Instead of ``run``, for a folder that cannot be opened."""
-        await self._forget_contents(cache, pinned_too=not await self._has_last_copies(cache))
+        await self._forget_contents(
+            cache, may_go=not await self._has_last_copies(cache, await self._was_restored())
+        )
 
-    async def _has_last_copies(self, cache: Path) -> bool:
-        return await trio.Path(cache / KEPT).exists() and await self._was_restored()
+    async def _has_last_copies(self, cache: Path, was_restored: bool | None) -> bool:
+        return await trio.Path(cache / KEPT).exists() if was_restored is None else was_restored
 
-    async def _forget_contents(self, cache: Path, *, pinned_too: bool) -> None:
+    async def _forget_contents(self, cache: Path, *, may_go: bool) -> None:
         """Remove cached and pinned bytes. The pins themselves wait for a user who can sign in again."""
         lastsession.bar(cache)
-        pins = [cache / KEPT, *([] if self.is_signed_out else [cache / PINS])] if pinned_too else []
-        await trio.to_thread.run_sync(_remove, [self._blocks or cache / "blocks", *pins])
+        if may_go:
+            pins = [cache / KEPT, *([] if self.is_signed_out else [cache / PINS])]
+            await trio.to_thread.run_sync(_remove, [self._blocks or cache / "blocks", *pins])
+
+
+async def _save_last_copies(
+    cache: Path, vfs: Vfs, content: Content, suffix: str, *, cached_too: bool
+) -> tuple[Path | None, bool]:
+    """Returns the new folder, if the device has any whole files, and whether they are saved."""
+    try:
+        async with held_by_mount(vfs, content, cache) as held:
+            if not (files := [each for each in await held.listed() if cached_too or each.pin]):
+                return None, True
+            await lastcopies.write_copies(held, files, cache / "recovery")
+        return await lastcopies.publish(cache / "recovery", suffix), True
+    except (CloudVergeError, OSError, sqlite3.Error) as error:
+        _log.error("pinned and cached files could not be saved", folder=str(cache), error=str(error))
+        return None, False
 
 
 async def _keep_unsent(vfs: Vfs, content: Content) -> bool:

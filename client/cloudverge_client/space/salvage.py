@@ -1,16 +1,17 @@
 """Saves changes that were not committed when access to the space was revoked.
 
 They go to a folder below ``recovery``, for the user, and nothing applies them. ``changes.jsonl`` has the operations as
-lines of JSON. ``files`` has the files, with the bytes that were dirty or in the spill file, and holes for the rest.
-Bytes that were uploaded, but not committed, come from the disk cache, as far as it has them.
+lines of JSON. ``files`` has the files, with the bytes that were dirty or in the spill file.
+Bytes that were uploaded, but not committed, come from the disk cache, as far as it has them. A file that has other
+bytes, too, is marked as partial (``plaincopies``).
 
 A name that came from a server never leads out of the folder. A file that cannot be written is logged; the others are
 saved.
 """
 
-import os
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -19,9 +20,12 @@ import structlog
 
 from cloudverge_client.filedata.content import Content
 from cloudverge_client.filedata.interface import Spilled
+from cloudverge_client.filedata.ranges import Ranges
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.recoveryfolder import write_changes
 from cloudverge_client.metadata.knownpaths import KnownPaths
+from cloudverge_client.metadata.workingset import LocalSet, NotLoaded
+from cloudverge_client.space.plaincopies import Copies
 from cloudverge_host.files import sync_path, sync_tree
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
@@ -30,6 +34,7 @@ from cloudverge_protocol.operations import Write
 
 NOT_SHIPPED: Final = "-not-shipped"
 BEFORE_RESTORE: Final = "-pinned-before-restore"
+LAST_COPIES: Final = "-last-copies"
 
 _log = structlog.get_logger()
 
@@ -52,10 +57,18 @@ def try_salvage(
     paths = KnownPaths(ledger.rows, unstored)
     try:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        copies = Copies(folder / "files")
         kept = [
-            keep(folder / "files", paths.of(ino), ino, _pieces(ledger, content, ino, spilled, uploaded))
+            _keep(
+                copies,
+                paths.of(ino),
+                ino,
+                _pieces(ledger, content, ino, spilled, uploaded),
+                _shape(ledger, ino),
+            )
             for ino in unstored
         ]
+        copies.mark_partial()
         write_changes(folder / "changes.jsonl", entries, held, error)
         sync_tree(folder)
         sync_path(recovery.parent)
@@ -69,12 +82,21 @@ def saved_instead(cache: Path) -> list[str]:
     """A line for ``cv status`` about each folder of ``salvage`` or ``lastcopies`` that the user has not deleted."""
     return [
         f"changes were not sent, because access had ended or a copy of this mount was used; they are saved in {path}: "
-        "delete this folder when you do not need them. Its files have the bytes that you wrote, and zeroes for the rest"
+        "delete this folder when you do not need them. Files that end in .partial have only the bytes that you wrote"
         for path in sorted(cache.glob(f"recovery/*{NOT_SHIPPED}"))
     ] + [
         f"access ended after the servers were restored from a backup, which may lack your pinned files; they are saved "
         f"in {path}: move them to a safe place, then delete this folder"
         for path in sorted(cache.glob(f"recovery/*{BEFORE_RESTORE}"))
+    ]
+
+
+def saved_before_following(cache: Path) -> list[str]:
+    """A line for ``cv status`` about each folder of ``restoreguard`` that the user has not deleted."""
+    return [
+        f"the servers were restored, and lack files of this device or have them in another state; they are saved in "
+        f"{path}: to put them back, copy what you need from there into the mount with cp -af, then delete this folder"
+        for path in sorted(cache.glob(f"recovery/*{LAST_COPIES}"))
     ]
 
 
@@ -114,30 +136,41 @@ def _pieces(
     return ((offset, data[: size - offset]) for offset, data in pieces if offset < size)
 
 
+def _shape(ledger: Ledger, ino: InodeId) -> tuple[int, Ranges] | None:
+    """The size of a file and the ranges of its extents, if its row is known."""
+    node = ledger.rows.node(ino)
+    if node is None or node.row is None or not node.row.nlink:
+        return None
+    size, local = (ledger.pendings.get(ino) or node.row).size, LocalSet(ledger.rows)
+    if not size:  # as in ``_pieces``, the bytes decide then
+        return None
+    with suppress(NotLoaded):
+        extents = (each for at in local.regions(ino) for each in local.extents(ino, at))
+        return size, Ranges((each.offset, each.end) for each in extents)
+    return size, Ranges([(0, node.row.size)])
+
+
 def keep(folder: Path, path: Path, ino: InodeId, pieces: Iterable[tuple[int, bytes]]) -> bool:
     """Write the bytes of a file to ``path`` below ``folder``, or else under its number. Returns whether it could."""
+    return _keep(Copies(folder), path, ino, pieces, None)
+
+
+def _keep(
+    copies: Copies,
+    path: Path,
+    ino: InodeId,
+    pieces: Iterable[tuple[int, bytes]],
+    shape: tuple[int, Ranges] | None,
+) -> bool:
     try:
-        fd, _ = create_copy(folder, path, ino)
-        with open(fd, "wb") as file:
-            for offset, data in pieces:
-                file.seek(offset)
-                file.write(data)
+        with copies.new(path, ino) as copy:
+            for piece in pieces:
+                copy.put(*piece)
+            if shape is not None:
+                copy.end(*shape)
     except OSError as failure:
         _log.error(
             "a file that was not shipped could not be kept", ino=ino, path=str(path), error=str(failure)
         )
         return False
     return True
-
-
-def create_copy(folder: Path, path: Path, ino: InodeId) -> tuple[int, Path]:
-    """The descriptor and the place of a new file for ``keep``. Raises OSError."""
-    try:
-        return _create(folder / path), folder / path
-    except OSError:  # too long, or another file is there
-        return _create(folder / f"inode-{ino}"), folder / f"inode-{ino}"
-
-
-def _create(path: Path) -> int:
-    path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)

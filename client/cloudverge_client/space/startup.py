@@ -31,6 +31,7 @@ from cloudverge_client.operations.openfiles import WAITED
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_client.sharing.conflictcopies import label_now
 from cloudverge_client.space import offlinestart
+from cloudverge_client.space.startingroom import DATABASE, StartingRoom
 from cloudverge_client.space.unsent import has_unsent
 from cloudverge_client.space.vfs import Meta, SaveFiles, Setup, Sharing, Vfs
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
@@ -56,6 +57,7 @@ async def open_vfs(
     save_files: SaveFiles | None = None,
     is_resumable: bool = False,
     spare_ids: range | None = None,
+    room: StartingRoom | None = None,
 ) -> Vfs:
     """Restore the state in the cache folder, and make the file system ready. ``make_content(sink)`` creates Content.
 
@@ -64,23 +66,33 @@ async def open_vfs(
     With ``spare_ids``, the session was resumed with these ids instead, and the start needs no server.
     """
     behaviour = Behaviour(device_name or socket.gethostname(), is_strict, shows_past, is_resumable)
-    start = _Start(
-        Setup(cache_dir, meta, make_content, owners, behaviour, sharing, save_files), session, clock_ns
-    )
-    try:
-        return await (start.open() if spare_ids is None else start.resume(spare_ids))
-    except BaseException:
-        start.close()
-        raise
+    setup = Setup(cache_dir, meta, make_content, owners, behaviour, sharing, save_files)
+    with contextlib.nullcontext(cache_dir / DATABASE) if room is None else room.database() as database:
+        start = _Start(setup, session, clock_ns, database, room)
+        try:
+            vfs = await (start.open() if spare_ids is None else start.resume(spare_ids))
+        except BaseException:
+            start.close()
+            raise
+        if database.parent != cache_dir:
+            vfs.ledger.rows.replica.outlast_name()
+        return vfs
 
 
 class _Start:
     """The steps of ``recovery`` over one cache folder."""
 
-    def __init__(self, setup: Setup, rights: Rights, clock_ns: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        setup: Setup,
+        rights: Rights,
+        clock_ns: Callable[[], int],
+        database: Path,
+        room: StartingRoom | None,
+    ) -> None:
         self._setup, self._rights, self._clock_ns = setup, rights, clock_ns
         self._cache_dir = cache_dir = setup.folder
-        self._path = cache_dir / "replica.sqlite3"
+        self._path, self._room = database, room
         self._journal = Journal(cache_dir / "journal", self._header)
         self._verdicts = Verdicts({int(key): int(value) for key, value in rights.high_water.items()})
         self._numbers: dict[int, int] = {}
@@ -167,7 +179,8 @@ class _Start:
         if recovery.belongs(
             replica, self._rights, self._journal, any_history=self._verdicts.may_have_unsent()
         ):
-            if self._setup.behaviour.is_resumable and has_unsent(self._cache_dir):
+            has_room = self._room is None or self._room.fits_second_database
+            if self._setup.behaviour.is_resumable and has_room and has_unsent(self._cache_dir):
                 recovery.keep_fallback(replica)
             self._numbers = {int(k): v for k, v in json.loads(replica.state("numbers") or "{}").items()}
             self._seen = int(replica.state("seq") or 0)
@@ -219,7 +232,14 @@ class _Start:
         )
         sync = partial(self._sync_journal, ledger, disk) if self._setup.behaviour.is_resumable else None
         writer = ReplicaWriter(ledger.rows, partial(self._state, ledger), ledger.trim, sync, journal.appended)
+        journal.make_room = self._make_room
         return Vfs(self._setup, ledger, writer, disk, catch_up)
+
+    def _make_room(self, count: int) -> bool:
+        """The last room is for sending. Offline, programs would use it up for further unsent changes."""
+        if self._room is None or self._rights.contact.is_away:
+            return False
+        return self._room.give_way(count)
 
     async def _sync_journal(self, ledger: Ledger, disk: LocalDisk) -> None:
         """With the spill, so that the database has no rename of a file whose bytes a power cut takes."""

@@ -45,6 +45,10 @@ _SYNC_CLIENTS: Final = (
     "Programs that synchronize a folder (Nextcloud's apps, WebDAV) may delete or replace their newer files after a "
     "restore. Have their users pause them and copy these folders first."
 )
+_MOUNTS: Final = (
+    "Mounts first save their pinned and wholly cached files that the backup lacks in their recovery folder. "
+    "cv status on each device tells how to put them back. Upgrade the mounts first: earlier versions drop these files."
+)
 _NEW_HISTORY: Final = """
     update public.cluster set history = md5(history || pg_catalog.clock_timestamp()::text)
 """
@@ -146,6 +150,7 @@ def replace_cluster(
     """Check a backup, ask the user, ``restore`` it, and start the cluster; returns where the old database is."""
     taken = _taken(saved)
     check_backup(cluster, saved)
+    typer.echo(_MOUNTS, err=True)
     typer.echo(_SYNC_CLIENTS, err=True)
     if not yes:
         typer.confirm(

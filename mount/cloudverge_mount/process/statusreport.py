@@ -17,6 +17,7 @@ from cloudverge_client.account.metaservers import Metaservers
 from cloudverge_client.servers.contact import Contact
 from cloudverge_client.servers.httpways import way_to_servers
 from cloudverge_client.space.openspace import OpenSpace
+from cloudverge_client.space.salvage import saved_before_following
 from cloudverge_client.status import (
     MountStatus,
     Problem,
@@ -80,6 +81,8 @@ def describe(config: MountConfig, space: OpenSpace) -> MountStatus:
         for seen in content.damage
     )
     found = [*_of_session(space, pending_in_words(status)), *problems_in(status)]
+    found += problems(ProblemKind.LOCAL_DISK, space.room.trouble if space.room else "")
+    found += problems(ProblemKind.OTHER, *saved_before_following(space.folder.path))
     return status | listed([*found, *problems(ProblemKind.OTHER, *damage), *content.problems()])
 
 

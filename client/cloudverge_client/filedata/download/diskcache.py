@@ -67,13 +67,16 @@ class DiskCache:
         clock: Callable[[], float] = trio.current_time,
         *,
         is_tagged: bool = False,
+        must_keep: Callable[[], bool] = lambda: False,
     ) -> None:
         self._folder = folder
         self.queue = WriteQueue(limit_bytes // 4, clock)
         self._index: dict[int, Block] = {}
         self._parts = BlockParts()
         self._pages: dict[int, array[int]] = {}  # CRCs of the pages of blocks that were read in parts
-        self._segments = Segments(folder, limit_bytes, self._evicted, is_tagged=is_tagged)
+        self._segments = Segments(
+            folder, limit_bytes, self._evicted, is_tagged=is_tagged, must_keep=must_keep
+        )
         self._growing = GrowingBlocks()
         self._save_at = math.inf  # when the growing blocks are written as they are
         self._is_scanned = trio.Event()
@@ -324,12 +327,16 @@ class DiskCache:
 
     # --- writing ----------------------------------------------------------------------------------------
 
+    async def scan(self) -> None:
+        """Rebuild the index. ``run`` does this, too; a cache that is only read needs nothing else. Raises OSError."""
+        for record in await trio.to_thread.run_sync(self._scan):
+            self._add(record)
+        self._is_scanned.set()
+
     async def run(self) -> None:
         """Rebuild the index, then write what is offered, for ever."""
         try:
-            for record in await trio.to_thread.run_sync(self._scan):
-                self._add(record)
-            self._is_scanned.set()
+            await self.scan()
             self._wake.set()
             while not self._has_ended:
                 with trio.move_on_at(self._save_at):

@@ -40,7 +40,10 @@ class Segment:
 
 
 class Segments:
-    """The files in ``folder``, by number. ``evicted`` is called with number and keys of each that is removed."""
+    """The files in ``folder``, by number. ``evicted`` is called with number and keys of each that is removed.
+
+    While ``must_keep`` is true, none is removed to make room: they may have last copies (invariant I34).
+    """
 
     def __init__(
         self,
@@ -49,8 +52,9 @@ class Segments:
         evicted: Callable[[int, list[int]], None],
         *,
         is_tagged: bool = False,
+        must_keep: Callable[[], bool] = lambda: False,
     ) -> None:
-        self._is_tagged = is_tagged
+        self._is_tagged, self._must_keep = is_tagged, must_keep
         self._folder = folder
         self._limit = limit_bytes
         self._evicted = evicted
@@ -84,7 +88,7 @@ class Segments:
         """Remove the least recently used files to free ``count`` bytes. Returns the freed bytes."""
         freed = 0
         for number in [number for number in self._all if number not in self._current.values()]:
-            if freed >= count:
+            if freed >= count or self._must_keep():
                 break
             freed += self._all[number].size
             self._remove(number)
@@ -94,7 +98,7 @@ class Segments:
         """Remove files until they have ``kept_bytes`` at most. No write may be in progress."""
         self._current.clear()
         for number in sorted(self._all, key=lambda number: not self._all[number].is_large):
-            if self.held_bytes <= kept_bytes:
+            if self.held_bytes <= kept_bytes or self._must_keep():
                 break
             self._remove(number)
 
@@ -160,7 +164,7 @@ class Segments:
 
     def _make_room(self, limit_bytes: float) -> None:
         limit = min(limit_bytes, (self.held_bytes + shutil.disk_usage(self._folder).free) // 2)
-        while self._reserved(True, False) > limit:
+        while self._reserved(True, False) > limit and not self._must_keep():
             is_large = self._reserved(True) > limit // 2
             idle = [number for number in self._all if number not in self._current.values()]
             if not idle:

@@ -24,7 +24,7 @@ from cloudverge_client.space.entering import Entry
 from cloudverge_client.space.ondevice import LIMITS
 from cloudverge_client.space.openspace import sole_error
 from cloudverge_client.space.requests import Answer, Handler, Request
-from cloudverge_client.space.salvage import saved_instead
+from cloudverge_client.space.salvage import saved_before_following, saved_instead
 from cloudverge_client.space.unsent import has_unsent
 from cloudverge_client.status import (
     MountStatus,
@@ -257,6 +257,7 @@ class Share:
         if self.served is not None:
             return self.served.progress()
         saved = [] if self.folder is None else saved_instead(self.folder)
+        copies = [] if self.folder is None else saved_before_following(self.folder)
         why = "it is being opened" if self.error is None else f"it cannot be opened: {self.error.message}"
         waiting = f"it has pins or unsent changes, and {why}" if self.has_work else ""
         return {
@@ -270,7 +271,13 @@ class Share:
             "lease": "DORMANT",
             "is_away": self._household.own.space.session.contact.is_away,
             "right_ended": "",
-            **listed([*problems(ProblemKind.OTHER, waiting), *problems(ProblemKind.NOT_SENT, *saved)]),
+            **listed(
+                [
+                    *problems(ProblemKind.OTHER, waiting),
+                    *problems(ProblemKind.OTHER, *copies),
+                    *problems(ProblemKind.NOT_SENT, *saved),
+                ]
+            ),
             "not_sent": saved,
         }
 

@@ -1,0 +1,161 @@
+"""Lets a mount begin on a full disk, and send its unsent changes.
+
+Sending needs new records in the journal, and a start rebuilds rows in the local database. So the file ``reserve`` keeps
+some room for the journal. The database is only a cache: the start works on a copy in memory, and leaves the one on the
+disk as a crash would. When the disk has room again, the copy replaces that one, and the reserve is filled up.
+"""
+
+import os
+import shutil
+import sqlite3
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from cloudverge_client.journal import recovery
+from cloudverge_client.localdisk import ROOM_BYTES
+from cloudverge_client.metadata.databasewriter import ReplicaWriter
+from cloudverge_client.waiting import Rounds
+
+RESERVE: Final = "reserve"
+RESERVE_BYTES: Final = 8 << 20  # the journal's records for about 40,000 small files
+RESERVE_SHARE: Final = 16  # the reserve takes at most this fraction of the free space
+STEP_BYTES: Final = 128 << 10  # small, because another program may take what is freed
+GROWTH: Final = 8  # a start can write this many times the journal's size to the database,
+GROWTH_MAX_BYTES: Final = 64 << 20  # but checkpoints limit that
+LOOK_EVERY_S: Final = 2.0
+DATABASE: Final = "replica.sqlite3"
+
+_log = structlog.get_logger()
+
+
+def _size(*paths: Path) -> int:
+    size = 0
+    for path in paths:
+        with suppress(OSError):
+            size += path.stat().st_size
+    return size
+
+
+def _free(folder: Path) -> int:
+    try:
+        return shutil.disk_usage(folder).free
+    except OSError:
+        return 0
+
+
+class StartingRoom:
+    """For one start in ``folder``. Create it before anything else is written there."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder, self._reserve = folder, folder / RESERVE
+        self._files = [folder / DATABASE, folder / f"{DATABASE}-wal"]
+        self._needed = ROOM_BYTES + min(GROWTH_MAX_BYTES, GROWTH * _size(*folder.glob("journal/*.log")))
+        self.is_short = _free(folder) < self._needed
+        self._is_in_memory = False
+        self.cache_gives_way: Callable[[int], int] = lambda _: 0  # set when the disk cache exists
+        if not self.is_short:
+            self._fill_reserve()
+        elif _free(folder) < STEP_BYTES:
+            self._release(STEP_BYTES)  # for the notes about the session
+
+    @property
+    def trouble(self) -> str:
+        """For ``cv status``."""
+        if not self.is_short:
+            return ""
+        return (
+            f"the disk of {self._folder} is full or nearly full: unsent changes are still sent, but new ones can "
+            "fail until you free some space on that disk"
+        )
+
+    @property
+    def fits_second_database(self) -> bool:
+        """Whether a start may keep a copy of the database beside it."""
+        return not self._is_in_memory and _free(self._folder) > self._needed + _size(*self._files)
+
+    def _fill_reserve(self) -> None:
+        held = _size(self._reserve)
+        if (size := min(RESERVE_BYTES, (held + _free(self._folder)) // RESERVE_SHARE)) > held:
+            with suppress(OSError):
+                descriptor = os.open(self._reserve, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+                try:
+                    os.posix_fallocate(descriptor, 0, size)
+                finally:
+                    os.close(descriptor)
+
+    def _release(self, count: int) -> bool:
+        with suppress(OSError):
+            if held := _size(self._reserve):
+                os.truncate(self._reserve, max(0, held - count))
+                return True
+        return False
+
+    def give_way(self, count: int) -> bool:
+        """Free some room for a record of the journal. Returns False if nothing is left to give."""
+        if not self.is_short:
+            return False
+        if self._release(count + STEP_BYTES) or self.cache_gives_way(count):
+            return True
+        # A folder of an earlier release has no reserve. The journal does not need the outdated database.
+        spare = [self._folder / "mount.log.1"]
+        spare += [*self._files, self._folder / f"{DATABASE}-shm"] if self._is_in_memory else []
+        has_any = _size(*spare) > 0
+        try:
+            for path in spare:
+                path.unlink(missing_ok=True)
+        except OSError:
+            return False
+        return has_any
+
+    @contextmanager
+    def database(self) -> Iterator[Path]:
+        """The path at which to open the database. A copy in memory has no name after the block, so a kill frees it."""
+        recovery.fall_back(self._files[0])
+        for place in (os.environ.get("XDG_RUNTIME_DIR"), "/dev/shm", None) if self.is_short else ():  # noqa: S108
+            try:
+                scratch = Path(tempfile.mkdtemp(prefix="cloudverge-", dir=place))
+            except OSError:
+                continue
+            try:
+                if self._copy_to(scratch):
+                    self._is_in_memory = True
+                    yield scratch / DATABASE
+                    return
+            finally:
+                shutil.rmtree(scratch, ignore_errors=True)
+        yield self._files[0]
+
+    def _copy_to(self, scratch: Path) -> bool:
+        if _free(scratch) < self._needed + 2 * _size(*self._files):
+            return False
+        try:
+            for path in filter(Path.exists, self._files):
+                shutil.copyfile(path, scratch / path.name)
+        except OSError:
+            return False
+        return True
+
+    async def run(self, writer: ReplicaWriter) -> None:
+        """Returns when the disk has room again, and the folder is as usual."""
+        async for _ in Rounds(LOOK_EVERY_S, at_once=True):
+            if not self.is_short or await self._recover(writer):
+                return
+
+    async def _recover(self, writer: ReplicaWriter) -> bool:
+        """Return to the disk, if that has room. Returns whether it has."""
+        if _free(self._folder) < self._needed + (writer.size_bytes if self._is_in_memory else 0):
+            return False
+        if self._is_in_memory:
+            try:
+                await writer.exclusively(lambda replica: recovery.move_replica(replica, self._files[0]))
+            except (sqlite3.Error, OSError) as error:
+                _log.warning("the local database stays in memory", error=str(error))
+                return False
+        self.is_short = self._is_in_memory = False
+        self._fill_reserve()
+        return True
