@@ -11,13 +11,9 @@ from tests.fixtures.cluster import wait_until
 from tests.fixtures.garage import garage
 from tests.fixtures.seaweed import BUCKET
 from tests.releases.household import WITH_ACLS, Household
-from tests.releases.installed import BEFORE_OFFSITE, PASSWORD
+from tests.releases.installed import PASSWORD
 
 ARCHIVED = b"only the bucket has this line\n" * 10_000
-
-
-def household_of(release, programs):
-    return (Household if release in BEFORE_OFFSITE else FullHousehold)(release, programs)
 
 
 class FullHousehold(Household):
@@ -33,14 +29,18 @@ class FullHousehold(Household):
 
     def fill(self):
         super().fill()
-        self._pin()
-        self._enrol()
+        self._add_more()
         self._fill_bucket()
         self.laptop.cv("offsite", "set", *self.target, *self.at)
         self.laptop.cv("offsite", "run", *self.at)
         self.offsite_backup = self.laptop.json("offsite", "list", *self.at)[-1]["name"]
         for name in QUICK:
             del self.laptop.environment[name]
+
+    def _add_more(self):
+        """What the off-site backup will contain, too."""
+        self._pin()
+        self._enrol()
 
     def _pin(self):
         self.tablet.sign("login", self.url, "ann")

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import httpx
 
-from tests.releases.fullhousehold import household_of
-from tests.releases.installed import FIRST, RELEASES, WITH_OFFSITE, install
+from tests.releases.installed import FIRST, RELEASES, WITH_MAIL, WITH_OFFSITE, install
+from tests.releases.socialhousehold import household_of
 
 HERE = Path(__file__).parent
 LIVE = ("json ", "route ")  # kinds of lines that need a running cluster
@@ -36,6 +36,7 @@ LISTINGS = (
     "log cloud/shared",
 )
 OF_HISTORY = ("history cloud/thesis/text", "trash cloud", "snapshots cloud/thesis", "conflicts cloud")
+SINCE_MAIL = ("admin mail show", "admin directory", "who cloud/offer", "why cloud/offer bob")
 
 
 def stored(release, *, live):
@@ -63,6 +64,9 @@ def live_lines(household, answers):
             words: ann.json(*words.split(), *household.at) for words in ("offsite list", "bucket list")
         }
         answers |= {"2fa status": ann.json("2fa", "status")}
+    if household.release in WITH_MAIL:
+        answers |= {words: listing(ann, words) for words in SINCE_MAIL}
+        answers |= {verb: ann.json(verb, *household.at) for verb in ("copies", "metaservers")}
     lines = {f"json cv {words}: {key}" for words, answer in answers.items() for key in keys(answer)}
     for server in ("auth", "metaserver-1", "chunkserver-1"):
         document = httpx.get(

@@ -18,14 +18,24 @@ from tests.fixtures.metaservers import home_of
 from tests.fixtures.serviceusers import assert_unprivileged
 from tests.fixtures.slowuploads import SLOW, check_pending_rename
 from tests.posix.test_beyond_pyfuse3 import AT_FDCWD, called, libc
-from tests.releases.fullhousehold import ARCHIVED, household_of
+from tests.releases.fullhousehold import ARCHIVED
 from tests.releases.household import QUOTA_BYTES, WITH_ACLS, differences
-from tests.releases.installed import CURRENT, RELEASES, WITH_HISTORY, WITH_OFFSITE, install
+from tests.releases.installed import (
+    CURRENT,
+    PASSWORD,
+    RELEASES,
+    WITH_HISTORY,
+    WITH_MAIL,
+    WITH_OFFSITE,
+    install,
+)
 from tests.releases.interfaces import live_lines, static_lines, stored
+from tests.releases.socialhousehold import ANN, DAVE, DISPLAY_NAME, household_of
 
 pytestmark = pytest.mark.timeout(900)
 with_history = pytest.mark.parametrize("home", WITH_HISTORY, indirect=True)
 with_offsite = pytest.mark.parametrize("home", WITH_OFFSITE, indirect=True)
+with_mail = pytest.mark.parametrize("home", WITH_MAIL, indirect=True)
 RENAME_WHITEOUT = 4
 
 
@@ -205,6 +215,28 @@ def test_the_bucket_of_a_release_is_read_and_stays_the_clusters_own(home):
         assert not home.disks_have(ARCHIVED)
         assert (cloud / "archived").read_bytes() == ARCHIVED
     wait_until(lambda: home.laptop.json("bucket", "list", *home.at)[0]["state"] == "up", 60, "it is up", 1)
+
+
+@with_mail
+def test_the_mail_server_the_addresses_and_the_mailed_links_of_a_release_work(home):
+    assert home.post("/v1/reset/look", secret=home.reset_secret).raise_for_status().json()["user"] == "ann"
+    home.post("/v1/signup", user="dave", password=PASSWORD, invite=home.invitation).raise_for_status()
+    for account, address in (("ann", ANN), ("dave", DAVE)):
+        home.post("/v1/reset/begin", account=account).raise_for_status()
+        assert f"“{account}”" in home.box.take(address, "new password")
+
+
+@with_mail
+def test_the_shares_of_files_and_with_teams_the_notices_and_the_favourites_of_a_release_stay(home):
+    with home.bob.mounted("--grant", home.team_grant["id"]) as cloud:
+        assert (cloud / "plan").read_text() == "the plan"
+    with home.visitor("bob") as bob:
+        assert bob.get(f"/file/{home.file_grant['id']}/file").text == "the offer"
+        notices = bob.get("/notices").text
+        assert all(text in notices for text in (DISPLAY_NAME, "offer", "for the team"))
+    with home.visitor("ann") as ann:
+        assert "<bdi>offer</bdi>" in ann.get("/favourites").text
+    assert "open" in home.laptop.cv("admin", "directory")
 
 
 def export(home, *options):
