@@ -61,10 +61,21 @@ class _Left(msgspec.Struct):
     open_chunks: int
     size_bytes: int
     only_copies: int
+    damaged_chunks: int = 0
 
     def __str__(self) -> str:
         writing = f"; mounts still write to {self.open_chunks} of them" if self.open_chunks else ""
         return f"{count_in_words(self.chunks, 'chunk')} ({in_gigabytes(self.size_bytes)}{writing})"
+
+    @property
+    def damage(self) -> str:
+        """Sentences to append to a message; "" if no block was left behind."""
+        if not self.damaged_chunks:
+            return ""
+        return (
+            f". {count_in_words(self.damaged_chunks, 'chunk has', 'chunks have')} blocks that no storage server can "
+            "read. All other blocks were copied. Keep this disk until you have replaced the files that cv doctor lists"
+        )
 
 
 class Wait(msgspec.Struct):
@@ -129,7 +140,7 @@ class _Cluster(RunningCluster):
         detach_disk(self._folder, node.name)
         left = self.empty(node, "remove", {"dead": True})
         if left.removed and not left.only_copies:
-            return f"{node} is removed. {home} is no longer used"
+            return f"{node} is removed. {home} is no longer used{left.damage}"
         return outcome(node, left, "cv add-disk brings")
 
     def _is_silent(self, node: _Server) -> bool:
@@ -202,7 +213,7 @@ def drain(node: NodeName, folder: ClusterFolder = None) -> None:
         then = f"cv remove-node {found.id} removes it"
     else:
         then = f"To replace its disk: cv down --force, mount the new disk, cv up, cv remove-node {found.id} --dead"
-    typer.echo(f"{found} is empty. {then}. cv remove-node {found.id} --keep uses it again")
+    typer.echo(f"{found} is empty. {then}. cv remove-node {found.id} --keep uses it again{left.damage}")
 
 
 def remove_node(
@@ -390,4 +401,4 @@ def outcome(node: _Server, left: _Left, way_back: str = "cv add-node and cv join
             "and files with that data cannot be "
             f"read. Keep its disk: if it works again, {way_back} these chunks back"
         )
-    return f"{node} is removed, and its credentials are no longer valid"
+    return f"{node} is removed, and its credentials are no longer valid{left.damage}"

@@ -216,7 +216,7 @@ class ServedSpace:
     def progress(self) -> MountStatus:
         """What this device knows."""
         space, ended = self.space, self.space.eviction.reason
-        status = describe(self._config, space)
+        status = describe(self._config, space, self._servers.partial_chunks)
         status |= {"space": self.entry.space_name, "right_ended": ended, "fuse": self._fuse_status()}
         found = [*problems(ProblemKind.FAILURE, *space.failures), *problems_in(status)]
         if ended:  # the mount has stopped asking, so its last failures say nothing about now

@@ -6,6 +6,7 @@ The list of the cluster's servers comes from the metaserver. The mount asks for 
 import os
 import ssl
 import time
+from collections.abc import Collection
 from contextlib import aclosing
 from typing import Any, Final
 
@@ -58,8 +59,11 @@ def _away(contact: Contact, pending: str) -> str:
     return f"offline since {since}: {only_here} ({contact.reason})"
 
 
-def describe(config: MountConfig, space: OpenSpace) -> MountStatus:
-    """What the session, the journal and the file contents report."""
+def describe(config: MountConfig, space: OpenSpace, partial_chunks: Collection[int] = ()) -> MountStatus:
+    """What the session, the journal and the file contents report.
+
+    Reading ahead meets the lost blocks of ``partial_chunks`` also when no file needs them, so that is no problem.
+    """
     session, content = space.session, space.content
     status: MountStatus = {
         "pending_files": content.pending_files,
@@ -79,6 +83,7 @@ def describe(config: MountConfig, space: OpenSpace) -> MountStatus:
     damage = (
         f"storage server {seen.server} returned no good copy of chunk {seen.chunk}: {seen.reason}"
         for seen in content.damage
+        if seen.chunk not in partial_chunks
     )
     found = [*_of_session(space, pending_in_words(status)), *problems_in(status)]
     found += problems(ProblemKind.LOCAL_DISK, space.room.trouble if space.room else "")
@@ -93,6 +98,7 @@ class ServerList:
         self._tls = tls
         self._known: list[dict[str, Any]] = []
         self._asked_at = -FRESH_S
+        self.partial_chunks = frozenset[int]()  # of this space; the metaserver knows of their lost blocks
         self.health: MountStatus = {"unknown": "the cluster does not name the metaserver's HTTP address"}
 
     async def get(self, url: str, ticket: Ticket) -> list[dict[str, Any]]:
@@ -114,6 +120,7 @@ class ServerList:
                     )
             told = answer.raise_for_status().json()
             self._known = list(told["servers"])
+            self.partial_chunks = frozenset(told.get("partial_chunks", ()))
             self.health = {
                 "unknown": "" if told.get("is_known", True) else "not all storage servers have reported yet",
                 "has_unreadable_files": told.get("has_unreadable_files", False),
