@@ -9,9 +9,9 @@ EVERYDAY = (
 )
 # Each kind is a switch. The first two also decide whether the cluster has a target and a bucket.
 KINDS = {
-    "offsite": ("back_up", "roll_back_and_restore", "run_a_copy_first"),
+    "offsite": ("back_up", "roll_back_and_restore", "run_a_copy_first", "restore_behind_a_pinned_device"),
     "bucket": ("move_to_the_bucket",),
-    "rollback": ("roll_back_and_restore", "roll_back_and_go_on"),
+    "rollback": ("roll_back_and_restore", "roll_back_and_go_on", "restore_behind_a_pinned_device"),
     "copy": ("run_a_copy", "run_a_copy_first"),
     "leap": ("leap_forward", "leap_back"),
     "full-disk": ("fill_the_disk", "share_the_disk"),

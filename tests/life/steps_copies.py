@@ -10,6 +10,7 @@ import copy
 import itertools
 import re
 import shutil
+import stat
 import time
 
 from tests.fixtures.cluster import wait_until
@@ -22,6 +23,19 @@ from tests.life.world import SETTLED_WITHIN_S
 NAMES_THE_CAUSE = re.compile(r"roll(ed)? ?back|\bcopy\b", re.IGNORECASE)
 
 
+def _take_last_copies(device):
+    """Deletes them, because cv status reports them as a problem."""
+    trees = []
+    for folder in device.home.glob("state/cloudverge/*/recovery/*-last-copies"):
+        trees += [scan(bytes(top)) for top in folder.glob("life")]
+        shutil.rmtree(folder)
+    return trees
+
+
+def _contents(tree):
+    return {path: (stat.S_IFMT(node.mode), node.data, node.links) for path, node in tree.items()}
+
+
 class CopySteps:
     def __init__(self, life, world, chance):
         self._life, self._world, self._machine = life, world, world.cluster
@@ -31,11 +45,35 @@ class CopySteps:
 
     def roll_back_and_restore(self):
         lost = self._roll_back()
+        self._restore()
+        self._life.return_to(lost)
+        self._go_on()
+
+    def restore_behind_a_pinned_device(self):
+        """The laptop has the last copies of what was saved after the backup."""
+        life, laptop, path = self._life, self._world.laptop, self._life.file()
+        laptop.cv("pin", laptop.root)
+        life.idle([130])
+        self._backups.run(life.tree)
+        earlier = copy.deepcopy(life.memory)
+        life.save(self._world.desktop, path)
+        life.save(laptop, size=MIB)
+        expect_equal(scan(laptop.root), newer := life.tree, "the files on the laptop")
+        wait_until(
+            lambda: laptop.mount.status()["pinned"]["is_complete"], SETTLED_WITHIN_S, "the pin is complete"
+        )
+        self._world.stop_the_app()
+        self._restore()
+        life.return_to(earlier)
+        saved = self._go_on()[laptop]
+        assert len(saved) == 1, f"the laptop has {len(saved)} folders with its last copies"
+        expect_equal(_contents(saved[0]), _contents(newer), "the last copies on the laptop")
+        laptop.cv("unpin", laptop.root)
+
+    def _restore(self):
         self._machine.cv("restore-backup", *self._backups.source, "--yes")
         for replaced in self._machine.home.glob("postgres/before-*"):
             shutil.rmtree(replaced)
-        self._life.return_to(lost)
-        self._go_on()
 
     def roll_back_and_go_on(self):
         self._roll_back()
@@ -146,7 +184,7 @@ class CopySteps:
             device.start()
 
     def _go_on(self):
-        """After the operator's decision."""
+        """After the operator's decision. Returns the trees of last copies that each device has saved."""
         self._machine.up()
         if self._bucket:
             self._bucket.adopt()
@@ -158,6 +196,7 @@ class CopySteps:
             self._backups.run(self._life.tree)
             assert newest in self._backups.names(), "the backup of the other future is gone"
         self._life.check_from_a_new_device()
+        return {device: _take_last_copies(device) for device in self._world.devices}
 
     def _save_on(self, machine):
         """A new device saves a file. Returns its path, the new tree, and whether the file has moved to the bucket."""

@@ -50,6 +50,11 @@ def test_another_program_that_fills_the_disk_costs_only_history_that_makes_room(
     assert live(1, "share_the_disk", "--without=offsite", "--without=bucket") == 0
 
 
+@pytest.mark.timeout(2 * ENDS_WITHIN_S)
+def test_a_pinned_device_keeps_its_newer_files_through_a_restore():
+    assert live(1, "restore_behind_a_pinned_device", "--without=bucket", "--without=full-disk") == 0
+
+
 @pytest.mark.soak
 @pytest.mark.timeout(SOAK_S + 2 * LONG_ENDS_WITHIN_S)
 def test_nothing_is_lost_in_an_hour_of_new_lives():

@@ -25,6 +25,7 @@ RESERVE: Final = "reserve"
 RESERVE_BYTES: Final = 8 << 20  # the journal's records for about 40,000 small files
 RESERVE_SHARE: Final = 16  # the reserve takes at most this fraction of the free space
 STEP_BYTES: Final = 128 << 10  # small, because another program may take what is freed
+LEAST_BYTES: Final = 8 << 10  # to replace a small file
 GROWTH: Final = 8  # a start can write this many times the journal's size to the database,
 GROWTH_MAX_BYTES: Final = 64 << 20  # but checkpoints limit that
 LOOK_EVERY_S: Final = 2.0
@@ -48,6 +49,26 @@ def _free(folder: Path) -> int:
         return 0
 
 
+def _release(folder: Path, count: int) -> bool:
+    with suppress(OSError):
+        if held := _size(folder / RESERVE):
+            os.truncate(folder / RESERVE, max(0, held - count))
+            return True
+    return False
+
+
+def make_first_room(folder: Path) -> None:
+    """Free a little of a full disk, for the next token of the sign-in and the notes about the session.
+
+    Another mount may be using the folder. One of an earlier release has no reserve, and gives its log instead.
+    """
+    if _free(folder) < STEP_BYTES and not _release(folder, STEP_BYTES):
+        for name in ("mount.log.1", "mount.log"):
+            with suppress(OSError):
+                if _free(folder) < LEAST_BYTES:
+                    os.truncate(folder / name, 0)
+
+
 class StartingRoom:
     """For one start in ``folder``. Create it before anything else is written there."""
 
@@ -58,10 +79,10 @@ class StartingRoom:
         self.is_short = _free(folder) < self._needed
         self._is_in_memory = False
         self.cache_gives_way: Callable[[int], int] = lambda _: 0  # set when the disk cache exists
-        if not self.is_short:
+        if self.is_short:
+            make_first_room(folder)
+        else:
             self._fill_reserve()
-        elif _free(folder) < STEP_BYTES:
-            self._release(STEP_BYTES)  # for the notes about the session
 
     @property
     def trouble(self) -> str:
@@ -88,18 +109,11 @@ class StartingRoom:
                 finally:
                     os.close(descriptor)
 
-    def _release(self, count: int) -> bool:
-        with suppress(OSError):
-            if held := _size(self._reserve):
-                os.truncate(self._reserve, max(0, held - count))
-                return True
-        return False
-
     def give_way(self, count: int) -> bool:
         """Free some room for a record of the journal. Returns False if nothing is left to give."""
         if not self.is_short:
             return False
-        if self._release(count + STEP_BYTES) or self.cache_gives_way(count):
+        if _release(self._folder, count + STEP_BYTES) or self.cache_gives_way(count):
             return True
         # A folder of an earlier release has no reserve. The journal does not need the outdated database.
         spare = [self._folder / "mount.log.1"]

@@ -19,6 +19,7 @@ from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.space import memory
 from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.entering import Entry
+from cloudverge_client.space.startingroom import make_first_room
 from cloudverge_client.status import MountStatus
 from cloudverge_client.waiting import Rounds
 from cloudverge_mount.kernel import bindings
@@ -38,7 +39,7 @@ from cloudverge_mount.process.runningmounts import (
 from cloudverge_mount.process.servedspace import ServedSpace
 from cloudverge_mount.process.shares.allshares import AllShares
 from cloudverge_mount.process.shares.sharefolders import evict_lost, folders_of
-from cloudverge_mount.process.statefolders import remember
+from cloudverge_mount.process.statefolders import remember, used_folders
 from cloudverge_protocol.errors import CloudVergeError, Denied
 
 DRAIN_ON_SIGNAL_S: Final = 60.0  # systemd kills the processes of a session after 90 s
@@ -80,6 +81,8 @@ class MountProcess:
         """Returns when the mount has ended; raises CloudVergeError when it could not begin."""
         memory.tune_allocator()
         config, endpoints = self._config, locate(self._config)
+        for folder in used_folders(config.cache_folder):
+            make_first_room(folder)
         async with AuthClient(endpoints.auth_url, endpoints.tls()) as self._auth:
             try:
                 self._own = await ServedSpace.enter(config, self._auth, self._taken)

@@ -141,7 +141,7 @@ class ServedSpace:
         """
         space, vfs = self.space, self.space.vfs
         self._fuse = {"binding": kernel.binding, "reason": reason, "missing": kernel.missing}
-        kernel.follow(vfs.progress)
+        kernel.follow(lambda call: vfs.progress(call) + vfs.gate.progress)
         cache_of_kernel = KernelCache(kernel, expects_inner_mounts=self._config.options.innermounts)
         self._kernel_cache = cache_of_kernel
         replay = InotifyReplay(self._config, kernel, vfs)

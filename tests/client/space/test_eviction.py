@@ -77,6 +77,18 @@ async def test_unsent_bytes_are_saved_at_their_path_with_holes_for_the_rest(moun
     assert told[0]["refused"]["message"] == "you have no grant with this number"
 
 
+async def test_a_file_that_also_has_committed_bytes_is_marked_as_partial(mounts, tmp_path):
+    vfs, content = await mounts.start(), Unstored()
+    file = await mounts.file(1, b"letter", b"0123456789")
+    await mounts.settle()
+    content.pieces = {file.ino: [(2, b"new")]}
+    folder = salvage(vfs.ledger, content, tmp_path / "recovery", LOST)
+    assert files_in(folder / "files") == {
+        "letter.partial": b"\0\0new" + bytes(5),
+        "letter.missing": b"0 2\n5 5\n",
+    }
+
+
 async def test_unsent_operations_are_saved_line_by_line(mounts, root, tmp_path):
     vfs = await mounts.start()
     made = await vfs.mkdir(1, b"not shipped", 0o755, root)
