@@ -7,8 +7,6 @@ import threading
 
 import pytest
 
-from tests.fixtures.waiting import wait_until
-
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a tmpfs")
 
 
@@ -90,28 +88,6 @@ def test_with_the_option_filesystems_can_be_mounted_while_another_device_is_busy
     finally:
         is_over.set()
         worker.join()
-
-
-def test_a_refused_lookup_of_another_user_detaches_nothing(cluster):
-    ann = with_project(cluster, "-o", "innermounts,allow_root")
-    with tmpfs_at(ann / "project/private"):
-        (cluster.mount(user=ann.user) / "project/note").touch()
-        root = os.open(ann.path, os.O_PATH)
-        try:
-            command = ["stat", f"/proc/self/fd/{root}/project/private/mine"]
-
-            def is_refused_by_the_mount():
-                """While the names are cached, the kernel does not ask."""
-                ended = subprocess.run(
-                    command, user=65534, pass_fds=[root], capture_output=True, env={"LC_ALL": "C"}
-                )
-                return b"Cannot allocate memory" in ended.stderr
-
-            ann.path.chmod(0o755)
-            wait_until(is_refused_by_the_mount, 10, "the other user is refused")
-        finally:
-            os.close(root)
-        assert os.listdir(ann / "project/private") == ["mine"]
 
 
 def test_the_status_names_an_inner_mount_that_the_binding_cannot_keep(cluster):

@@ -162,7 +162,7 @@ def test_the_folder_is_hidden_and_read_only(mount: Mount) -> None:
         with pytest.raises(OSError, match="Read-only file system"):
             change()
     with pytest.raises(FileExistsError):
-        (mount / ".snapshots").mkdir()
+        past.mkdir()
 
 
 def test_a_mount_without_snapshots_does_not_have_the_folder(cluster: Cluster) -> None:

@@ -23,9 +23,11 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
 from cloudverge_client.api.files import Files, Path, checked_name, unless_gone
+from cloudverge_client.api.nameforms import stored_name
 from cloudverge_client.api.upload import NewFile, name_taken
 from cloudverge_protocol.errors import Code, NoRoom, Refused
 from cloudverge_protocol.ids import FILE_BYTES_MAX
+from cloudverge_protocol.inodes import Inode
 from cloudverge_web.devices import Place
 from cloudverge_web.spaces import Spaces
 from cloudverge_web.uploadcopies import Begun, UploadCopies
@@ -117,10 +119,17 @@ def _names_in(told: Mapping[str, bytes], target: Target) -> list[bytes]:
 
 async def _make_folders(target: Target, names: Sequence[bytes]) -> None:
     async with target.open() as files:
-        folder = await files.find_folder(target.path)
-        for each in names:
-            folder = await files.make_folder(folder, each, may_exist=True)
+        folder, _ = await _folder_below(files, target.path, names)
         await files.store(folder)
+
+
+async def _folder_below(files: Files, path: Path, names: Sequence[bytes]) -> tuple[Inode, Path]:
+    """The folder with these names below ``path``, and its stored path. Missing folders are made."""
+    folder = await files.find_folder(path)
+    for each in names:
+        path = (*path, await stored_name(files, folder, each))
+        folder = await files.make_folder(folder, path[-1], may_exist=True)
+    return folder, path
 
 
 class WrongOffset(Exception):
@@ -151,19 +160,17 @@ class Uploads:
                 raise NoRoom(
                     Code.QUOTA, "this file does not fit: delete something, or ask for a larger quota"
                 )
-            folder = await files.find_folder(target.path)
-            for each in above:
-                folder = await files.make_folder(folder, each, may_exist=True)
+            folder, path = await _folder_below(files, target.path, above)
             # A browser that is still sending would not get this answer.
             if if_exists == b"refuse" and headers.get("content-type") != BODY_TYPE:
                 with unless_gone():
-                    await files.fs.lookup(folder.ino, name)
+                    await files.fs.names.lookup_real(folder.ino, await stored_name(files, folder, name))
                     raise name_taken(name)
             mtime = told.get("mtime_ms", b"")
             upload = Upload(
                 target, await NewFile.begin(files, folder), length, name,
                 int(mtime) * 10**6 if MILLISECONDS.fullmatch(mtime) else None, stack.pop_all(), trio.current_time(),
-                if_exists=if_exists, folder=(files, (*target.path, *above)),
+                if_exists=if_exists, folder=(files, path),
                 begun=Begun(target.owner, target.address, metadata, length),
             )  # fmt: skip
         key = key or secrets.token_urlsafe(18)
@@ -273,7 +280,9 @@ class Uploads:
             files, path = upload.folder
             await upload.file.store()
             with suppress(Refused):  # if no other folder has taken the path, the file follows the renamed one
-                upload.file.belong_to(files, await files.find_folder(path))
+                folder = await files.find_folder(path)
+                upload.file.belong_to(files, folder)
+                upload.name = await stored_name(files, folder, upload.name)
             if upload.if_exists == b"replace":
                 await upload.target.check(files, (*path, upload.name))
         await upload.file.finish(

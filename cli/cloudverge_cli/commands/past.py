@@ -314,9 +314,9 @@ def snapshot(
     if not name:
         raise Refused(Code.INVALID, "the name of the snapshot is empty: choose one, such as draft-1")
     _warn(ask_about(path, "snapshot", name=name, remove=delete))
-    typer.echo(
-        clean(f"snapshot {name} deleted" if delete else f"the snapshot is in {path / '.snapshots' / name}")
-    )
+    other = path / ".cv-snapshots"  # it exists if a real folder is called .snapshots
+    place = (other if os.path.isdir(other) else path / ".snapshots") / name
+    typer.echo(clean(f"snapshot {name} deleted" if delete else f"the snapshot is in {place}"))
 
 
 def snapshots(

@@ -2,7 +2,8 @@
 
 Reading order:
 
-- for both: hosting, files, past, upload, overwrite, transfer, contenttags, treeversions, largefolders, treecopy;
+- for both: hosting, files, past, upload, overwrite, transfer, contenttags, treeversions, largefolders, treecopy,
+  nameforms;
 - for async programs: opening, asyncspace, streams, paths, calls, programfolder, librarylog;
 - for blocking ones: blocking, blockingfiles, moves, processspaces, loopthread.
 """

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final, Literal, TypeVar, overload
 
 from cloudverge_client.api.calls import Calls
-from cloudverge_client.api.paths import AnyPath, Found, resolve, split
+from cloudverge_client.api.paths import AnyPath, Found, for_creating, resolve, split
 from cloudverge_client.api.streams import Reader, Stream, Writer
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
@@ -115,6 +115,7 @@ class Space:
         """Make a folder, as ``pathlib.Path.mkdir`` does."""
 
         async def make(found: Found) -> None:
+            found = await for_creating(self._files, found)
             if found.there is not None and found.there.is_dir and exist_ok:
                 return
             found.check_free()
@@ -135,8 +136,8 @@ class Space:
         """Move a file or folder in one step, as ``os.rename`` does. Without ``replace``, the target must be new."""
 
         async def move(old: Found) -> None:
-            new = await resolve(self._files, target, follows=False)
             moved, path = old.inode, (*old.path[:-1], old.name)
+            new = await for_creating(self._files, await resolve(self._files, target, follows=False))
             await self._files.move(path, new.folder, new.name, replaces=replace)
             await self._files.store(moved)
 
@@ -146,7 +147,7 @@ class Space:
         """Copy a file, which may replace another one, or a whole folder to a new name. No bytes are moved."""
 
         async def copy(old: Found) -> None:
-            new = await resolve(self._files, target)
+            new = await for_creating(self._files, await resolve(self._files, target))
             if old.inode.is_dir:
                 new.check_free()
                 await self._files.copy(old.inode, new.folder, new.name)
@@ -207,6 +208,7 @@ class Space:
         async def begin(found: Found) -> Reader | Writer:
             if mode == "rb":
                 return await Reader.begin(self._calls, self._opened, os.fsdecode(path), found)
+            found = await for_creating(self._files, found)
             return await self._begin(path, found, mode, found if mode == "ab" and found.there else None)
 
         return await self._at(path, begin)

@@ -19,7 +19,7 @@ from cloudverge_client.api.treecopy import TreeCopy
 from cloudverge_client.api.treeversions import TreeVersions
 from cloudverge_client.journal.refused import WasSetAside
 from cloudverge_client.metadata.cache import UNKNOWN
-from cloudverge_client.metadata.virtualfolders import FILES, SNAPSHOTS
+from cloudverge_client.metadata.virtualfolders import FILES, SNAPSHOTS, is_of_file_manager, is_snapshots
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.filesystem import Caller, SetattrRequest
 from cloudverge_client.operations.removal import Removal
@@ -61,11 +61,16 @@ def text_of(path: Path) -> str:
 
 def checked_name(name: bytes) -> bytes:
     """The name of a file or folder. Raises Refused if it cannot be one."""
-    if name in (b"", b".", b"..", SNAPSHOTS) or b"/" in name or b"\0" in name:
+    if name in (b"", b".", b"..") or b"/" in name or b"\0" in name:
         raise Refused(Code.INVALID, f"a file cannot be called {os.fsdecode(name)!r}")
     if len(name) > NAME_MAX:
         raise Refused(Code.NAME_TOO_LONG, "this name is too long")
     return name
+
+
+def is_earlier_states(inode: Inode) -> bool:
+    """Whether this is the hidden folder ``.snapshots``, and not a real one of that name."""
+    return is_snapshots(inode.ino)
 
 
 @contextmanager
@@ -161,6 +166,13 @@ class Files:
         if not inode.is_dir:
             raise Refused(Code.NOT_DIR, f"{os.fsdecode(path[-1])} is not a folder")
         return inode
+
+    async def folder_for_changes(self, path: Sequence[bytes]) -> Inode:
+        """The folder for a new name at this path. If that has the earlier states, a real ``.snapshots`` is made."""
+        folder = await self.find_folder(path[:-1])
+        if is_snapshots(folder.ino) and path[-2] == SNAPSHOTS and not is_of_file_manager(path[-1]):
+            return await self.make_folder(await self.find(path[:-2]), SNAPSHOTS, may_exist=True)
+        return folder
 
     async def children(self, folder: Inode) -> list[tuple[bytes, Inode]]:
         """All that is in a folder."""

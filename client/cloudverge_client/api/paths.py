@@ -6,6 +6,7 @@ from collections import deque
 from typing import Final, NamedTuple
 
 from cloudverge_client.api.files import Files, Path, unless_gone
+from cloudverge_client.metadata.virtualfolders import is_snapshots
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
@@ -85,6 +86,15 @@ async def resolve(files: Files, path: AnyPath, *, follows: bool = True) -> Found
                 names.append(name)
                 chain.append(inode)
     return Found(tuple(names), chain[-2 if names else 0], chain[-1])
+
+
+async def for_creating(files: Files, found: Found) -> Found:
+    """The same place for something new: a folder of earlier states gives way to a real ``.snapshots``."""
+    if found.there is not None:
+        return found._replace(there=None) if is_snapshots(found.there.ino) else found
+    if is_snapshots(found.folder.ino):
+        return found._replace(folder=await files.folder_for_changes(found.path))
+    return found
 
 
 async def _lookup(files: Files, folder: Inode, name: bytes) -> Inode | None:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.programfiles import database_of
 from cloudverge_client.metadata.momentnames import distinct, is_listed, just_before, micros, moment_called
-from cloudverge_client.metadata.virtualfolders import PastSource
+from cloudverge_client.metadata.virtualfolders import PastSource, is_snapshots
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.runner import Runner
@@ -105,7 +105,7 @@ class PastFiles:
                 if error.code not in (Code.NOT_FOUND, Code.NOT_DIR):
                     raise
                 return None
-        return inode
+        return None if path and is_snapshots(inode.ino) else inode  # a real one may have been deleted there
 
     async def at(self, path: Sequence[bytes], at_s: float) -> Source:
         """What was at this path at a time, or what a list shows with this time. Raises Refused(NOT_FOUND)."""

@@ -287,7 +287,7 @@ class Undo:
 
     async def _named(self, parent: int, name: bytes) -> Inode | None:
         try:
-            return await self._row((await self._names.lookup(parent, name)).ino)
+            return await self._row((await self._names.lookup_real(parent, name)).ino)
         except Refused:
             return None
 

@@ -1,6 +1,7 @@
 """Folders that the mount makes by itself, as rows like all others, so that they are listed and read like all others.
 
-- ``.snapshots`` in each folder: the folder as it was in each moment that the metaserver keeps.
+- ``.snapshots`` in each folder: the folder as it was in each moment that the metaserver keeps. Where a real file
+  or folder has that name, it is called ``.cv-snapshots``.
 - ``.Trash-UID`` in the root: the trash, in the form that desktops expect (freedesktop.org).
 
 Their inodes have VIRTUAL in the high bits. The low bits are the number of the parent for ``.snapshots``. In the trash,
@@ -19,6 +20,7 @@ from typing import Final, Protocol
 from urllib.parse import quote
 
 import trio
+from msgspec.structs import replace
 
 from cloudverge_client.metadata.cache import Rows
 from cloudverge_client.metadata.changes import Node
@@ -27,9 +29,10 @@ from cloudverge_client.metadata.momentnames import names_of, short_name
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE, DentryId, InodeId, SpaceId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.messages import Deleted, Moment, Moments, MomentsReply, Trash, TrashReply
-from cloudverge_protocol.moments import VIRTUAL, at_moment, present
+from cloudverge_protocol.moments import VIRTUAL, VIRTUAL_START, at_moment, present
 
 SNAPSHOTS: Final = b".snapshots"
+OTHER_SNAPSHOTS: Final = b".cv-snapshots"
 FRESH_S: Final = 2.0
 FOLDERS_MAX: Final = 10_000
 TRASH_NAMES_MAX: Final = 100_000
@@ -55,6 +58,24 @@ def name_of(moment: Moment) -> bytes:
 def snapshots_in(parent: int) -> InodeId:
     """The number of the folder ``.snapshots`` in ``parent``."""
     return at_moment(parent, VIRTUAL)
+
+
+def is_snapshots(ino: int) -> bool:
+    """Whether this is a number that ``snapshots_in`` gives."""
+    return VIRTUAL_START <= ino < VIRTUAL_START + _INFO_START and not TRASH <= ino <= EXPUNGED
+
+
+def is_of_file_manager(name: bytes) -> bool:
+    """Whether file managers create such a file in a folder that they only show. It makes no real ``.snapshots``."""
+    return name.startswith((b".DS_Store", b"._", b".directory")) or name.lower() in (
+        b"thumbs.db",
+        b"desktop.ini",
+    )
+
+
+def shows_snapshots(inode: Inode) -> bool:
+    """The same for an inode that a kernel gets. There, a real folder can have such a number (see ``realsnapshots``)."""
+    return inode.is_dir and inode.target == SNAPSHOTS  # no real folder has a target
 
 
 class VirtualFolders:
@@ -100,6 +121,20 @@ class VirtualFolders:
         newest_s = max((moment.at_s for moment in reply.moments), default=0.0)
         found = {name: (moment.inode, moment.at_s) for name, moment in names_of(reply.moments, space).items()}
         self._show(folder, present(folder), 0o555, newest_s, found)
+        own, above = self._rows.node(folder), self._rows.node(present(folder))
+        if own and own.row and above and (parent := above.row):
+            # The kernel must let the owner of the parent write here, because that makes a real folder of this name.
+            mode = own.row.mode | parent.mode & stat.S_IWUSR
+            self._rows.put_inode(
+                replace(
+                    own.row,
+                    mode=mode,
+                    uid=parent.uid,
+                    gid=parent.gid,
+                    btime_ns=parent.btime_ns,
+                    target=SNAPSHOTS,
+                )
+            )
 
     async def _load_trash(self) -> None:
         reply = await self._meta.trash(Trash(self._space))

@@ -12,7 +12,13 @@ from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.database import HAS_XATTRS
 from cloudverge_client.metadata.folderpages import FolderPages
-from cloudverge_client.metadata.virtualfolders import SNAPSHOTS, TRASH, snapshots_in
+from cloudverge_client.metadata.virtualfolders import (
+    OTHER_SNAPSHOTS,
+    SNAPSHOTS,
+    TRASH,
+    is_snapshots,
+    snapshots_in,
+)
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.aclupdates import OWNER_ONLY, AccessLists, Inherited
 from cloudverge_client.operations.context import Behaviour
@@ -28,7 +34,7 @@ from cloudverge_client.servers.soleuse import NameComing, SoleUse
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE, DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
-from cloudverge_protocol.moments import PRESENT_END
+from cloudverge_protocol.moments import PRESENT_END, present
 from cloudverge_protocol.operations import (
     RENAME_EXCHANGE,
     RENAME_NOREPLACE,
@@ -99,7 +105,7 @@ class Names:
         if entry is UNKNOWN:
             self._view.row(parent)
             raise NotLoaded(name=(parent, name))
-        if name == SNAPSHOTS and self._behaviour.shows_past and parent < PRESENT_END:
+        if name in (SNAPSHOTS, OTHER_SNAPSHOTS) and name == self._name_of_snapshots(parent):
             return self._view.shown(self._view.fresh_row(snapshots_in(parent)))
         if (
             parent == ROOT_INODE
@@ -110,6 +116,22 @@ class Names:
         if self._leases.known.foreign and self._guard.is_reserved(parent, name):
             raise NameComing
         raise Refused(Code.NOT_FOUND, "no such name")
+
+    def _name_of_snapshots(self, parent: int) -> bytes:
+        """The name under which this folder offers its earlier states; empty if it offers none."""
+        if not self._behaviour.shows_past or parent >= PRESENT_END:
+            return b""
+        entry = self._ledger.rows.name(parent, SNAPSHOTS)
+        if entry is UNKNOWN:
+            raise NotLoaded(name=(parent, SNAPSHOTS))
+        return SNAPSHOTS if entry is None else OTHER_SNAPSHOTS
+
+    async def lookup_real(self, parent: int, name: bytes) -> Inode:
+        """``lookup``, but the folder of earlier states does not count."""
+        found = await self.lookup(parent, name)
+        if is_snapshots(found.ino):
+            raise Refused(Code.NOT_FOUND, "no such name")
+        return found
 
     def _check_apart(self, row: Inode) -> None:
         """The lease of the folder does not cover this file. That of a sub-folder is needed only for what is in it.
@@ -144,6 +166,11 @@ class Names:
     async def mkdir(self, parent: int, name: bytes, mode: int, ctx: Caller) -> Inode:
         """Create a folder."""
         return await self.make(parent, name, stat.S_IFDIR | stat.S_IMODE(mode), ctx)
+
+    async def make_real_snapshots(self, virtual: int) -> Inode:
+        """Create a real folder in the place of this folder of earlier states, with its parent's owner and mode."""
+        parent = self._view.shown(await self._runner.retry(self._view.row, present(virtual)))
+        return await self.mkdir(parent.ino, SNAPSHOTS, parent.mode, Caller(parent.uid, parent.gid, 0, 0))
 
     async def symlink(self, parent: int, name: bytes, target: bytes, ctx: Caller) -> Inode:
         """Create a symlink."""

@@ -3,6 +3,6 @@
 Reading order:
 
 - recalls, lentfolders, remotechanges, sharedlocks, securing;
-- conflicts: reconciling, mergefacts, conflictcopies, successors, kernelfiles;
+- conflicts: reconciling, mergefacts, conflictcopies, successors, realsnapshots, kernelfiles;
 - for programs that watch files: foreignevents, postponedwrites, ownchanges, formerlistings, foreignchanges.
 """

@@ -1,36 +1,40 @@
 """The file system that a kernel calls, with the kernel's numbers for folders (see ``successors``)."""
 
-from collections.abc import Callable, Sequence
-from typing import ParamSpec, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any, ParamSpec, TypeVar, cast
 
+from cloudverge_client.metadata.virtualfolders import is_of_file_manager, is_snapshots
 from cloudverge_client.operations.filesystem import Caller, FileSystem, Layer, SetattrRequest
 from cloudverge_client.sharing.successors import Successors
 from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.moments import VIRTUAL_START
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
 class KernelFiles(Layer):
-    """Until a folder has a successor, calls are passed on as they are."""
+    """Until a folder has a successor, calls are passed on as they are. ``make_real``: see ``RealSnapshots``."""
 
-    def __init__(self, files: FileSystem, successors: Successors) -> None:
+    def __init__(
+        self, files: FileSystem, successors: Successors, make_real: Callable[[int], Awaitable[None]]
+    ) -> None:
         super().__init__(files)
-        self._files, self._successors = files, successors
+        self._files, self._successors, self._make_real = files, successors, make_real
         self._real, self._found = successors.real, successors.found
         self.forget = self._either(files.forget, self._forget)
         self.lookup = self._either(files.lookup, self._lookup)
         self.getattr = self._either(files.getattr, self._getattr)
-        self.setattr = self._either(files.setattr, self._setattr)
-        self.mknod = self._either(files.mknod, self._mknod)
-        self.mkdir = self._either(files.mkdir, self._mkdir)
-        self.symlink = self._either(files.symlink, self._symlink)
-        self.link = self._either(files.link, self._link)
+        self.setattr = self._writing(files.setattr, self._setattr)
+        self.mknod = self._writing(files.mknod, self._mknod)
+        self.mkdir = self._writing(files.mkdir, self._mkdir)
+        self.symlink = self._writing(files.symlink, self._symlink)
+        self.link = self._writing(files.link, self._link, 1)
         self.unlink = self._either(files.unlink, self._unlink)
         self.rmdir = self._either(files.rmdir, self._rmdir)
-        self.rename = self._either(files.rename, self._rename)
+        self.rename = self._writing(files.rename, self._rename, 2)
         self.rename_with_whiteout = self._either(files.rename_with_whiteout, self._rename_with_whiteout)
-        self.create = self._either(files.create, self._create)
+        self.create = self._writing(files.create, self._create)
         self.tmpfile = self._either(files.tmpfile, self._tmpfile)
         self.opendir = self._either(files.opendir, self._opendir)
         self.readdir = self._either(files.readdir, self._readdir)
@@ -44,6 +48,27 @@ class KernelFiles(Layer):
 
     def _either(self, plain: Callable[P, T], translated: Callable[P, T]) -> Callable[P, T]:
         def call(*arguments: P.args, **options: P.kwargs) -> T:
+            return (translated if self._successors.has_any else plain)(*arguments, **options)
+
+        return call
+
+    def _writing(
+        self,
+        plain: Callable[P, Coroutine[Any, Any, T]],
+        translated: Callable[P, Coroutine[Any, Any, T]],
+        at: int = 0,
+    ) -> Callable[P, Coroutine[Any, Any, T]]:
+        """``_either`` for a call that writes to the inode in its argument with the index ``at``."""
+
+        async def in_snapshots(*arguments: P.args, **options: P.kwargs) -> T:
+            if not (isinstance(name := arguments[at + 1], bytes) and is_of_file_manager(name)):
+                await self._make_real(cast("int", arguments[at]))
+            return await translated(*arguments, **options)
+
+        def call(*arguments: P.args, **options: P.kwargs) -> Coroutine[Any, Any, T]:
+            ino = cast("int", arguments[at])
+            if ino >= VIRTUAL_START and is_snapshots(self._real(ino)):
+                return in_snapshots(*arguments, **options)
             return (translated if self._successors.has_any else plain)(*arguments, **options)
 
         return call

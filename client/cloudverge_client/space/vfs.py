@@ -59,6 +59,7 @@ from cloudverge_client.sharing.foreignchanges import ForeignChanges
 from cloudverge_client.sharing.kernelfiles import KernelFiles
 from cloudverge_client.sharing.lentfolders import LentFolders
 from cloudverge_client.sharing.mergefacts import MergeFacts
+from cloudverge_client.sharing.realsnapshots import RealSnapshots
 from cloudverge_client.sharing.recalls import KernelCaches, Recalls
 from cloudverge_client.sharing.reconciling import Reconciling
 from cloudverge_client.sharing.remotechanges import RemoteChanges
@@ -426,7 +427,7 @@ class Vfs:
 
     def for_kernel(self) -> FileSystem:
         """The file system to mount."""
-        return KernelFiles(self, self.successors)
+        return KernelFiles(self, self.successors, RealSnapshots(self.ledger, self.names, self.view).make)
 
     @contextmanager
     def mounted(self, kernel: KernelCaches, *, has_acls: bool) -> Iterator[None]:

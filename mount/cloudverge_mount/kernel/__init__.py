@@ -3,7 +3,7 @@
 Reading order:
 
 - the sub-package protocol, then device, requestloop, timeouts, polling;
-- from requests to ``FileSystem`` calls: handlers, filesizes, refusals, goneinodes, slowreads, listingsize;
+- from requests to ``FileSystem`` calls: handlers, filesizes, refusals, goneinodes, newnames, slowreads, listingsize;
 - events for programs that watch files: replayanswers;
 - the mount: bindings, mount, directmount, kernelcache, innermounts, mountoptions;
 - the directory under it: mounttable, emptymountpoint, watchdog;

@@ -22,12 +22,14 @@ from typing import Final
 
 import trio
 
+from cloudverge_client.metadata.virtualfolders import OTHER_SNAPSHOTS
 from cloudverge_client.operations.filesystem import Caller, FileSystem, Lock, SetattrRequest, StillWritten
 from cloudverge_mount.kernel.filesizes import FileSizes
 from cloudverge_mount.kernel.goneinodes import GoneInodes
 from cloudverge_mount.kernel.kernelcache import absence_s, attributes_s
 from cloudverge_mount.kernel.listingsize import ListingSize, Names
 from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S, Lasting
+from cloudverge_mount.kernel.newnames import must_hide
 from cloudverge_mount.kernel.protocol import abi, arguments, replies
 from cloudverge_mount.kernel.protocol.abi import Opcode, SetattrValid
 from cloudverge_mount.kernel.protocol.dirents import Dirents
@@ -39,6 +41,7 @@ from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.ids import NAME_MAX
 from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.moments import VIRTUAL_START
 
 SLOW_TIMEOUTS_S: Final = {
     int(Opcode.FSYNC): SLOW_REQUEST_TIMEOUT_S,
@@ -204,10 +207,15 @@ class Handlers:
         if len(body.name) > NAME_MAX:
             return replies.error(request.unique, errno.ENAMETOOLONG)
         try:
-            return self._entry(request, await self._files.lookup(request.node, body.name))
+            found = await self._files.lookup(request.node, body.name)
+            if found.ino >= VIRTUAL_START and await must_hide(found, body.name, request.pid):
+                return replies.absent(request.unique, 0)
+            return self._entry(request, found)
         except CloudVergeError as error:
             if error.code != Code.NOT_FOUND:
                 raise
+            if body.name == OTHER_SNAPSHOTS:  # it appears without a call that names it
+                return replies.absent(request.unique, 0)
             return replies.absent(
                 request.unique, absence_s(request.node, self._lasting.of_absent(request.node))
             )

@@ -104,6 +104,7 @@ async def kernel(files, nursery):
         ours.setblocking(False)
         theirs.setblocking(False)
         handlers = {GETATTR: files.quick, STATFS: files.slow, FSYNC: files.slow, SETLKW: files.slow}
+        handlers[int(Opcode.LOOKUP)] = files.quick
         loop = RequestLoop(
             theirs.fileno(),
             Decoder(),
@@ -113,6 +114,7 @@ async def kernel(files, nursery):
             timeout_s=REQUEST_TIMEOUT_S,
             slow_timeouts_s={GETATTR: 60.0, FSYNC: 60.0, SETLKW: 60.0},
             interruptible=(SETLKW,),
+            must_stay_cached=lambda name: name == b"mountpoint",
         )
         kernel = Kernel(ours)
         kernel.loop, kernel.over = loop, trio.Event()
@@ -306,3 +308,15 @@ async def test_a_reply_that_the_kernel_rejects_becomes_eio(kernel, files, monkey
         while len(sent) < 2:  # noqa: ASYNC110  no event tells
             await trio.sleep(0.01)
     assert sent == [ok(1), error(1, errno.EIO)]
+
+
+async def test_a_failed_lookup_on_the_way_to_an_inner_mount_gets_the_one_error_that_detaches_nothing(
+    kernel, files
+):
+    async def fail():
+        raise Refused(Code.NOT_DIR, "any failure")
+
+    files.act = fail
+    kernel.ask(Opcode.LOOKUP, 1, b"mountpoint\0")
+    kernel.ask(Opcode.LOOKUP, 2, b"other\0")
+    assert await kernel.hear(1, 2) == [errno.ENOMEM, errno.ENOTDIR]

@@ -7,7 +7,7 @@ checks them in the same step as the change, while no other device can change the
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from cloudverge_client.api.files import Files, Path, text_of
+from cloudverge_client.api.files import Files, Path, is_earlier_states, text_of
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.download import is_listed
@@ -77,7 +77,7 @@ class Guard:
                 if inner and files is own and path in (wanted.target, wanted.destination):
                     self._changed[path] = files, (await files.find_folder(inner[:-1])).ino, inner[-1]
                 inode, tag = await tree.tagged(files, await files.find(inner), is_root=not path)
-                self._states[path] = State(tag, inode.mtime_ns // 10**9)
+                self._states[path] = None if is_earlier_states(inode) else State(tag, inode.mtime_ns // 10**9)
             except Refused as error:
                 if error.code not in (Code.NOT_FOUND, Code.NOT_DIR):
                     raise

@@ -9,7 +9,7 @@ from wsgidav import util
 from wsgidav.dav_error import HTTP_BAD_REQUEST, HTTP_NOT_FOUND, HTTP_PRECONDITION_FAILED, DAVError
 from wsgidav.dav_provider import DAVProvider
 
-from cloudverge_client.api.files import Path, text_of
+from cloudverge_client.api.files import Path, is_earlier_states, text_of
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.dav.conditions import Conditions, Guard, Test
 from cloudverge_web.dav.propfind import entry_of
@@ -34,7 +34,13 @@ ADDRESSES_MAX: Final = 1000  # in one If header
 
 
 async def path_at(tree: Tree, prefix: str, address: str, *, is_for_apps: bool) -> Path | None:
-    """The path for an address in a header; None if it is not below ``prefix``."""
+    """The stored path for an address in a header; None if it is not below ``prefix``."""
+    sent = await sent_path_at(tree, prefix, address, is_for_apps=is_for_apps)
+    return None if sent is None else await tree.matched(sent)
+
+
+async def sent_path_at(tree: Tree, prefix: str, address: str, *, is_for_apps: bool) -> Path | None:
+    """The same, with the names in the Unicode form that the client has sent."""
     try:
         names = path_in(urlsplit(address).path.encode("latin-1"))
     except ValueError:
@@ -42,7 +48,14 @@ async def path_at(tree: Tree, prefix: str, address: str, *, is_for_apps: bool) -
     top = path_in(prefix.encode())
     if names[: len(top)] != top:
         return None
-    return await tree.stored(names[len(top) :]) if is_for_apps else names[len(top) :]
+    return await tree.unescaped(names[len(top) :]) if is_for_apps else names[len(top) :]
+
+
+def _creates(environ: Environ, path: Path) -> bool:
+    """Whether the request puts something at this path. The folder of earlier states then gives way."""
+    if environ["REQUEST_METHOD"] in ("PUT", "MKCOL"):
+        return path == plain_names(environ["PATH_INFO"])
+    return bool(path == environ.get(DESTINATION))
 
 
 class Provider(DAVProvider):  # type: ignore[misc]
@@ -69,7 +82,7 @@ class Provider(DAVProvider):  # type: ignore[misc]
                 if error.code in (Code.NOT_FOUND, Code.NOT_DIR):
                     return None
                 raise
-            if not (inode.is_dir or inode.is_file):
+            if not (inode.is_dir or inode.is_file) or (is_earlier_states(inode) and _creates(environ, names)):
                 return None
             tag = ""
             if environ["REQUEST_METHOD"] == "PROPFIND":

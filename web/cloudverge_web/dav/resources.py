@@ -32,6 +32,7 @@ from cloudverge_client.api.files import (
     Path,
     check_ordinary,
     checked_name,
+    is_earlier_states,
     names_in,
     unconditional,
 )
@@ -63,6 +64,7 @@ WANTED: Final = "cloudverge.wanted"  # by a PROPFIND
 FOUND: Final = "cloudverge.found"  # for it
 LISTED: Final = "cloudverge.listed"  # the entry of its list whose properties are being read
 DESTINATION: Final = "cloudverge.destination"
+SENT: Final = "cloudverge.sent"  # the path of the request, in the Unicode form that the client has sent
 ATTRIBUTE: Final = b"user.dav."
 ATTRIBUTE_MAX: Final = 255
 STORED_NODES_MAX: Final = 20_000  # more than an attribute can hold
@@ -122,8 +124,12 @@ class Resource(_DAVResource):  # type: ignore[misc]
         self._facts.expect(files, inode, self._tag)
 
     def get_href(self) -> str:
-        """The address. Names need not be UTF-8."""
-        names = map(for_apps, self._names) if self.provider.is_for_apps else self._names
+        """The address. Names need not be UTF-8. Clients skip entries that are not below the address they asked for."""
+        sent: Path = self.environ.get(SENT, ())
+        path = self._names
+        if sent and path[: len(sent)] == plain_names(self.environ["PATH_INFO"]):
+            path = (*sent, *path[len(sent) :])
+        names = map(for_apps, path) if self.provider.is_for_apps else path
         address = b"/".join((self.provider.mount_path.encode(), *names))
         return quote(address + b"/" * self.is_collection, safe=SAFE)
 
@@ -328,8 +334,11 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
         async def make() -> None:
             inner = await self._below(name)
-            check_ordinary(inner[-1], await self.files.hold(self.inode.ino, inner[-1]))
-            made = await self.files.make_folder(self.inode, inner[-1])
+            folder = (
+                await self.files.folder_for_changes(inner) if is_earlier_states(self.inode) else self.inode
+            )
+            check_ordinary(inner[-1], await self.files.hold(folder.ino, inner[-1]))
+            made = await self.files.make_folder(folder, inner[-1])
             await self.files.store(made)
             self.environ[ADDED].append(("OC-FileId", file_id(self.files, made)))
 
@@ -425,6 +434,8 @@ class Resource(_DAVResource):  # type: ignore[misc]
         if self.inner[: len(inner)] == inner:
             raise Refused(Code.INVALID, "a file cannot replace the folder that it is in")
         folder, name = await files.find(inner[:-1]), checked_name(inner[-1])
+        if folder.is_dir:
+            folder = await files.folder_for_changes(inner)
 
         def check() -> None:
             there = files.held(folder.ino, name)

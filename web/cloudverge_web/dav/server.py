@@ -34,7 +34,7 @@ from cloudverge_web.dav.errors import for_apps, message_in
 from cloudverge_web.dav.facts import SIZES_MAX, Facts, Sizes
 from cloudverge_web.dav.locking import check_locks, note_lock
 from cloudverge_web.dav.propfind import answer_for, wanted_in
-from cloudverge_web.dav.provider import Provider, path_at
+from cloudverge_web.dav.provider import Provider, sent_path_at
 from cloudverge_web.dav.resources import (
     ADDED,
     DESTINATION,
@@ -42,6 +42,7 @@ from cloudverge_web.dav.resources import (
     FOUND,
     MTIME_NS,
     NEW_FILE,
+    SENT,
     TREE,
     WANTED,
     Environ,
@@ -127,8 +128,8 @@ class Dav:
         tree, path = Tree(visit_of(request)), path_below(request)
         if user_of(request.path_params.get("user", tree.visit.who.user)) != tree.visit.who.user:
             raise Refused(Code.NOT_FOUND, "these are the files of another user")
-        if self._is_for_apps:
-            path = await tree.stored(path)
+        sent = await tree.unescaped(path) if self._is_for_apps else path
+        path = await tree.matched(sent)
         if request.method in ("GET", "HEAD"):
             files, inner = await tree.locate(path)
             inode = await files.find(inner)
@@ -145,22 +146,24 @@ class Dav:
             if request.method == "LOCK" and len(body) > LOCK_BYTES_MAX:
                 raise Refused(Code.TOO_BIG, "this description of a lock is too long")
             environ = _environ_of(request, prefix, path, body) | ({"HTTP_DEPTH": "0"} if is_deep else {})
+            if sent != path:
+                environ[SENT] = sent
             if request.method == "PROPFIND":
                 environ[WANTED] = wanted_in(body)
             elif request.method in ("PROPPATCH", "LOCK") and body:
                 xml_in(body)  # before WsgiDAV reads it without limits
             if request.method in ("COPY", "MOVE") and "destination" in request.headers:
-                environ |= await self._destination(tree, prefix, request.headers["destination"])
+                address = request.headers["destination"]
+                target = await sent_path_at(tree, prefix, address, is_for_apps=self._is_for_apps)
+                is_rename = request.method == "MOVE" and target is not None and target[-1:] != sent[-1:]
+                target = target and await _stored_target(tree, target, path if is_rename else None)
+                if (
+                    is_rename and target == path
+                ):  # the client has asked for the form that the name has already
+                    return await _found_in_place(tree, path)
+                environ |= _destination(prefix, address, target)
             return await self._run(prefix, environ, tree)
         return await self._put(request, prefix, path, tree)
-
-    async def _destination(self, tree: Tree, prefix: str, address: str) -> Environ:
-        path = await path_at(tree, prefix, address, is_for_apps=self._is_for_apps)
-        if path is None:
-            return {"HTTP_DESTINATION": "/"}  # which WsgiDAV refuses
-        target = urlsplit(address)
-        host = f"{target.scheme}://{target.netloc}" * bool(target.netloc)
-        return {DESTINATION: path, "HTTP_DESTINATION": host + quote(prefix + hidden(text_of(path)))}
 
     async def _put(self, request: Request, prefix: str, path: Path, tree: Tree) -> Response:
         checksums = Checksums(request.headers)
@@ -176,6 +179,7 @@ class Dav:
     async def store(self, request: Request, prefix: str, path: Path, tree: Tree, new: NewFile) -> Response:
         """Give a file that has arrived its name, if WsgiDAV finds that this is allowed."""
         mtime = request.headers.get("x-oc-mtime", "")
+        path = await tree.matched(path)  # the name may have arrived in another form during the upload
         environ = _environ_of(request, prefix, path, b"") | {
             "REQUEST_METHOD": "PUT",
             NEW_FILE: new,
@@ -214,6 +218,26 @@ class Dav:
         if self._is_for_apps and response.status_code >= 400 and is_page:
             return for_apps(response.status_code, message_in(bytes(response.body)))
         return response
+
+
+async def _stored_target(tree: Tree, sent: Path, renamed: Path | None) -> Path:
+    """The path that a Destination stands for. If that is the file that is ``renamed``, it gets the sent form."""
+    stored = await tree.matched(sent)
+    return (*stored[:-1], sent[-1]) if stored == renamed else stored
+
+
+async def _found_in_place(tree: Tree, path: Path) -> Response:
+    files, inner = await tree.locate(path)
+    await files.find(inner)
+    return Response(status_code=201)
+
+
+def _destination(prefix: str, address: str, path: Path | None) -> Environ:
+    if path is None:
+        return {"HTTP_DESTINATION": "/"}  # which WsgiDAV refuses
+    target = urlsplit(address)
+    host = f"{target.scheme}://{target.netloc}" * bool(target.netloc)
+    return {DESTINATION: path, "HTTP_DESTINATION": host + quote(prefix + hidden(text_of(path)))}
 
 
 def path_below(request: Request) -> Path:
@@ -260,7 +284,7 @@ async def begun(tree: Tree, path: Path) -> AsyncIterator[NewFile]:
     if not inner:
         raise Refused(Code.INVALID, "this is a folder")
     try:
-        folder = await files.find_folder(inner[:-1])
+        folder = await files.folder_for_changes(inner)
     except Refused as error:
         raise Refused(Code.FENCED, f"the folder does not exist: {error.message}") from None  # status 409
     new = await NewFile.begin(files, folder)

@@ -11,6 +11,7 @@ from hashlib import blake2b
 from typing import Final
 
 from cloudverge_client.api.files import Files, Path, names_in, unless_gone
+from cloudverge_client.api.nameforms import has_other_forms, stored_name
 from cloudverge_client.pacing import paced
 from cloudverge_client.words.utf8names import for_apps, from_apps, may_be_shortened
 from cloudverge_protocol.errors import Code, Denied, Refused
@@ -83,7 +84,27 @@ class Tree:
         return self._settled
 
     async def stored(self, path: Path) -> Path:
-        """The true names in a path that an app has sent (see ``utf8names``)."""
+        """The true names in a path that an app has sent."""
+        return await self.matched(await self.unescaped(path))
+
+    async def matched(self, path: Path) -> Path:
+        """The path with each name in the Unicode form in which it is stored (see ``nameforms``)."""
+        found: Path = ()
+        for name in path:
+            if has_other_forms(name):
+                try:
+                    files, inner = await self.locate(found)
+                    shares = () if found else await self.others()
+                    name = await stored_name(files, await files.find_folder(inner), name, shares)
+                except Refused as error:
+                    if error.code not in (Code.NOT_FOUND, Code.NOT_DIR, Code.NAME_TOO_LONG):
+                        raise
+                    return (*found, *path[len(found) :])
+            found = (*found, name)
+        return found
+
+    async def unescaped(self, path: Path) -> Path:
+        """The path that an app has sent, without the escapes of ``utf8names``."""
         found: Path = ()
         for sent in path:
             name = from_apps(sent)
@@ -91,7 +112,7 @@ class Tree:
                 raise Refused(Code.INVALID, f"{shown(sent)} has characters from U+EF80 to U+EFFF: rename it")
             if may_be_shortened(sent):
                 with unless_gone():
-                    files, inner = await self.locate(found)
+                    files, inner = await self.locate(await self.matched(found))
                     below = await numbers_by_name(files, await files.find_folder(inner))
                     name, *_ = *[each async for each in paced(below) if for_apps(each) == sent], name
             found = (*found, name)

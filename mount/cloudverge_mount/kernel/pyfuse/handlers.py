@@ -35,6 +35,7 @@ from cloudverge_mount.kernel.goneinodes import AFTER_A_LOOKUP, GoneInodes
 from cloudverge_mount.kernel.kernelcache import attributes_s
 from cloudverge_mount.kernel.listingsize import ListingSize
 from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S, Lasting
+from cloudverge_mount.kernel.newnames import must_hide
 from cloudverge_mount.kernel.protocol.abi import RENAME_WHITEOUT
 from cloudverge_mount.kernel.pyfuse.mappedpages import MappedSizes
 from cloudverge_mount.kernel.refusals import REVOKED, errno_after
@@ -42,6 +43,7 @@ from cloudverge_mount.kernel.slowreads import SlowReads
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import NAME_MAX
 from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.moments import VIRTUAL_START
 
 BLOCK_BYTES_SHOWN: Final = 64 * 1024  # st_blksize: the size in which programs should read and write
 SECTOR_BYTES: Final = 512  # the unit of st_blocks
@@ -167,7 +169,10 @@ class PyfuseHandlers(pyfuse3.Operations):
         if len(name) > NAME_MAX:
             raise Refused(Code.NAME_TOO_LONG)
         try:
-            return self._entry(await self._files.lookup(parent_inode, name))
+            found = await self._files.lookup(parent_inode, name)
+            if found.ino >= VIRTUAL_START and await must_hide(found, name, ctx.pid):
+                return self._absent()
+            return self._entry(found)
         except CloudVergeError as error:
             if error.code != Code.NOT_FOUND:
                 raise

@@ -1,0 +1,30 @@
+"""Turns a mount's folder ``.snapshots`` into a real one when a program writes into it.
+
+git and rsync create only the folders that they do not find. They find the folder of earlier states, and write their
+files into it. The real folder becomes its successor (see ``successors``), because programs may have it open.
+"""
+
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.operations.context import past_is_fixed
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.names import Names
+from cloudverge_protocol.errors import Code, Refused
+
+
+class RealSnapshots:
+    """For the calls of a kernel. The page, WebDAV and the API use paths (``Files.folder_for_changes``)."""
+
+    def __init__(self, ledger: Ledger, names: Names, view: InodeView) -> None:
+        self._ledger, self._names, self._view = ledger, names, view
+
+    async def make(self, virtual: int) -> None:
+        """Raises Denied if a real one exists: the program has then reached this folder by its other name."""
+        try:
+            real = await self._names.make_real_snapshots(virtual)
+        except Refused as error:
+            raise (past_is_fixed() if error.code == Code.EXISTS else error) from None
+        self._ledger.subscribers.succeeded({virtual: real.ino})
+        self._view.drop_in_kernel(
+            [virtual, real.parent], []
+        )  # the kernel does not know that their lists have changed
+        await self._view.settled(real.parent)
