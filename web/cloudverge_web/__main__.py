@@ -28,6 +28,7 @@ from cloudverge_protocol.errors import CloudVergeError, file_error
 from cloudverge_web.app import App, make_app
 from cloudverge_web.connections import Listener
 from cloudverge_web.cutoffs import Cutoffs
+from cloudverge_web.dav.checksumstore import ChecksumStore
 from cloudverge_web.devices import Devices
 from cloudverge_web.folderlinks import FolderLinks
 from cloudverge_web.front.directory import Directory
@@ -155,6 +156,7 @@ async def serve(settings: WebSettings) -> None:
             remembered=Remembered(folder / "remembered"), upload_copies=UploadCopies(folder / "uploads"),
             folder_links=FolderLinks(auth, MetaRoutes(base), cluster, proof), file_links=file_links,
             auth_port=0 if settings.url else urlsplit(settings.auth_url).port or 443,
+            checksums=ChecksumStore(folder / "checksums"),
         )  # fmt: skip
         nursery.start_soon(_expire, app)
         memory.settle()

@@ -20,6 +20,7 @@ from cloudverge_protocol.clocks import SteadyDate
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 from cloudverge_protocol.jsontext import readable
 from cloudverge_protocol.refusals import SignInStep, step_after
+from cloudverge_web.dav.checksumstore import ChecksumStore
 from cloudverge_web.dav.server import Dav
 from cloudverge_web.devices import Devices
 from cloudverge_web.download import status_for
@@ -114,6 +115,7 @@ def make_app(
     folder_links: FolderLinks | None = None,
     file_links: FileLinks | None = None,
     auth_port: int = 0,
+    checksums: ChecksumStore | None = None,
 ) -> App:
     """The application. ``is_secure``: browsers reach it by HTTPS."""
     pages, uploads, locks = Pages(), Uploads(upload_copies), AllLocks()
@@ -130,7 +132,7 @@ def make_app(
         make_upload_link_routes(pages, upload_links, spaces, uploads),
     ):
         api.include_router(router)
-    chunks = _add_apps(api, pages, devices, spaces, thumbnails)
+    chunks = _add_apps(api, pages, devices, spaces, thumbnails, checksums or ChecksumStore())
     _add_links(api, pages, folder_links, file_links, spaces, thumbnails, is_secure=is_secure)
     api.mount("/static", Static(directory=str(resources.files(PACKAGE).joinpath("static"))))
     check_declared(routes_of(api), WEB)
@@ -190,7 +192,14 @@ def _add_links(
         api.include_router(make_received_routes(pages, of_files))
 
 
-def _add_apps(api: FastAPI, pages: Pages, devices: Devices, spaces: Spaces, thumbnails: Thumbnails) -> Chunks:
+def _add_apps(
+    api: FastAPI,
+    pages: Pages,
+    devices: Devices,
+    spaces: Spaces,
+    thumbnails: Thumbnails,
+    checksums: ChecksumStore,
+) -> Chunks:
     """Add WebDAV and the protocol of Nextcloud."""
     for router in (
         make_answer_routes(thumbnails),
@@ -203,9 +212,9 @@ def _add_apps(api: FastAPI, pages: Pages, devices: Devices, spaces: Spaces, thum
     ):
         api.include_router(router)
     locking = Turns(1, trio.Semaphore)
-    for_apps = Dav(is_for_apps=True, locking=locking)
+    for_apps = Dav(is_for_apps=True, locking=locking, checksums=checksums)
     chunks = Chunks(for_apps, spaces)
-    api.mount("/dav", Dav(locking=locking))
+    api.mount("/dav", Dav(locking=locking, checksums=checksums))
     api.mount("/remote.php/webdav", for_apps)
     api.mount("/remote.php/dav/files/{user}", for_apps)
     api.mount("/remote.php/dav/uploads/{user}", chunks)

@@ -45,7 +45,7 @@ class ContentTags:
     def __init__(self, ledger: Ledger, cutoff: Cutoff) -> None:
         self._ledger = ledger
         self._cutoff = cutoff
-        self._hashes: LRUCache[Inode, str] = LRUCache(HASHES_MAX)
+        self._hashes: LRUCache[tuple[Inode, int], str] = LRUCache(HASHES_MAX)
 
     def tag(self, row: Inode) -> str:
         """The ETag, without quotes."""
@@ -56,16 +56,23 @@ class ContentTags:
 
     def contents(self, row: Inode) -> str:
         """A hash that changes with each change of the contents."""
-        if known := self._hashes.get(row):
+        return self._hash(row, 8)
+
+    def fingerprint(self, row: Inode) -> str:
+        """The same, and so long that nobody can make two files with other contents and one fingerprint."""
+        return self._hash(row, 32)
+
+    def _hash(self, row: Inode, size_bytes: int) -> str:
+        if known := self._hashes.get((row, size_bytes)):
             return known
         local = self._ledger.local
         regions = sorted(local.regions(row.ino)) if row.is_file else []
         extents = [each for region in regions for each in local.extents(row.ino, region)]
-        digest = blake2b(b"%d" % row.size, digest_size=8)
+        digest = blake2b(b"%d" % row.size, digest_size=size_bytes)
         for run in _runs(extents):
             digest.update(struct.pack("<4Q", *run))
         if len(extents) > MANY_EXTENTS:
-            self._hashes[row] = digest.hexdigest()
+            self._hashes[row, size_bytes] = digest.hexdigest()
         return digest.hexdigest()
 
 

@@ -74,6 +74,11 @@ class NewFile:
         return self.size + self._held_bytes
 
     @property
+    def files(self) -> Files:
+        """The space of the file."""
+        return self._files
+
+    @property
     def is_lost(self) -> bool:
         """Whether its space was closed meanwhile, because the right to it has ended or after an error."""
         return self._files.is_closed

@@ -58,3 +58,7 @@ class Checksums:
             found = self._hashes[kind].hexdigest() if kind in HASHES else f"{self._adler:x}"
             if found.lstrip("0") != value.lstrip("0"):
                 raise Refused(Code.INVALID, f"the file does not match its {kind} checksum: send it again")
+
+    def computed(self) -> dict[str, str]:
+        """The hashes of the bytes, by their names in ``oc:checksums``. Adler-32 is too weak to tell files apart."""
+        return {kind.upper(): each.hexdigest() for kind, each in self._hashes.items()}

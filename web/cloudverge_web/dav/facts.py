@@ -4,10 +4,12 @@ from typing import Final
 
 from cachetools import LRUCache
 
-from cloudverge_client.api.files import Files, Path
+from cloudverge_client.api.files import Files, Path, unless_gone
+from cloudverge_client.pacing import paced
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import at_moment
+from cloudverge_web.dav.checksumstore import ChecksumStore, key_of
 from cloudverge_web.favourites import favourites_in
 from cloudverge_web.thumbnails import has_thumbnail
 from cloudverge_web.visits import Visit
@@ -39,10 +41,12 @@ def permissions_of(files: Files, inode: Inode, inner: Path) -> str:
 
 
 class Facts:
-    """Call ``load`` before ``value``, and ``load_sizes`` before ``size``."""
+    """Call ``load`` before ``value``, ``load_sizes`` before ``size``, and ``load_checksums`` before ``checksums``."""
 
-    def __init__(self, visit: Visit, sizes: Sizes) -> None:
-        self._visit, self._known = visit, sizes
+    def __init__(self, visit: Visit, sizes: Sizes, store: ChecksumStore | None = None) -> None:
+        self._visit, self._known, self._store = visit, sizes, store or ChecksumStore()
+        self._listed: dict[Files, set[tuple[int, str]]] = {}  # files, by inode number and ETag
+        self._checksums: dict[tuple[Files, int, str], str] = {}
         self._wanted: dict[Files, dict[int, tuple[int, int, str]]] = {}
         self._sizes: dict[tuple[Files, int], int] = {}
         self._shares: dict[tuple[int, int], set[int]] = {}
@@ -65,9 +69,29 @@ class Facts:
         self.is_loaded = True
 
     def expect(self, files: Files, inode: Inode, tag: str) -> None:
-        """The size of this folder may be asked for. Then those of all folders of a space take one request."""
+        """A folder's size or a file's checksums may be asked for. Then those of a whole list are loaded at once."""
         if inode.is_dir:
             self._wanted.setdefault(files, {})[inode.ino] = files.session.space, number_of(files, inode), tag
+        else:
+            self._listed.setdefault(files, set()).add((inode.ino, tag))
+
+    def checksums(self, files: Files, inode: Inode, tag: str) -> str | None:
+        """The checksums of the contents with this ETag: empty if none are known, and None if they are not loaded."""
+        return "" if inode.is_dir else self._checksums.get((files, inode.ino, tag))
+
+    async def load_checksums(self, files: Files) -> None:
+        """Load the checksums of the expected files of one space."""
+
+        def key_if_unchanged(ino: int, tag: str) -> bytes:
+            row = files.fs.view.row(ino)
+            return key_of(files, row) if files.tag(row) == tag else b""
+
+        keys = dict.fromkeys(self._listed.pop(files, ()), b"")
+        async for ino, tag in paced(keys):
+            with unless_gone():
+                keys[ino, tag] = await files.fs.runner.retry(key_if_unchanged, ino, tag)
+        found = await self._store.find(list(keys.values()))
+        self._checksums.update(((files, *each), found.get(key, "")) for each, key in keys.items())
 
     def size(self, files: Files, inode: Inode) -> int | None:
         """The bytes of a file, or of all files in a folder; None if that is not loaded."""

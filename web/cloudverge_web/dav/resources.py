@@ -72,6 +72,7 @@ SAFE: Final = "/!*'(),$-_|."
 OC: Final = "{http://owncloud.org/ns}"
 NC: Final = "{http://nextcloud.org/ns}"
 FAVOURITE: Final = OC + "favorite"
+CHECKSUMS: Final = OC + "checksums"
 WINDOWS_TIME: Final = "{urn:schemas-microsoft-com:}Win32LastModifiedTime"
 TIMES: Final = (WINDOWS_TIME, "{DAV:}lastmodified")  # with which clients set the time of a file
 
@@ -211,11 +212,23 @@ class Resource(_DAVResource):  # type: ignore[misc]
             return formatdate(self.get_last_modified(), usegmt=True)
         if name.startswith("{DAV:}"):
             return super().get_property_value(name)
+        if name == CHECKSUMS:
+            return self._checksums()
         if name.startswith((OC, NC)) and (value := self._of_apps(name)) is not None:
             return value
         if not self._is_alone:
             raise DAVError(HTTP_NOT_FOUND)
         return self._stored(name)
+
+    def _checksums(self) -> Any:  # noqa: ANN401  # an XML element
+        """Only what the server has verified, and never an attribute of the file, which any client can set."""
+        if self._facts.checksums(self.files, self.inode, self._tag) is None:
+            call(self._facts.load_checksums, self.files)
+        if not (text := self._facts.checksums(self.files, self.inode, self._tag)):
+            raise DAVError(HTTP_NOT_FOUND)
+        element = etree.Element(CHECKSUMS)
+        etree.SubElement(element, OC + "checksum").text = text
+        return element
 
     def _stored(self, name: str) -> Any:  # noqa: ANN401  # an XML element
         """A mount can put anything into the attribute, such as the XML of another property."""
@@ -261,7 +274,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
             return self._set_time(value.text or "", dry_run=dry_run)
         if name.startswith("{DAV:}"):
             raise DAVError(HTTP_FORBIDDEN)
-        if dry_run:
+        if dry_run or name == CHECKSUMS:  # rclone sends the checksum with each new time, and needs a success
             return
         if name == FAVOURITE:
             return self._set_favourite(value)
@@ -322,6 +335,8 @@ class Resource(_DAVResource):  # type: ignore[misc]
             await facts.load()
         if names and OC + "size" in names and facts.size(self.files, self.inode) is None:
             await facts.load_sizes(self.files)
+        if names and CHECKSUMS in names and facts.checksums(self.files, self.inode, self._tag) is None:
+            await facts.load_checksums(self.files)
 
     def get_member_names(self) -> list[str]:
         """Their names."""

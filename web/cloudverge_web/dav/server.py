@@ -30,6 +30,7 @@ from cloudverge_client.api.upload import NewFile
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.typed import user_of
 from cloudverge_web.dav.announced import Checksums, check_length, time_ns_of
+from cloudverge_web.dav.checksumstore import ChecksumStore, key_of
 from cloudverge_web.dav.errors import for_apps, message_in
 from cloudverge_web.dav.facts import SIZES_MAX, Facts, Sizes
 from cloudverge_web.dav.locking import check_locks, note_lock
@@ -111,12 +112,19 @@ class Dav:
     ``locking``: one turn for each space, in which a lock is checked and taken. All addresses share it.
     """
 
-    def __init__(self, *, is_for_apps: bool = False, locking: Turns | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        is_for_apps: bool = False,
+        locking: Turns | None = None,
+        checksums: ChecksumStore | None = None,
+    ) -> None:
         self._is_for_apps = is_for_apps
         self._threads = trio.CapacityLimiter(THREADS)
         self._turns = Turns(THREADS_EACH, trio.Semaphore)
         self._apps: LRUCache[tuple[str, str], WsgiDAVApp] = LRUCache(USERS_MAX)
         self._sizes: Sizes = LRUCache(SIZES_MAX)
+        self._checksums = checksums or ChecksumStore()
         self._locking = locking or Turns(1, trio.Semaphore)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -174,7 +182,16 @@ class Dav:
             check_length(request.headers, "x-expected-entity-length", new.received)
             check_length(request.headers, "oc-total-length", new.received)
             checksums.check()
+            await self.keep_checksums(new, checksums)
             return await self.store(request, prefix, path, tree, new)
+
+    async def keep_checksums(self, new: NewFile, checksums: Checksums) -> None:
+        """Store the checksums of all bytes of an upload, before the file gets a name and others can change it."""
+        if computed := checksums.computed():
+            await new.store()
+            files = new.files
+            key = await files.fs.runner.retry(lambda: key_of(files, files.fs.view.row(new.inode.ino)))
+            await self._checksums.add(key, computed)
 
     async def store(self, request: Request, prefix: str, path: Path, tree: Tree, new: NewFile) -> Response:
         """Give a file that has arrived its name, if WsgiDAV finds that this is allowed."""
@@ -202,7 +219,7 @@ class Dav:
         if app is None:
             app = self._apps[visit.who.key, prefix] = _make_app(prefix, is_for_apps=self._is_for_apps)
         environ |= {TREE: tree, ADDED: [], "wsgidav.auth.user_name": visit.device.key}
-        environ[FACTS] = Facts(visit, self._sizes)
+        environ[FACTS] = Facts(visit, self._sizes, self._checksums)
         keeper, path = app.lock_manager.storage, plain_names(environ["PATH_INFO"])
         async with self._turns.of(visit.who.key), AsyncExitStack() as stack:
             if is_lock := environ["REQUEST_METHOD"] == "LOCK":

@@ -176,7 +176,9 @@ class Chunks:
                     await new.append(part)
                 finally:
                     await part.close()  # now, because both count for the quota
-            await _verify(new, Checksums(request.headers))
+            checksums = Checksums(request.headers)
+            await _verify(new, checksums)
+            await self._dav.keep_checksums(new, checksums)
             response = await self._dav.store(request, prefix, path, tree, new)
         if response.status_code == LOCKED:  # rclone would repeat the request, and take the 404 for success
             response.status_code = 409
