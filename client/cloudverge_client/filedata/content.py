@@ -277,6 +277,8 @@ class Content:
         file.write(offset, data, self._seq)
         self._budget.charge(file.weight - before)
         self._uploader.wrote(file)
+        if self._troubles.failed_reads:  # the kernel may serve all later reads from its cache
+            self._troubles.read_succeeded(ino, offset, length)
 
     def _new_file(self, ino: InodeId) -> DirtyFile:
         file = self._files[ino] = DirtyFile(ino)

@@ -4,5 +4,5 @@ Reading order: ``durability`` (counts receipts, pure) and ``rows`` (chunks in th
 ``servers`` and ``connections`` (the chunkservers); ``placement`` (selects servers for a chunk, pure); ``allocate`` and
 ``rangetickets`` (requests of mounts); ``sealplan`` (decides the final length, pure) and ``seal``; ``digests`` (compares
 copies); ``counts`` (for operators); ``shortage`` (whether the disks lack room, pure);
-``objects``, ``partial`` and ``buckets`` (chunks in buckets).
+``partial`` (chunks with lost blocks); ``objects`` and ``buckets`` (chunks in buckets).
 """
