@@ -29,6 +29,9 @@ def test_every_metric_in_the_rules_and_in_the_dashboard_exists(cluster):
     mount = cluster.mount()
     (mount / "file").write_bytes(b"content")
     mount.sync()
+    wait_until(
+        lambda: "cloudverge_live_bytes{" in metrics(cluster)["metaserver-1"], 60, "the chunk is counted"
+    )
     found = metrics(cluster)
     assert {"auth", "metaserver-1", "chunkserver-1"} <= found.keys()
     known = {line.split("{")[0].split(" ")[0] for text in found.values() for line in text.splitlines()}
