@@ -29,8 +29,23 @@ def copies_of(stored, spot):
     return list(stored.cluster.home.glob(f"chunkserver-*/chunks/*/{spot.paths[0].name}"))
 
 
+def is_broken(stored, name):
+    try:
+        assert stored.read(name) == stored.files[name]
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        return True
+    return False
+
+
+def is_quiet(mount):
+    status = mount.status()
+    return not any(status.get(key) for key in ("has_unreadable_files", "degraded", "problems"))
+
+
 def test_the_disk_with_the_last_copy_is_drained_and_the_alarm_ends_when_the_file_is_replaced(stored):
-    cluster, spot = stored.cluster, stored.spot("large", 1 << 20)
+    cluster, spot = stored.cluster, stored.spot("small-15")
     cluster.down()
     _flip(spot.paths[0], spot.offset)
     for path in spot.paths[1].parent.glob(f"{spot.paths[1].stem}.*"):
@@ -42,28 +57,28 @@ def test_the_disk_with_the_last_copy_is_drained_and_the_alarm_ends_when_the_file
     spot.paths[0].unlink()
 
     mount = stored.mount_cold()
-    with pytest.raises(OSError) as caught:
-        stored.read("large")
-    assert caught.value.errno == errno.EIO
-    wait_until(
-        lambda: "some bytes of large:" in str(mount.status()["problems"]), WITHIN_S, "the file is named"
-    )
-    assert try_program("cv", "doctor", mount.path).stdout.splitlines()[:-1] == [
-        "large: no server can give 65,536 of its bytes"
-    ]
+    broken = sorted(name for name in stored.files if is_broken(stored, name))
+    assert "small-15" in broken
+    assert not {"small-1", "small-29"} & {*broken}, "only the files in that block are affected"
+    named = f"some bytes of {broken[0]}"
+    wait_until(lambda: named in str(mount.status()["problems"]), WITHIN_S, "the files are named")
+    listed = try_program("cv", "doctor", mount.path).stdout.splitlines()[:-1]
+    assert sorted(line.partition(": no server can give")[0] for line in listed) == broken
     assert try_program("cv", "doctor", mount / "small-1").returncode == 0
 
     program("cv", "snapshot", mount.path, "monday")
-    (mount / "large").write_bytes(stored.files["large"])
+    for name in broken:
+        (mount / name).write_bytes(stored.files[name])
     mount.sync()
-    stored.assert_all_is_right()
-    wait_until(lambda: not mount.status()["has_unreadable_files"], WITHIN_S, "the alarm ends")
-    assert mount.status()["degraded"] == []
-    assert "all chunks have all their copies" in cv(stored, "repairs").stdout
+    wait_until(lambda: "have all their copies" in cv(stored, "repairs").stdout, WITHIN_S, "the alarm ends")
+    wait_until(lambda: is_quiet(mount), WITHIN_S, "the mount has no problem left")
     checked = cv(stored, "fsck")
     assert (checked.returncode, "1 chunk has lost blocks" in checked.stdout) == (0, True), checked
+    mount = stored.mount = cluster.remount_cold(mount)
+    stored.assert_all_is_right()
+    assert is_quiet(mount), "reading ahead into the lost block raises no alarm"
     with pytest.raises(OSError, match="Input/output"):
-        (mount / ".snapshots" / "monday" / "large").read_bytes()
+        (mount / ".snapshots" / "monday" / "small-15").read_bytes()
 
 
 def test_the_last_copy_outlasts_a_bad_sector_in_its_checksums(stored):
