@@ -68,16 +68,7 @@ def make_right_routes(services: Services) -> APIRouter:
     router = APIRouter(responses=refusals(401))
     _add_links(router, services)
     _add_directory(router, services)
-
-    @router.post("/v1/tickets", responses=refusals(404))
-    async def ticket(request: Request, body: bodies.TicketFor) -> bodies.Ticket:
-        """An identity ticket for one of your spaces, or for a grant."""
-        caller = caller_of_request(request)
-        if body.grant:
-            right = await tickets.for_grantee(services.pool, caller, GrantId(body.grant))
-        else:
-            right = await tickets.for_member(services.pool, caller, body.space)
-        return signed_ticket(services, right)
+    _add_tickets(router, services)
 
     @router.post("/v1/grants", status_code=201, responses=refusals(403, 404, 429, 507))
     async def give(request: Request, body: bodies.NewGrant) -> bodies.GrantMade:
@@ -116,6 +107,18 @@ def make_right_routes(services: Services) -> APIRouter:
         return Fine()
 
     return router
+
+
+def _add_tickets(router: APIRouter, services: Services) -> None:
+    @router.post("/v1/tickets", responses=refusals(404))
+    async def ticket(request: Request, body: bodies.TicketFor) -> bodies.Ticket:
+        """An identity ticket for one of your spaces, or for a grant."""
+        caller = caller_of_request(request)
+        if body.grant:
+            right = await tickets.for_grantee(services.pool, caller, GrantId(body.grant))
+        else:
+            right = await tickets.for_member(services.pool, caller, body.space)
+        return signed_ticket(services, right)
 
 
 def _add_directory(router: APIRouter, services: Services) -> None:
