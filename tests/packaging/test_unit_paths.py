@@ -27,7 +27,7 @@ def pack(tree, version):
 
 def trees_of_units(folder):
     write_packaged(folder / "server")
-    shutil.copytree(SOURCE / "client/usr/lib/systemd", folder / "client/usr/lib/systemd")
+    shutil.copytree(SOURCE / "client/usr/lib/systemd", folder / "client/usr/lib/systemd", symlinks=True)
     return folder / "client", folder / "server"
 
 
@@ -50,7 +50,8 @@ def test_an_upgrade_from_units_below_lib_keeps_all_units_and_what_is_enabled(tmp
     def install(*packages):
         options = f"--root={root}", f"--log={tmp_path}/log", "--force-not-root", "--force-bad-path"
         subprocess.run(["dpkg", *options, "--install", *packages], check=True, capture_output=True)
-        return {path.name: path.read_text() for path in (root / "usr/lib/systemd/system").iterdir()}
+        units = root / "usr/lib/systemd/system"
+        return {str(path.relative_to(units)): path.read_text() for path in units.rglob("*.service")}
 
     released = trees_of_units(tmp_path / "released")
     for tree in released:
@@ -58,4 +59,5 @@ def test_an_upgrade_from_units_below_lib_keeps_all_units_and_what_is_enabled(tmp
     before = install(pack(base, 1), *(pack(tree, 1) for tree in released))
     assert install(*(pack(tree, 2) for tree in trees_of_units(tmp_path / "new"))) == before
     assert {"cloudverge.service", "cloudverge-uploads.service"} < before.keys()
+    assert "multi-user.target.wants/cloudverge-uploads.service" in before, "nothing else starts it at boot"
     assert (root / "lib/systemd/system" / CLUSTER).is_file(), "systemctl enable has made a link to this path"
