@@ -165,9 +165,7 @@ class Dav:
                 target = await sent_path_at(tree, prefix, address, is_for_apps=self._is_for_apps)
                 is_rename = request.method == "MOVE" and target is not None and target[-1:] != sent[-1:]
                 target = target and await _stored_target(tree, target, path if is_rename else None)
-                if (
-                    is_rename and target == path
-                ):  # the client has asked for the form that the name has already
+                if is_rename and target == path:  # the name has the wanted form already
                     return await _found_in_place(tree, path)
                 environ |= _destination(prefix, address, target)
             return await self._run(prefix, environ, tree)
@@ -196,6 +194,7 @@ class Dav:
     async def store(self, request: Request, prefix: str, path: Path, tree: Tree, new: NewFile) -> Response:
         """Give a file that has arrived its name, if WsgiDAV finds that this is allowed."""
         mtime = request.headers.get("x-oc-mtime", "")
+        await new.store()  # this takes long, so names, folders and locks are looked up after it
         path = await tree.matched(path)  # the name may have arrived in another form during the upload
         environ = _environ_of(request, prefix, path, b"") | {
             "REQUEST_METHOD": "PUT",
@@ -210,7 +209,6 @@ class Dav:
                 environ["HTTP_IF_NONE_MATCH"] = "*"
         if "HTTP_IF_MATCH" not in environ and _names_what_it_replaces(request.headers):
             environ["HTTP_IF_NONE_MATCH"] = "*"
-        await new.store()  # this takes long, so folders and locks are looked up after it
         return await self._run(prefix, environ, tree)
 
     async def _run(self, prefix: str, environ: Environ, tree: Tree) -> Response:
