@@ -104,7 +104,7 @@ async def _values_of(people: People, tab: str, before: int) -> dict[str, Any]:
             return {"teams": [each for each in await measured_spaces(people) if each.kind == "team"]}
         case "invitations":
             return {
-                "invites": [each for each in await people.invites() if each.state == "open"],
+                "invites": [each for each in await people.invites() if each.state in ("open", "paused")],
                 "teams": [
                     each for each in await people.spaces() if each.kind == "team" and each.role == "owner"
                 ],
