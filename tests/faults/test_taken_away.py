@@ -151,9 +151,10 @@ def test_unshipped_work_is_kept_for_its_author_and_all_else_goes(kind, ann, bob)
     for number in range(written["note"]["count"]):
         text = NOTE.format(number=number).encode()
         assert text in (stored.get(f"work-{number}"), kept.get(f"work-{number}")), number
+    rest = kept.get("work.partial", kept.get("work", b""))  # partial if the servers have the file's start
     for number in range(written["write"]["count"]):  # the file that stayed open
         line, at = b"%015d\n" % number, number * 16
-        is_saved = line in (stored.get("work", b"")[at : at + 16], kept.get("work", b"")[at : at + 16])
+        is_saved = line in (stored.get("work", b"")[at : at + 16], rest[at : at + 16])
         assert is_saved, number
 
 
