@@ -390,10 +390,11 @@ class RemoteChanges(Subscriber):
         # A folder that has been loaded meanwhile would count as complete without the dropped names.
         await self._writer.drop(known | changed.keys(), names, lambda: self._check(touched))
         self._loader.generation += 1
-        # A recall makes the kernel forget names. But readers get none, and a restore of the servers sends none.
-        self._view.drop_in_kernel(
-            known, names if self._ledger.rights.read_only or not self._has_all_names else ()
-        )
+        # A recall makes the kernel forget names. But readers get none, nor does a mount that was asleep or offline,
+        # and a restore of the servers sends none.
+        was_away = self.is_outdated or not self._leases.is_valid()
+        was_recalled = self._has_all_names and not (was_away or self._ledger.rights.read_only)
+        self._view.drop_in_kernel(known, () if was_recalled else names)
         put()
         if len(wanted) < len(known):
             self._loader.forgot(known)
