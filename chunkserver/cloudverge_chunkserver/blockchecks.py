@@ -4,12 +4,16 @@ Whole blocks around the range are read, and each of them is verified before a by
 """
 
 from bisect import bisect_right
-from typing import NamedTuple
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 from cloudverge_chunkserver.chunks import View
 from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.errors import ChunkFault, Code, ProtocolFault
 from cloudverge_protocol.ids import BLOCK_BYTES, MAX_READ_BYTES
+
+# Stands for bytes that the disk did not give, and fails the checksum. Zeroes would pass for the zeroes of a file.
+_UNREAD: Final = b"\xd7"
 
 
 class Span(NamedTuple):
@@ -28,6 +32,21 @@ def plan_read(view: View, offset: int, length: int) -> Span:
     if length == 0 or start >= end:
         return Span(min(start, view.length // BLOCK_BYTES * BLOCK_BYTES), 0)
     return Span(start, end - start)
+
+
+def read_blocks(read: Callable[[int, int], memoryview], span: Span) -> memoryview:
+    """The bytes of ``span``, not yet verified. ``read`` takes an offset and a size, and may return fewer bytes.
+
+    One bad sector ends or fails a whole read. Each block is then read by itself, so that only one counts as damaged.
+    """
+    data = read(span.start, span.size)
+    if len(data) == span.size:
+        return data
+    blocks, end = bytearray(data[: len(data) // BLOCK_BYTES * BLOCK_BYTES]), span.start + span.size
+    for start in range(span.start + len(blocks), end, BLOCK_BYTES):
+        size = min(BLOCK_BYTES, end - start)
+        blocks += bytes(data if size == span.size else read(start, size)).ljust(size, _UNREAD)
+    return memoryview(blocks)
 
 
 def crcs_of(view: View, span: Span) -> tuple[int, ...]:

@@ -105,6 +105,18 @@ def _usable(held: Chunk | None, wanted: ReplicaFetch) -> _Own:
     return held if wanted.lost and held.header.space == wanted.space else None
 
 
+def _would_lose_bytes(held: Chunk, wanted: ReplicaFetch) -> bool:
+    """Whether a partial copy would drop bytes of ``held`` that may be the last copy of a lost block.
+
+    Such bytes have no usable checksums, or are the start of a lost block in which a shorter replica ends.
+    """
+    own = _usable(held, wanted)
+    if own is None:
+        return True
+    last, rest = divmod(own.length, BLOCK_BYTES)
+    return own.length < wanted.length and rest > 0 and last in wanted.lost
+
+
 class Fetcher:
     """Copies chunks from other chunkservers."""
 
@@ -155,8 +167,7 @@ class Fetcher:
             raise ChunkFault(Code.CHUNK_FULL, f"a chunk of {wanted.length} bytes cannot be")
         if held is not None and not isinstance(held, BrokenChunk) and held.header.epoch > wanted.epoch:
             raise Denied(Code.FENCED, f"chunk {wanted.chunk} is at epoch {held.header.epoch} here")
-        if wanted.lost and held is not None and _usable(held, wanted) is None:
-            # Its bytes cannot be verified now, but may be the last copy of a lost block.
+        if wanted.lost and held is not None and _would_lose_bytes(held, wanted):
             raise ChunkFault(Code.CONFLICT, f"a partial copy does not replace chunk {wanted.chunk} here")
         store = self._store
         store.capacity.check(store.disk.room(), store.claimed_bytes(), wanted.length)

@@ -90,6 +90,8 @@ class Replicas:
         if bad and (self.store.find(chunk) is None or self._has_changed_since(chunk, view)):
             return await self.verify(chunk)
         if {*bad} - {*(found.table.lost_blocks() if isinstance(found, SealedChunk) else ())}:
+            if {*self.store.damage.blocks(chunk)} - {*bad}:  # repair would give up blocks that are good again
+                self.store.damage.forget(chunk)
             self.store.report_bad(chunk, bad)
         else:
             self.store.damage.forget(chunk)

@@ -11,6 +11,7 @@ them.
 """
 
 import errno
+from functools import partial
 from itertools import groupby
 from typing import Final, NamedTuple
 
@@ -18,7 +19,14 @@ import structlog
 from cachetools import LRUCache
 
 from cloudverge_chunkserver.appendrules import Plan, check_body, no_chunk, plan_append
-from cloudverge_chunkserver.blockchecks import Span, bad_in_span, damaged, plan_read, without_unused
+from cloudverge_chunkserver.blockchecks import (
+    Span,
+    bad_in_span,
+    damaged,
+    plan_read,
+    read_blocks,
+    without_unused,
+)
 from cloudverge_chunkserver.capacity import Capacity
 from cloudverge_chunkserver.chunks import BrokenChunk, Chunk, OpenChunk, SealedChunk, View
 from cloudverge_chunkserver.damage import DamageList
@@ -307,7 +315,7 @@ class ChunkStore:
         if not span.size:
             return memoryview(b"")
         try:
-            return without_unused(view, span, self._bytes(chunk, span.start, span.size))
+            return without_unused(view, span, read_blocks(partial(self._bytes, chunk), span))
         except OSError as error:
             raise fault_of(error, chunk) from None
 

@@ -9,7 +9,14 @@ from typing import Final
 
 import msgspec
 
-from cloudverge_chunkserver.blockchecks import Span, bad_in_span, plan_read, unused_in, without_unused
+from cloudverge_chunkserver.blockchecks import (
+    Span,
+    bad_in_span,
+    plan_read,
+    read_blocks,
+    unused_in,
+    without_unused,
+)
 from cloudverge_chunkserver.chunks import OpenChunk, SealedChunk
 from cloudverge_chunkserver.datafolder import Membership
 from cloudverge_chunkserver.disk import Part
@@ -82,7 +89,7 @@ class Replica:
         view = self.held.view()
         for window in windows(ranges, READ_BYTES):
             span = plan_read(view, window[0][0], window[-1][1] - window[0][0])
-            data = without_unused(view, span, self._bytes(span.start, span.size))
+            data = without_unused(view, span, read_blocks(self._bytes, span))
             bad = [
                 (block * BLOCK_BYTES, (block + 1) * BLOCK_BYTES) for block in bad_in_span(view, span, data)
             ]

@@ -1,5 +1,7 @@
 """A copy can lack the blocks that no server has. They stay errors, and come back when a server has them."""
 
+import errno
+
 import pytest
 
 from cloudverge_chunkserver.disk import Part
@@ -64,6 +66,48 @@ async def test_a_partial_copy_has_all_other_blocks_and_is_damaged_after_a_restar
     await assert_lacks_only(cluster, 2, 4, 20)
     assert await server.replicas.verify(5) == (len(DATA), [4, 20])
     assert server.report().damaged == [], "its own disk is not to blame"
+
+
+@pytest.mark.parametrize("stops_early", [True, False])
+async def test_a_sector_that_the_disk_cannot_read_costs_only_its_block(cluster, monkeypatch, stops_early):
+    """Linux fails such a read, or returns the bytes before the sector."""
+    await sealed_on(cluster, 1)
+    server, sector = cluster.servers[1], 4 * BLOCK_BYTES + PAGE_BYTES
+    read = server.store.disk.read
+
+    def read_around(chunk, part, offset, size):
+        if part is not Part.DATA or not offset <= sector < offset + size:
+            return read(chunk, part, offset, size)
+        if stops_early:
+            return read(chunk, part, offset, sector - offset)
+        raise OSError(errno.EIO, "a bad sector")
+
+    monkeypatch.setattr(server.store.disk, "read", read_around)
+    monkeypatch.setattr(server.store.disk, "read_at_once", lambda *_: None)
+    assert await server.replicas.verify(5) == (len(DATA), [4])
+    await fetch(cluster, 2, 1, lost=(4,))
+    assert (await state_on(cluster, 1)).bad == (4,)
+    await assert_lacks_only(cluster, 2, 4)
+
+
+async def test_blocks_that_can_be_read_again_no_longer_count_as_damaged_beside_a_bad_one(cluster):
+    await sealed_on(cluster, 1)
+    flip(cluster, 1, 3, 4)
+    server = cluster.servers[1]
+    await server.replicas.verify(5)
+    server.store.disk.write(5, Part.DATA, 0, DATA[: 4 * BLOCK_BYTES])
+    await server.replicas.verify(5)
+    assert (await state_on(cluster, 1)).bad == (4,)
+
+
+async def test_a_partial_copy_does_not_replace_a_shorter_replica_that_ends_in_a_lost_block(cluster):
+    await sealed_on(cluster, 1)
+    flip(cluster, 1, 4)
+    await cluster.start(2)
+    client, start = await cluster.client(2), 4 * BLOCK_BYTES
+    await client.append(5, 0, DATA[: start + 1000], sync=True)
+    assert (await error_of(fetch(cluster, 2, 1, lost=(4,)))).code == Code.CONFLICT
+    assert (await client.read(5, start, 1000))[1] == DATA[start : start + 1000]
 
 
 async def test_a_block_that_is_not_named_as_lost_is_never_left_out(cluster):
