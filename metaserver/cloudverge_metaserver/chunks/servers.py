@@ -351,13 +351,14 @@ class Servers:
         A single server, which may belong to somebody else, cannot cause this. Servers that are away are not full.
         Nor are any while a bucket has room, even one that is away: writers can wait, and deleted history is gone.
         """
-        disks = _disks(await self.all())
+        disks = _disks(rows := await self.all())
         if not any(disk.is_low for disk in disks):
             return None
         async with self._database.connection() as connection:
             if await connection.fetchval(_MAY_LEAVE):
                 return None
-        return shortage_of(disks, await self.most_copies())
+        away = sum(row.state.silent for row in rows)  # each of them may have room for one copy
+        return shortage_of(disks, max(0, await self.most_copies() - away))
 
     async def is_full(self) -> bool:
         """Whether so many servers are full that new contents will soon have no place."""

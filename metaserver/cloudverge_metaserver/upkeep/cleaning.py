@@ -111,6 +111,8 @@ class Worth(NamedTuple):
 
 NORMAL: Final = Worth(64 * 1024 * 1024, 0.25, 0.33)
 TIGHT: Final = Worth(8 * 1024 * 1024, 0.0125, 0.125)  # if a server is getting full
+# History is deleted early until the disks have room. So its bytes must be freed, however large their space is.
+FULL: Final = TIGHT._replace(share_of_space=0.0)
 
 
 class Pages:
@@ -154,7 +156,9 @@ class Cleaning:
     async def run(self) -> bool:
         """Clean the space with the most unused bytes; returns whether that worked, because then there may be more."""
         is_tight = await self._servers.is_tight()
-        worth = TIGHT if is_tight else NORMAL
+        worth = NORMAL
+        if is_tight:
+            worth = FULL if await self._servers.is_full() else TIGHT
         async with self._database.connection() as connection:
             space = await connection.fetchval(_SPACES, *worth)
         grace_s = min(self._grace_s, TIGHT_GRACE_S) if is_tight else self._grace_s

@@ -102,6 +102,16 @@ async def test_a_cleaned_chunk_is_cleaned_again_when_more_is_unused(mount, clean
         assert bool((await clean()).cleaned) == (number < 8)
 
 
+async def test_a_full_disk_gets_the_room_of_deleted_files_also_in_a_large_space(world, mount, clean):
+    """Otherwise more and more history would be deleted early, and free nothing."""
+    _, files = await filled(mount, [10 << 20] * 4)
+    await mount.do(*(Unlink(1, b"%d" % n, files[n].ino, False, 1) for n in range(3)))
+    await world.sql("update meta.spaces set used_bytes = $1", 1 << 40)
+    assert not (await clean()).cleaned
+    await world.sql("update meta.servers set free_bytes = 0")
+    assert (await clean()).cleaned
+
+
 async def test_a_chunk_is_not_cleaned_while_its_writer_may_refer_to_it(world, mount, clean):
     _, files = await filled(mount, [PAGE_BYTES] * 10)
     await mount.do(*(Unlink(1, b"%d" % n, files[n].ino, False, 1) for n in range(9)))

@@ -148,3 +148,17 @@ async def test_a_space_is_told_when_its_quota_has_ended_history(world):
     assert "because it took too much of the quota" in problem
     assert "1 item of the trash" in problem
     assert (await trash(world), await problems(world)) == ([], [])
+
+
+async def test_one_full_server_costs_no_history_while_a_server_with_room_restarts(world):
+    await delete_a_file(await open_space(world), b"film", LARGE)
+    full, other = world.keys
+    away = await world.add_server()
+    world.database.steady_since_s -= 3600
+    await world.sql("update meta.servers set last_seen = now() - interval '1 min' where server = $1", away)
+    thinning = Thinning(world.database, world.servers, "all=1y,trash=1y")
+    for free, left in ((50 * GIB, [b"film"]), (0, [])):
+        await world.servers.beat(full, Heartbeat(GIB, 100 * GIB, 0, 0, False))
+        await world.servers.beat(other, Heartbeat(free, 100 * GIB, 0, 0, False))
+        await thinning.run()
+        assert await trash(world) == left
