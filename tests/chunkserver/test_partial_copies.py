@@ -1,16 +1,20 @@
 """A copy can lack the blocks that no server has. They stay errors, and come back when a server has them."""
 
 import errno
+import os
 
 import pytest
 
 from cloudverge_chunkserver.disk import Part
+from cloudverge_chunkserver.gateway.uploading import make_object
 from cloudverge_chunkserver.sidecar import LOST_CRC
+from cloudverge_offsite.chunkfiles import Replica
 from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.digests import differ
 from cloudverge_protocol.errors import Code
 from cloudverge_protocol.ids import BLOCK_BYTES, PAGE_BYTES
 from cloudverge_protocol.messages import FrameType, ReplicaClean, ReplicaDigest, ReplicaFetch, ReplicaStat
+from tests.buckets.stores import ACCESS
 from tests.chunkserver.test_damage import DATA, error_of, flip, sealed_on
 
 pytestmark = pytest.mark.anyio
@@ -88,6 +92,41 @@ async def test_a_sector_that_the_disk_cannot_read_costs_only_its_block(cluster, 
     await fetch(cluster, 2, 1, lost=(4,))
     assert (await state_on(cluster, 1)).bad == (4,)
     await assert_lacks_only(cluster, 2, 4)
+
+
+@pytest.mark.parametrize("stops_early", [True, False])
+async def test_a_recovery_from_a_storage_disk_reads_all_blocks_around_a_bad_sector(
+    cluster, monkeypatch, stops_early
+):
+    await sealed_on(cluster, 1)
+    await cluster.stop(1)
+    pread, sector = os.pread, 4 * BLOCK_BYTES + PAGE_BYTES
+
+    def read_around(descriptor, size, offset):
+        if not offset <= sector < offset + size:
+            return pread(descriptor, size, offset)
+        if stops_early:
+            return pread(descriptor, sector - offset, offset)
+        raise OSError(errno.EIO, "a bad sector")
+
+    replica = Replica(cluster.folder / "chunkserver-1", 5)
+    monkeypatch.setattr(os, "pread", read_around)
+    assert replica.lacks([(0, len(DATA))]) == [(4 * BLOCK_BYTES, 5 * BLOCK_BYTES)]
+    assert all(data == DATA[start : start + len(data)] for start, data in replica.read([(0, len(DATA))]))
+
+
+async def test_a_bucket_gets_no_object_from_a_partial_copy_unless_another_source_has_the_lost_block(cluster):
+    await sealed_on(cluster, 1, 3)
+    flip(cluster, 1, 4)
+    await fetch(cluster, 2, 1, lost=(4,))
+
+    def upload_from(*sources):
+        places, ticket = tuple(map(cluster.place, sources)), cluster.ticket("read", 5)
+        wanted = ReplicaFetch("", 5, cluster.space, 2, len(DATA), places, ticket)
+        return make_object(cluster.servers[1].links, wanted, ACCESS)
+
+    assert (await error_of(upload_from(2, 1))).code == Code.DAMAGED
+    assert len(await upload_from(2, 3)) > len(DATA)
 
 
 async def test_blocks_that_can_be_read_again_no_longer_count_as_damaged_beside_a_bad_one(cluster):
