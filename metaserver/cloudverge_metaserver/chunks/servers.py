@@ -357,7 +357,8 @@ class Servers:
         async with self._database.connection() as connection:
             if await connection.fetchval(_MAY_LEAVE):
                 return None
-        away = sum(row.state.silent for row in rows)  # each of them may have room for one copy
+        # Each of them may have room for one copy. A lost server may never return, and must not keep the others full.
+        away = sum(row.state.silent and not row.lost for row in rows)
         return shortage_of(disks, max(0, await self.most_copies() - away))
 
     async def is_full(self) -> bool:

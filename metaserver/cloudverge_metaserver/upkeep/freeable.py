@@ -8,10 +8,12 @@ counts the bytes of each chunk that the past refers to, and several states can r
 from collections.abc import Sequence
 from typing import Final
 
+from cloudverge_metaserver.chunks.digests import HAS_DIFFERING_COPY
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.keptstates import snapshots_by_chunk
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.upkeep.backups import keeps, needed_since
+from cloudverge_metaserver.upkeep.cleaning import FULL
 from cloudverge_metaserver.upkeep.roomplan import Freeable
 from cloudverge_protocol.ids import ServerId, SpaceId
 
@@ -58,6 +60,34 @@ _HELD: Final = f"""
     select b.name, b.taken_at, sum(c.on_disks)::bigint from held c join meta.backups b on {keeps("c.unused_at")}
     group by b.name order by taken_at nulls first
 """  # noqa: S608
+# Cleaning may fail on damaged replicas, and skips chunks that are in a bucket or have a differing copy.
+_CLEANABLE_COPIES: Final = f"""(
+    select count(*) from meta.replicas r where r.chunk = c.chunk and r.state = 2 and r.server + 0 = any($1::bigint[])
+        and not exists (select from meta.objects o where o.chunk = c.chunk and o.state <> 1)
+        and not {HAS_DIFFERING_COPY}
+)"""  # noqa: S608
+_UNSEARCHED: Final = "coalesce(c.kept_bytes + c.past_bytes, c.sealed_length) - c.live_bytes"
+# The two steps of ``deadchunks`` (dead chunks, doomed replicas), and of ``cleaning`` (pages to find, pages to free).
+_RELEASED: Final = f"""
+    select coalesce(sum(size), 0)::bigint from (
+        select c.sealed_length * {_COPIES} as size from meta.chunks c
+        where c.state in (2, 3) and c.live_bytes = 0 and c.pinned_by is null and not {needed_since("c.idle_since")}
+        union all
+        select c.sealed_length from meta.replicas r join meta.chunks c on c.chunk = r.chunk
+        where r.state = 6 and r.server + 0 = any($1::bigint[])
+        union all
+        select sum(({_UNSEARCHED}) * {_CLEANABLE_COPIES}) from meta.chunks c
+        where c.state = 2 and c.pinned_by is null and c.live_bytes > 0
+            and {_UNSEARCHED} > {FULL.share_of_chunk} * c.sealed_length and not {needed_since("now()")}
+        group by c.space having sum({_UNSEARCHED}) > {FULL.unused_bytes}
+        union all
+        select {_NOT_PRESENT} * {_CLEANABLE_COPIES} from meta.chunks c
+        where c.state = 2 and exists (
+            select from meta.unused_pages u
+            where u.chunk = c.chunk and u.waits_for is null and not {needed_since("u.found_at")}
+        )
+    ) released
+"""  # noqa: S608
 
 _Counted = tuple[int, list[int]]  # the size with snapshots, and their numbers
 
@@ -71,15 +101,16 @@ class Measuring:
         self._known: dict[SpaceId, tuple[_Counted, int]] = {}
 
     async def everything(self, servers: Sequence[ServerId]) -> Freeable:
-        """The holds of daily backups, and the history of all spaces."""
+        """The holds of daily backups, the history of all spaces, and what is released already."""
         async with self._database.snapshot() as connection:
+            released = await connection.fetchval(_RELEASED, servers)
             total, *holds = await connection.fetch(_HELD, servers)
             history = {
                 space: await self._without_snapshots(connection, servers, space, (size, snapshots))
                 for space, size, snapshots in await connection.fetch(_OF_ALL, servers)
             }
         self._known = {space: known for space, known in self._known.items() if space in history}
-        return Freeable(total["size"], {row["name"]: row["size"] for row in holds}, history)
+        return Freeable(total["size"], {row["name"]: row["size"] for row in holds}, history, released)
 
     async def with_snapshots(self, servers: Sequence[ServerId], space: SpaceId) -> int:
         """The history of one space, quickly. Thinning leaves snapshots alone, so this falls by what it has released."""

@@ -12,13 +12,12 @@ from cloudverge_metaserver.chunks.shortage import Shortage
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.earlylosses import Loss, Reason, record_loss, set_warning
 from cloudverge_metaserver.upkeep.freeable import Measuring
-from cloudverge_metaserver.upkeep.roomplan import Plan, plan_room
+from cloudverge_metaserver.upkeep.roomplan import Plan, Wait, plan_room
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.retention import DAY_S
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-REPORTED_AFTER_S: Final = 20.0  # released bytes have been freed by then, and the servers have said so
 STEPS_MAX: Final = 200  # in one space and pass; they reach from ten years to the last second
 
 _END_HOLD: Final = """
@@ -35,25 +34,27 @@ class MakingRoom:
     ) -> None:
         self._database, self._servers, self._delete_oldest = database, servers, delete_oldest
         self._measuring = Measuring(database)
-        self._released: list[tuple[float, int]] = []  # when, and how many bytes
+        self._wait = Wait()
 
     async def run(self) -> bool:
         """Take one step; returns whether anything was deleted, because then more may be needed."""
+        now_s = time.monotonic()
         may_delete, shortage = await self._servers.must_give_way(), await self._servers.shortage()
         if shortage is None:
+            self._wait = Wait()
             await set_warning(self._database, is_due=False)
             return False
         before = await self._measuring.everything(shortage.servers)
-        self._released = [each for each in self._released if time.monotonic() < each[0] + REPORTED_AFTER_S]
-        plan = plan_room(shortage, before, sum(size for _, size in self._released))
+        self._wait = self._wait.after_seeing(before.released_bytes, shortage, now_s)
+        plan = plan_room(shortage, before)
         await set_warning(self._database, is_due=plan.warns)
-        if not may_delete:
+        if not may_delete or self._wait.lasts(now_s):
             return False
         if not await (self._end_hold(plan.hold) if plan.hold else self._delete_history(shortage, plan)):
             return False
         # History that a daily backup still holds is part of both totals, so the next step ends that hold.
         after = await self._measuring.everything(shortage.servers)
-        self._released.append((time.monotonic(), max(0, before.total_bytes - after.total_bytes)))
+        self._wait = Wait().after_seeing(before.total_bytes - after.total_bytes, shortage, time.monotonic())
         return True
 
     async def _end_hold(self, name: str) -> bool:

@@ -3,6 +3,7 @@
 All sizes are the bytes that a deletion would free on the disks with little room, with all their copies.
 """
 
+import math
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
@@ -10,7 +11,9 @@ from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES
 from cloudverge_metaserver.chunks.shortage import Shortage
 from cloudverge_protocol.ids import SpaceId
 
-NOTICEABLE: Final = 0.05  # of the free space
+NOTICEABLE: Final = 0.05  # of the free space, or of the space that is lacking
+REPORTED_AFTER_S: Final = 9.0  # the heartbeats of the servers have reported freed space by then
+WAIT_MAX_S: Final = 900.0
 
 
 class Freeable(NamedTuple):
@@ -18,11 +21,13 @@ class Freeable(NamedTuple):
 
     ``held_bytes``: deleted contents that only daily backups still keep. ``holds``: how much of this each backup keeps,
     the oldest backup first. ``history``: the trash and the earlier states of each space, without named snapshots.
+    ``released_bytes``: contents that nothing keeps any more, and that the background jobs have yet to free.
     """
 
     held_bytes: int
     holds: Mapping[str, int]
     history: Mapping[SpaceId, int]
+    released_bytes: int = 0
 
     @property
     def total_bytes(self) -> int:
@@ -38,12 +43,33 @@ class Plan(NamedTuple):
     wanted_bytes: int = 0
 
 
-def plan_room(shortage: Shortage, freeable: Freeable, coming_bytes: int = 0) -> Plan:
-    """The next step. ``coming_bytes`` were released a moment ago, and the servers do not report them as free yet."""
+class Wait(NamedTuple):
+    """No history goes until released space has been freed, and the servers have reported that.
+
+    Freeing can fail for good, and users can release more all the time. So a wait ends after ``WAIT_MAX_S`` (I23).
+    Each deletion of history begins a new one.
+    """
+
+    began_s: float = -math.inf
+    freed_s: float = -math.inf  # since then, nothing noticeable is left to free; infinite while something is
+
+    def after_seeing(self, released_bytes: int, shortage: Shortage, now_s: float) -> "Wait":
+        """The state after a measurement."""
+        if 0 < NOTICEABLE * shortage.lacking_bytes <= released_bytes:
+            return Wait(self.began_s if now_s < self.freed_s + REPORTED_AFTER_S else now_s, math.inf)
+        return Wait(self.began_s, min(self.freed_s, now_s))
+
+    def lasts(self, now_s: float) -> bool:
+        """Whether history must stay for now."""
+        return now_s < min(self.began_s + WAIT_MAX_S, self.freed_s + REPORTED_AFTER_S)
+
+
+def plan_room(shortage: Shortage, freeable: Freeable) -> Plan:
+    """The next step, which is taken when no ``Wait`` lasts."""
     noticeable = max(CHUNK_AT_LEAST_BYTES, int(NOTICEABLE * shortage.free_bytes))
     if freeable.total_bytes < max(noticeable, shortage.least_bytes):
         return Plan()
-    if shortage.lacking_bytes <= coming_bytes:
+    if not shortage.lacking_bytes:
         return Plan(warns=True)
     sizes: dict[SpaceId | None, int] = {None: freeable.held_bytes}
     sizes.update(freeable.history.items())
@@ -54,7 +80,7 @@ def plan_room(shortage: Shortage, freeable: Freeable, coming_bytes: int = 0) -> 
     return Plan(
         warns=True,
         spaces=tuple(each for each in sources if each is not None),
-        wanted_bytes=max(noticeable, shortage.lacking_bytes - coming_bytes),
+        wanted_bytes=max(noticeable, shortage.lacking_bytes),
     )
 
 

@@ -11,6 +11,7 @@ from cloudverge_protocol.messages import Snapshot
 from cloudverge_protocol.operations import ChunkDone, Unlink
 from tests.metaserver.conftest import GIB, NOW_NS, identity, keep_history
 from tests.metaserver.upkeep.test_backups import back_up
+from tests.metaserver.upkeep.test_cleaning import filled
 
 pytestmark = pytest.mark.anyio
 
@@ -162,3 +163,52 @@ async def test_one_full_server_costs_no_history_while_a_server_with_room_restart
         await world.servers.beat(other, Heartbeat(free, 100 * GIB, 0, 0, False))
         await thinning.run()
         assert await trash(world) == left
+
+
+async def test_history_gives_way_once_the_only_other_server_is_lost(world):
+    await delete_a_file(await open_space(world), b"film", LARGE)
+    await world.sql("update meta.spaces set replicas = 1")
+    world.database.steady_since_s -= 3600
+    _, lost = world.keys
+    await world.sql("update meta.servers set free_bytes = $1", GIB // 4)
+    await world.sql("update meta.servers set last_seen = now() - interval '1 h' where server = $1", lost)
+    await Thinning(world.database, world.servers, "all=1y,trash=1y").run()
+    assert await trash(world) == []
+
+
+RELEASED = {
+    "a dead chunk": ["update meta.chunks set live_bytes = 0 where chunk = $1"],
+    "doomed replicas": ["update meta.replicas set state = 6 where chunk = $1"],
+    "pages to be found": ["update meta.chunks set live_bytes = 4096 where chunk = $1"],
+    "pages to be freed": [
+        "update meta.chunks set live_bytes = 4096, kept_bytes = 4096 where chunk = $1",
+        "insert into meta.unused_pages (chunk, found_at, pages) values ($1, now(), '')",
+    ],
+}
+
+
+async def release(world, kind):
+    """The trash has a film, and the bytes of another file are on their way out. Returns the chunk of these."""
+    mount = await open_space(world)
+    await delete_a_file(mount, b"film", LARGE)
+    chunk, _ = await filled(mount, [LARGE])
+    for statement in RELEASED[kind]:
+        await world.sql(statement, chunk)
+    return chunk
+
+
+@pytest.mark.parametrize("kind", RELEASED)
+async def test_no_history_goes_until_released_space_has_been_freed(world, kind):
+    chunk = await release(world, kind)
+    await thin(world, NEEDED - 100 * MIB)
+    assert (await trash(world), await problems(world)) == ([b"film"], [AT_RISK])
+    await world.sql("delete from meta.replicas where chunk = $1", chunk)
+    await thin(world, NEEDED - 100 * MIB)
+    assert await trash(world) == []
+
+
+@pytest.mark.parametrize("kind", ["pages to be found", "pages to be freed"])
+async def test_history_does_not_wait_for_the_cleaning_of_damaged_replicas(world, kind):
+    await world.sql("update meta.replicas set state = 4 where chunk = $1", await release(world, kind))
+    await thin(world, NEEDED - 100 * MIB)
+    assert await trash(world) == []

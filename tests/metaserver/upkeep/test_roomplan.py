@@ -1,10 +1,19 @@
 """History goes early only if the disks lack free bytes, and only the history whose deletion makes room."""
 
+import math
+
 import pytest
 
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.shortage import Disk, Shortage, shortage_of
-from cloudverge_metaserver.upkeep.roomplan import Freeable, Plan, plan_room
+from cloudverge_metaserver.upkeep.roomplan import (
+    REPORTED_AFTER_S,
+    WAIT_MAX_S,
+    Freeable,
+    Plan,
+    Wait,
+    plan_room,
+)
 
 MIB, GIB = 1 << 20, 1 << 30
 
@@ -13,10 +22,10 @@ def disk(free, size, server=1, open_chunks=0):
     return Disk((ServerState(server, "host", 1, "", free, open_chunks),), size)
 
 
-def plan(free, history=None, holds=None, coming=0, size=100 * GIB):
+def plan(free, history=None, holds=None, size=100 * GIB):
     holds = holds or {}
     freeable = Freeable(max(holds.values(), default=0), holds, history or {})
-    return plan_room(shortage_of([disk(free, size)], 1), freeable, coming)
+    return plan_room(shortage_of([disk(free, size)], 1), freeable)
 
 
 @pytest.mark.parametrize(("free", "size"), [(13 * GIB, 100 * GIB), (40 * GIB, 4000 * GIB), (GIB, 2 * GIB)])
@@ -57,6 +66,36 @@ def test_the_oldest_backup_that_holds_much_goes_before_any_history():
     assert plan(GIB, {1: 30 * GIB}, holds) == Plan(warns=True, hold="tuesday")
 
 
-def test_bytes_that_are_being_freed_are_not_freed_twice():
-    assert plan(GIB, {1: 30 * GIB}, coming=GIB) == Plan(warns=True)
-    assert plan(GIB, {1: 30 * GIB}, coming=GIB // 2).wanted_bytes == GIB // 2
+def deletions(freed_after_s, released_by_users=0, frees=GIB):
+    """A model of an hour on a disk that lacks 1 GiB; returns the times at which history is deleted.
+
+    A deletion releases ``frees`` bytes. They are freed after ``freed_after_s``, and reported 6 s later.
+    """
+    wait, times = Wait(), []
+    for now_s in range(3600):
+        released = sum(frees for at_s in times if now_s < at_s + freed_after_s)
+        reported = sum(frees for at_s in times if now_s >= at_s + freed_after_s + 6)
+        shortage = Shortage(GIB + reported, 2 * GIB)
+        wait = wait.after_seeing(released + released_by_users * (now_s % 5 == 0), shortage, now_s)
+        if plan_room(shortage, Freeable(0, {}, {1: 30 * GIB})).spaces and not wait.lasts(now_s):
+            times.append(now_s)
+            wait = Wait().after_seeing(frees, shortage, now_s)
+    return times
+
+
+@pytest.mark.parametrize("freed_after_s", [0, 3, 60, 800])
+def test_one_deletion_that_makes_enough_room_is_the_only_one_however_slow_the_freeing_is(freed_after_s):
+    assert deletions(freed_after_s) == [0]
+
+
+def test_a_deletion_that_frees_too_little_is_followed_by_the_next_when_its_space_is_reported():
+    assert deletions(300, frees=GIB // 2) == [0, 300 + REPORTED_AFTER_S]
+
+
+def test_space_that_is_never_freed_delays_each_deletion_only_for_a_limited_time():
+    assert deletions(math.inf) == [turn * WAIT_MAX_S for turn in range(4)]
+
+
+@pytest.mark.parametrize(("released", "first_s"), [(MIB, 0), (GIB, WAIT_MAX_S)])
+def test_users_who_release_space_all_the_time_do_not_keep_the_disk_full(released, first_s):
+    assert deletions(3, released_by_users=released) == [first_s]
