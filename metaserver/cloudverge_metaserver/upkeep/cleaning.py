@@ -111,8 +111,8 @@ class Worth(NamedTuple):
 
 NORMAL: Final = Worth(64 * 1024 * 1024, 0.25, 0.33)
 TIGHT: Final = Worth(8 * 1024 * 1024, 0.0125, 0.125)  # if a server is getting full
-# History is deleted early until the disks have room. So its bytes must be freed, however large their space is.
-FULL: Final = TIGHT._replace(share_of_space=0.0)
+# History is deleted early until the disks have room. So its bytes must be freed, however few they are in their space.
+FULL: Final = TIGHT._replace(unused_bytes=0, share_of_space=0.0)
 
 
 class Pages:

@@ -11,6 +11,8 @@ from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.chunks.shortage import Shortage
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.earlylosses import Loss, Reason, record_loss, set_warning
+from cloudverge_metaserver.database.keptstates import cluster_time_s
+from cloudverge_metaserver.upkeep.exclusive import Selection, find_exclusive, select_oldest
 from cloudverge_metaserver.upkeep.freeable import Measuring
 from cloudverge_metaserver.upkeep.roomplan import Plan, Wait, plan_room
 from cloudverge_protocol.ids import SpaceId
@@ -18,7 +20,7 @@ from cloudverge_protocol.retention import DAY_S
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-STEPS_MAX: Final = 200  # in one space and pass; they reach from ten years to the last second
+STEPS_MAX: Final = 20  # in one space and pass; one is enough unless very many files must go
 
 _END_HOLD: Final = """
     update meta.backups set keeps_until = clock_timestamp()
@@ -27,12 +29,12 @@ _END_HOLD: Final = """
 
 
 class MakingRoom:
-    """``delete_oldest`` deletes a part of a space's history above an age, and returns whether there was any."""
+    """``delete`` deletes a part of a space's history, and returns False if that must wait."""
 
     def __init__(
-        self, database: Database, servers: Servers, delete_oldest: Callable[[SpaceId, float], Awaitable[bool]]
+        self, database: Database, servers: Servers, delete: Callable[[SpaceId, Selection], Awaitable[bool]]
     ) -> None:
-        self._database, self._servers, self._delete_oldest = database, servers, delete_oldest
+        self._database, self._servers, self._delete = database, servers, delete
         self._measuring = Measuring(database)
         self._wait = Wait()
 
@@ -71,12 +73,18 @@ class MakingRoom:
         wanted, has_deleted = plan.wanted_bytes, False
         for age_s in (DAY_S, -math.inf):
             for space in plan.spaces:
-                size = await self._measuring.with_snapshots(shortage.servers, space)
                 for _ in range(STEPS_MAX):
-                    if not size or not await self._delete_oldest(space, age_s):
+                    chosen = await self._select(shortage, space, wanted, age_s)
+                    if not chosen.size_bytes or not await self._delete(space, chosen):
                         break
-                    left = await self._measuring.with_snapshots(shortage.servers, space)
-                    wanted, size, has_deleted = wanted - (size - left), left, True
+                    self._measuring.forget(space)
+                    wanted, has_deleted = wanted - chosen.size_bytes, True
                     if wanted <= 0:
                         return True
         return has_deleted
+
+    async def _select(self, shortage: Shortage, space: SpaceId, wanted_bytes: int, age_s: float) -> Selection:
+        async with self._database.snapshot() as connection:
+            before_s = await cluster_time_s(connection) - age_s
+            exclusive = await find_exclusive(connection, shortage.servers, space)
+            return await select_oldest(connection, exclusive, wanted_bytes, before_s)

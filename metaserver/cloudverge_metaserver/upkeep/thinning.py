@@ -6,8 +6,8 @@ rows stay until the time for it is over.
 
 History is limited. If it takes more than half of a quota, the oldest part is removed earlier. Moments with a name stay,
 and do not count. One file can take the whole quota, and replacing or restoring it must not destroy it. So the states of
-the last day may take one quota more, and for a day after a restore, all states may take two more. ``makingroom`` asks
-for the oldest part when the disks lack room. All that is removed early is recorded (``database.earlylosses``).
+the last day may take one quota more, and for a day after a restore, all states may take two more. ``makingroom``
+selects what goes when the disks lack room. All that is removed early is recorded (``database.earlylosses``).
 """
 
 import asyncio
@@ -29,9 +29,11 @@ from cloudverge_metaserver.database.keptstates import (
 )
 from cloudverge_metaserver.database.past import QUOTA_SHARE, size_and_limit
 from cloudverge_metaserver.database.restoring import RunningRestores
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_metaserver.upkeep.exclusive import Selection
 from cloudverge_metaserver.upkeep.makingroom import MakingRoom
 from cloudverge_protocol.ids import SpaceId
-from cloudverge_protocol.retention import DAY_S, Retention, expired, gaps, retention_of
+from cloudverge_protocol.retention import DAY_S, Moment, Retention, expired, gaps, retention_of
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
@@ -114,7 +116,11 @@ _IN_TRASH: Final = """
     select count(*) from meta.past_dentries where space + 0 = $1 and deleted
         and ended_at >= to_timestamp($2::float8) and ended_at < to_timestamp($3::float8)
 """
-_POLICY: Final = "select retention from meta.spaces where space = $1"
+# The rows of the files $2 in the trash. The tables have different indexes.
+_OF_FILES: Final = dict.fromkeys(TABLES, "space = $1 and ino = any($2::bigint[]) and deleted") | {
+    "dentries": "space + 0 = $1 and ino + 0 = any($2::bigint[]) and deleted"
+}
+_NAMES_OF_FILES: Final = f"select count(*) from meta.past_dentries where {_OF_FILES['dentries']}"  # noqa: S608
 
 
 class Thinning:
@@ -155,15 +161,22 @@ class Thinning:
         async with self._database.connection() as connection:
             return await connection.fetch(_SPACES, last)
 
-    async def _give_way(self, space: SpaceId, age_s: float) -> bool:
-        """Remove the oldest part of the history that has at least this age; returns whether there was any."""
-        now_s = await self._now_s()
-        before_s = await self._cutoff(space, now_s, now_s - age_s)
-        if not before_s:
-            return False
-        async with self._database.connection() as connection:
-            kept = retention_of(await connection.fetchval(_POLICY, space) or self._policy)
-        return await self.forget(space, kept, now_s, before_s, Reason.DISKS)
+    async def _give_way(self, space: SpaceId, chosen: Selection) -> bool:
+        """Remove these moments and trash entries, and nothing else. Returns False if that must wait for a restore."""
+        files = sorted(chosen.files)
+        async with self._database.on_space(space) as connection:
+            if await self._restores.hold(connection, space, is_urgent=True):
+                return False
+            moments = await moments_of(connection, space)
+            gone = {each.number for each in moments if each.number in chosen.moments and not each.is_named}
+            trash = await connection.fetchval(_NAMES_OF_FILES, space, files)
+            await _report(connection, space, Reason.DISKS, Loss(len(gone), trash, until_s=chosen.until_s))
+            await _forget_moments(connection, space, moments, gone)
+        for start in range(0, len(files), AT_ONCE):
+            for table in TABLES:
+                await self._end_trash(table, _OF_FILES[table], space, files[start : start + AT_ONCE])
+        await self._close_gaps(space)
+        return True
 
     async def _cutoff(self, space: SpaceId, now_s: float, latest_s: float) -> float:
         """The time at which the oldest part of the history ends, at most ``latest_s``; 0: there is no such part."""
@@ -197,17 +210,10 @@ class Thinning:
             return 0.0
         return math.inf if size > limit + quota else now_s - DAY_S
 
-    async def forget(
-        self,
-        space: SpaceId,
-        kept: Retention,
-        now_s: float,
-        before_s: float = 0.0,
-        reason: Reason = Reason.QUOTA,
-    ) -> bool:
+    async def forget(self, space: SpaceId, kept: Retention, now_s: float, before_s: float = 0.0) -> bool:
         """Remove what ``kept`` does not keep, and everything from before a time, except moments with a name.
 
-        ``reason``: why the latter goes early. Returns False if that must wait for a restore.
+        The latter goes early for the quota. Returns False if that must wait for a restore.
         """
         if not before_s and not await self._is_due(space, kept, now_s):
             self._restores.stop_waiting(space)
@@ -222,23 +228,18 @@ class Thinning:
                     each.number for each in moments if (each.ended_s or 0.0) < before_s and not each.is_named
                 } - gone
                 trash = await connection.fetchval(_IN_TRASH, space, max(now_s - kept.trash_s, 0.0), before_s)
-                await record_loss(connection, space, reason, Loss(len(early), trash, until_s=before_s))
-                _log.warning(
-                    "history is deleted early", space=space, reason=reason, states=len(early), trash=trash
-                )
+                await _report(connection, space, Reason.QUOTA, Loss(len(early), trash, until_s=before_s))
                 gone |= early
-            if gone:
-                await connection.execute(_STORE_ENDS, space)
-                await connection.execute(_FORGET, space, list(gone))
-                seq = await connection.fetchval(_LAST, space)
-                low, high = zip(*gaps(moments, gone, seq), strict=True)
-                await connection.execute(_NOTE, space, low, high)
+            await _forget_moments(connection, space, moments, gone)
         await self.empty_trash(space, max(now_s - kept.trash_s, before_s))
+        await self._close_gaps(space)
+        return True
+
+    async def _close_gaps(self, space: SpaceId) -> None:
         async with self._database.connection() as connection:
             found = await connection.fetch(_GAPS, space)
         for low_seq, high_seq in found:
             await self._close(space, low_seq, high_seq)
-        return True
 
     async def _is_due(self, space: SpaceId, kept: Retention, now_s: float) -> bool:
         """Looks without the lock of the space, because taking that is a write."""
@@ -263,8 +264,28 @@ class Thinning:
     async def empty_trash(self, space: SpaceId, before_s: float) -> None:
         """Remove what was deleted before this time, except rows that a moment needs."""
         for table in TABLES:
-            await take_out(self._database, table, f"{_OLD} and {_NEEDED}", space, before_s)
-            await remove(self._database, table, f"{_OLD} and not {_NEEDED}", space, before_s)
+            await self._end_trash(table, _OLD, space, before_s)
+
+    async def _end_trash(self, table: str, which: str, space: SpaceId, argument: object) -> None:
+        await take_out(self._database, table, f"{which} and {_NEEDED}", space, argument)
+        await remove(self._database, table, f"{which} and not {_NEEDED}", space, argument)
+
+
+async def _report(connection: Connection, space: SpaceId, reason: Reason, loss: Loss) -> None:
+    await record_loss(connection, space, reason, loss)
+    _log.warning("history is deleted early", space=space, reason=reason, states=loss.states, trash=loss.trash)
+
+
+async def _forget_moments(
+    connection: Connection, space: SpaceId, moments: list[Moment], gone: set[int]
+) -> None:
+    """Remove the moments ``gone``, and note the gaps. The caller has the lock of the space."""
+    if gone:
+        await connection.execute(_STORE_ENDS, space)
+        await connection.execute(_FORGET, space, list(gone))
+        seq = await connection.fetchval(_LAST, space)
+        low, high = zip(*gaps(moments, gone, seq), strict=True)
+        await connection.execute(_NOTE, space, low, high)
 
 
 async def take_out(database: Database, table: str, which: str, space: SpaceId, *arguments: object) -> None:

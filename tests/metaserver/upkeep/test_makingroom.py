@@ -6,9 +6,10 @@ from cloudverge_auth.mail.health import problems_in
 from cloudverge_metaserver.chunks.servers import Heartbeat
 from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.earlylosses import AT_RISK, history_problems
+from cloudverge_metaserver.upkeep.allextents import REGIONS_AT_ONCE
 from cloudverge_metaserver.upkeep.thinning import TABLES, Thinning
 from cloudverge_protocol.messages import Snapshot
-from cloudverge_protocol.operations import ChunkDone, Unlink
+from cloudverge_protocol.operations import ChunkDone, CloneRange, Unlink
 from tests.metaserver.conftest import GIB, NOW_NS, identity, keep_history
 from tests.metaserver.upkeep.test_backups import back_up
 from tests.metaserver.upkeep.test_cleaning import filled
@@ -26,7 +27,7 @@ async def open_space(world, space=1):
     return mount
 
 
-async def delete_a_file(mount, name, size, snapshot=False):
+async def store_a_file(mount, name, size):
     for server in mount.world.keys:
         await mount.world.beat(server)
     (grant,) = await mount.allocate()
@@ -37,6 +38,11 @@ async def delete_a_file(mount, name, size, snapshot=False):
         "update meta.chunks set state = 2, sealed_length = $2 where chunk = $1", grant.chunk, size
     )
     await mount.world.sql("update meta.replicas set state = 2 where chunk = $1", grant.chunk)
+    return file
+
+
+async def delete_a_file(mount, name, size, snapshot=False):
+    file = await store_a_file(mount, name, size)
     if snapshot:
         await Snapshots(mount.world.database, "all=1y").change(mount.who, Snapshot(1, 1, name))
     await mount.do(Unlink(1, name, file.ino, False, NOW_NS))
@@ -112,7 +118,7 @@ async def test_a_full_disk_takes_the_last_day_but_not_a_small_history_and_says_s
     await let_pass(world, 2)
     await thin(world, 50 * GIB)
     (problem,) = await problems(world)
-    assert "because the disks were full: 3 earlier states and 1 item of the trash in 1 space" in problem
+    assert "because the disks were full: 2 earlier states and 1 item of the trash in 1 space" in problem
     assert "ends 3 days after" in problem
     assert (await problems(world, 1), await problems(world, 2)) == ([], [problem])
     told = {"problems": [problem], "servers": [], "backup": {"is_set_up": False, "age_s": 0}}
@@ -128,6 +134,88 @@ async def test_history_stays_if_something_else_keeps_its_bytes_anyway(world, kee
     await let_pass(world, 3)
     await thin(world, 0)
     assert (await trash(world), await holds(world), await problems(world)) == ([b"film"], ["backup"], [])
+
+
+async def clone(mount, file, name, size):
+    copy = mount.create(1, name)
+    await mount.do(copy, CloneRange(file.ino, 0, size, copy.ino, 0, NOW_NS))
+    return copy
+
+
+async def delete_a_kept_file(mount, keeper):
+    """Afterwards, the trash has the file "kept", whose deletion would free nothing."""
+    file = await store_a_file(mount, b"kept", LARGE)
+    if keeper == "snapshot":
+        await Snapshots(mount.world.database, "all=1y").change(mount.who, Snapshot(1, 1, b"named"))
+    elif keeper == "manual backup":
+        await back_up(mount.world, "manual")
+    elif keeper == "clone":
+        await clone(mount, file, b"copy", LARGE)
+    elif keeper == "clone of nearly all":
+        await clone(mount, file, b"copy", LARGE - MIB)
+    await mount.do(Unlink(1, b"kept", file.ino, False, NOW_NS))
+
+
+async def states_with(world, name):
+    return await world.value(
+        """select count(*) from meta.moments m join meta.past_dentries d using (space)
+            where d.name = $1 and m.seq >= d.version and m.seq < d.until""",
+        name,
+    )
+
+
+@pytest.mark.parametrize("keeper", ["snapshot", "manual backup", "clone", "clone of nearly all"])
+@pytest.mark.parametrize("days", [0, 3])
+async def test_a_full_disk_takes_only_the_history_that_frees_bytes(world, keeper, days):
+    mount = await open_space(world)
+    await delete_a_kept_file(mount, keeper)
+    await let_pass(world, days)
+    await delete_a_file(mount, b"film", LARGE)
+    states = await states_with(world, b"kept")
+    await thin(world, 0)
+    assert await trash(world) == [b"kept"]
+    assert await states_with(world, b"kept") == states > 0
+    assert await world.value("select count(*) from meta.chunks where live_bytes = 0") == 1
+    (problem,) = await problems(world)
+    assert "1 item of the trash" in problem
+
+
+async def test_history_gives_way_once_its_snapshot_is_deleted(world):
+    await delete_a_kept_file(await open_space(world), "snapshot")
+    thinning = Thinning(world.database, world.servers, "all=1y,trash=1y")
+    for left in ([b"kept"], []):
+        for server in world.keys:
+            await world.servers.beat(server, Heartbeat(0, 100 * GIB, 0, 0, False))
+        await thinning.run()
+        assert await trash(world) == left
+        await world.sql("delete from meta.snapshots")
+
+
+@pytest.mark.parametrize(("free", "left"), [(NEEDED - MIB, [b"first", b"second"]), (0, [])])
+async def test_trash_entries_with_the_same_bytes_go_together_or_not_at_all(world, free, left):
+    mount = await open_space(world)
+    first = await store_a_file(mount, b"first", LARGE)
+    second = await clone(mount, first, b"second", LARGE)
+    await mount.do(Unlink(1, b"first", first.ino, False, NOW_NS))
+    await delete_a_file(mount, b"film", LARGE)
+    await mount.do(Unlink(1, b"second", second.ino, False, NOW_NS))
+    await thin(world, free)
+    assert await trash(world) == left
+    assert await world.value("select count(*) from meta.chunks where live_bytes > 0") == bool(left)
+
+
+async def test_more_files_give_way_than_one_query_reads(world):
+    mount, size = await open_space(world), 48 * 1024
+    whole = await store_a_file(mount, b"whole", LARGE)
+    files = [mount.create(1, b"%d" % number) for number in range(REGIONS_AT_ONCE + 50)]
+    await mount.do(*files)
+    await mount.do(
+        *(CloneRange(whole.ino, n * size, size, each.ino, 0, NOW_NS) for n, each in enumerate(files))
+    )
+    await mount.do(*(Unlink(1, each.name, each.ino, False, NOW_NS) for each in (whole, *files[1:])))
+    await thin(world, 0)
+    assert await trash(world) == []
+    assert await world.value("select live_bytes from meta.chunks") == size
 
 
 async def test_only_the_daily_backups_that_hold_the_deleted_history_lose_their_holds(world):

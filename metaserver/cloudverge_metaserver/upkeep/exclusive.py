@@ -1,0 +1,169 @@
+"""Finds the pages that only the history of a space uses, and the states and trash entries that use them (I33).
+
+A page is *exclusive* if the deletion of history would free it on a disk with little room. It is not if a present file,
+a named snapshot or a manual backup keeps it, or if too little of its chunk is exclusive for ``cleaning``. Measuring and
+deleting both begin with these pages, so a full disk never costs a state or a trash entry that uses none of them.
+
+The pages of a chunk are the bits of an integer. All functions need a connection that sees one state of the database.
+"""
+
+import asyncio
+import math
+from bisect import bisect_left
+from collections import defaultdict, deque
+from collections.abc import AsyncIterator, Container, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+import asyncpg
+
+from cloudverge_metaserver.database.keptstates import IN_SNAPSHOT, moments_of
+from cloudverge_metaserver.database.rows import Connection, unpack_extents
+from cloudverge_metaserver.upkeep.allextents import PIECES_AT_ONCE, REGIONS_AT_ONCE, all_extents
+from cloudverge_metaserver.upkeep.backups import needed_since
+from cloudverge_metaserver.upkeep.cleaning import FULL
+from cloudverge_protocol.ids import ID_MAX, PAGE_BYTES, ChunkId, InodeId, ServerId, SpaceId
+
+CHUNKS_MAX: Final = 20_000  # those with the most history; each needs up to 8 KiB of memory
+ROWS_MAX: Final = 100_000  # that release pages in one selection
+
+# SQL about the chunk ``c`` and the servers $1.
+# A full bucket takes more contents from the disks when it has lost an object.
+COPIES: Final = """greatest(
+    (select count(*) from meta.replicas r where r.chunk = c.chunk and r.state <> 6
+        and r.server + 0 = any($1::bigint[])),
+    exists (select from meta.objects o where o.chunk = c.chunk)::int
+)"""
+MAY_BE_FREED: Final = f"""c.past_bytes > 0 and {COPIES} > 0
+    and not {needed_since("clock_timestamp()", "not b.automatic")}"""
+_CHUNKS: Final = f"""
+    select c.chunk, coalesce(c.sealed_length, c.durable_length) as length, {COPIES} as copies from meta.chunks c
+    where c.space = $2 and {MAY_BE_FREED} order by c.past_bytes desc limit {CHUNKS_MAX}
+"""  # noqa: S608  # our own texts
+_NEWEST_FIRST: Final = f"""
+    select ino, region, version, until, deleted, packed, extract(epoch from ended_at)::float8 as ended_s,
+        {IN_SNAPSHOT} as is_named
+    from (
+        select *, sum(pieces) over (order by until desc, ino desc, region desc) - pieces as before from (
+            select * from meta.past_extents
+            where space + 0 = $1 and until <= $2 and (until, ino, region) < ($2::bigint, $3::bigint, $4::bigint)
+            order by until desc, ino desc, region desc limit {REGIONS_AT_ONCE}
+        ) next
+    ) p where before < {PIECES_AT_ONCE} order by until desc, ino desc, region desc
+"""  # noqa: S608
+
+_Pages = dict[ChunkId, int]
+
+
+class Exclusive(NamedTuple):
+    """The exclusive pages of a space, and how many copies each chunk has on the disks with little room."""
+
+    space: SpaceId
+    pages: _Pages
+    copies: Mapping[ChunkId, int]
+
+    @property
+    def size_bytes(self) -> int:
+        return self.size_of(self.pages)
+
+    def size_of(self, pages: _Pages) -> int:
+        """The disk space of these pages, with all their copies."""
+        return PAGE_BYTES * sum(bits.bit_count() * self.copies[chunk] for chunk, bits in pages.items())
+
+
+class Selection(NamedTuple):
+    """Deleting these moments and these files in the trash releases ``size_bytes``. They ended before ``until_s``."""
+
+    moments: set[int]
+    files: set[InodeId]
+    size_bytes: int = 0
+    until_s: float = 0.0
+
+
+async def find_exclusive(connection: Connection, servers: Sequence[ServerId], space: SpaceId) -> Exclusive:
+    """Reads all extents of the space. ``servers``: those on the disks with little room."""
+    chunks = {row["chunk"]: row for row in await connection.fetch(_CHUNKS, servers, space)}
+    past, kept = defaultdict[ChunkId, int](int), defaultdict[ChunkId, int](int)
+    async for row, used in _newest_first(connection, space, chunks):
+        _add(kept if row["is_named"] else past, used)
+    if past:
+        async for rows in all_extents(connection, space):
+            _add(kept, await asyncio.to_thread(_pages_of, rows, past))
+    pages = {}
+    for chunk, bits in past.items():
+        own = bits & ~kept[chunk]
+        if not kept[chunk] or own.bit_count() * PAGE_BYTES > FULL.share_of_chunk * chunks[chunk]["length"]:
+            pages[chunk] = own
+    return Exclusive(space, pages, {chunk: chunks[chunk]["copies"] for chunk in pages})
+
+
+async def select_oldest(
+    connection: Connection, exclusive: Exclusive, wanted_bytes: int, before_s: float
+) -> Selection:
+    """The oldest history from before a time that releases ``wanted_bytes``, or as much of that as there is."""
+    last_seq = await _enough_until(connection, exclusive, wanted_bytes, before_s)
+    if last_seq is None:
+        return Selection(set(), set())
+    moments = await moments_of(connection, exclusive.space)
+    seqs = [each.seq for each in moments]
+    released, places, files, until_s = dict(exclusive.pages), set[int](), set[InodeId](), 0.0
+    async for row, used in _newest_first(connection, exclusive.space, released):
+        if row["until"] > last_seq:
+            _take(released, used)  # newer history stays, and keeps its pages
+        elif any(released[chunk] & bits for chunk, bits in used.items()):
+            places.update(range(bisect_left(seqs, row["version"]), bisect_left(seqs, row["until"])))
+            until_s = max(until_s, row["ended_s"])
+            if row["deleted"]:
+                files.add(row["ino"])
+    return Selection({moments[at].number for at in places}, files, exclusive.size_of(released), until_s)
+
+
+async def _enough_until(
+    connection: Connection, exclusive: Exclusive, wanted_bytes: int, before_s: float
+) -> int | None:
+    """The seq up to which rows must go. A page is released together with the newest row that uses it."""
+    left, oldest_first = dict(exclusive.pages), deque[tuple[int, float, int]](maxlen=ROWS_MAX)
+    async for row, used in _newest_first(connection, exclusive.space, left):
+        if size := exclusive.size_of(_take(left, used)):
+            oldest_first.appendleft((row["until"], row["ended_s"], size))
+    last_seq = None
+    for until, ended_s, size in oldest_first:
+        if wanted_bytes <= 0 or ended_s >= before_s:
+            break
+        last_seq, wanted_bytes = until, wanted_bytes - size
+    return last_seq
+
+
+async def _newest_first(
+    connection: Connection, space: SpaceId, chunks: Container[ChunkId]
+) -> AsyncIterator[tuple[asyncpg.Record, _Pages]]:
+    """Each row of past extents, with the pages that it uses in these chunks."""
+    last = ID_MAX, 0, 0
+    while chunks and (rows := await connection.fetch(_NEWEST_FIRST, space, *last)):
+        used = await asyncio.to_thread(list, (_pages_of([row], chunks) for row in rows))
+        for row, pages in zip(rows, used, strict=True):
+            yield row, pages
+        last = rows[-1]["until"], rows[-1]["ino"], rows[-1]["region"]
+
+
+def _pages_of(rows: Iterable[asyncpg.Record], chunks: Container[ChunkId]) -> _Pages:
+    pages = defaultdict[ChunkId, int](int)
+    for row in rows:
+        for extent in unpack_extents(row["packed"]):
+            if extent.chunk in chunks:
+                first = extent.chunk_offset // PAGE_BYTES
+                end = math.ceil((extent.chunk_offset + extent.length) / PAGE_BYTES)
+                pages[extent.chunk] |= (1 << end) - (1 << first)
+    return pages
+
+
+def _add(pages: defaultdict[ChunkId, int], more: _Pages) -> None:
+    for chunk, bits in more.items():
+        pages[chunk] |= bits
+
+
+def _take(pages: _Pages, used: _Pages) -> _Pages:
+    """Remove ``used`` from ``pages``; returns those that were in it."""
+    taken = {chunk: pages[chunk] & bits for chunk, bits in used.items()}
+    for chunk, bits in taken.items():
+        pages[chunk] ^= bits
+    return taken
