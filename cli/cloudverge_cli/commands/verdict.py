@@ -98,12 +98,13 @@ def _servers_away(mount: MountStatus) -> str:
 
 
 def _servers_full(mount: MountStatus) -> str:
-    states = {server["state"] for server in mount.get("servers", []) if not server.get("bucket")}
-    return (
-        "all storage servers are full: delete files, see what cv backups lists, or add a server (cv add-node)"
-        if states == {"full"}
-        else ""
-    )
+    servers = [server for server in mount.get("servers", []) if not server.get("bucket")]
+    full = [name_of(server) for server in servers if server["state"] == "full"]
+    if full and len(full) == len(servers):
+        return "all storage servers are full: delete files, see what cv backups lists, or add a server (cv add-node)"
+    if not full or "mountpoint" in mount:  # a mount says by itself if too few servers take its uploads
+        return ""
+    return f"some storage servers are full ({', '.join(full)}): delete files, or add a disk with cv add-disk"
 
 
 def _quota_used_up(mount: MountStatus) -> str:

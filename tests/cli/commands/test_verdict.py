@@ -2,7 +2,7 @@
 
 import pytest
 
-from cloudverge_cli.commands.verdict import verdict
+from cloudverge_cli.commands.verdict import problems_of, verdict
 
 MIB = 1024 * 1024
 UP = {"name": "chunkserver:1", "state": "up"}
@@ -69,6 +69,12 @@ def test_all_is_well(mounts, said):
 )
 def test_the_most_important_problem_comes_first(facts, said):
     assert verdict([a_mount(**facts)]) == (False, f"/home/ann/cloud: {said}")
+
+
+def test_the_operator_is_told_of_each_full_server_as_on_the_page_for_administrators():
+    full = [{"name": f"chunkserver:{number}", "state": "full"} for number in (2, 3)]
+    (problem,) = problems_of({"servers": [UP, *full], "degraded": []})
+    assert problem.startswith("some storage servers are full (chunkserver:2, chunkserver:3)")
 
 
 def test_problems_of_other_mounts_are_counted():
