@@ -28,7 +28,8 @@ class Finding(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         place = f"space {self.space}: " if self.space else ""
-        examples = f" ({', '.join(self.examples)}{', ...' if self.number > len(self.examples) else ''})"
+        kind = "inode numbers: " if self.fault == "files that cannot be read" else ""
+        examples = f" ({kind}{', '.join(self.examples)}{', ...' if self.number > len(self.examples) else ''})"
         return f"{place}{self.fault}: {self.number}{examples if self.examples else ''}{': corrected' * self.corrected}"
 
 

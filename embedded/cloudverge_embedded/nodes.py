@@ -69,12 +69,13 @@ class _Left(msgspec.Struct):
 
     @property
     def damage(self) -> str:
-        """Sentences to append to a message; "" if no block was left behind."""
+        """A warning, as a line to put before a message; "" if no block was left behind."""
         if not self.damaged_chunks:
             return ""
         return (
-            f". {count_in_words(self.damaged_chunks, 'chunk has', 'chunks have')} blocks that no storage server can "
-            "read. All other blocks were copied. Keep this disk until you have replaced the files that cv doctor lists"
+            "Keep this disk until you have replaced the files that cv doctor lists: "
+            f"{count_in_words(self.damaged_chunks, 'chunk has', 'chunks have')} blocks that no storage server can "
+            "read. All other blocks were copied.\n"
         )
 
 
@@ -140,7 +141,7 @@ class _Cluster(RunningCluster):
         detach_disk(self._folder, node.name)
         left = self.empty(node, "remove", {"dead": True})
         if left.removed and not left.only_copies:
-            return f"{node} is removed. {home} is no longer used{left.damage}"
+            return f"{left.damage}{node} is removed. {home} is no longer used"
         return outcome(node, left, "cv add-disk brings")
 
     def _is_silent(self, node: _Server) -> bool:
@@ -209,11 +210,12 @@ def drain(node: NodeName, folder: ClusterFolder = None) -> None:
             typer.echo(text)
         told = text
         time.sleep(AGAIN_S)
-    if found in removable:
-        then = f"cv remove-node {found.id} removes it"
-    else:
-        then = f"To replace its disk: cv down --force, mount the new disk, cv up, cv remove-node {found.id} --dead"
-    typer.echo(f"{found} is empty. {then}. cv remove-node {found.id} --keep uses it again{left.damage}")
+    then = f"cv remove-node {found.id} removes it" if found in removable else _how_to_replace(found)
+    typer.echo(f"{left.damage}{found} is empty. {then}. cv remove-node {found.id} --keep uses it again")
+
+
+def _how_to_replace(node: _Server) -> str:
+    return f"To replace its disk: cv down --force, mount the new disk, cv up, cv remove-node {node.id} --dead"
 
 
 def remove_node(
@@ -243,7 +245,11 @@ def remove_node(
             Code.INVALID,
             f"{node} goes with its bucket: run cv drain {bucket}, then cv bucket remove {bucket}",
         )
-    found = choose(cluster.servers() if keep else cluster.nodes(), node)
+    found = (
+        choose(cluster.servers(), node)
+        if keep
+        else choose_removable(cluster.nodes(), cluster.servers(), node)
+    )
     if keep:
         cluster.keep(found)
         typer.echo(f"{found} stays in the cluster")
@@ -387,6 +393,20 @@ def choose(nodes: list[_Server], name: str) -> _Server:
     return found[0]
 
 
+def choose_removable(removable: list[_Server], servers: list[_Server], name: str) -> _Server:
+    """Like ``choose``, but says what to do instead for a server that ``cv up`` would start again."""
+    own = [each for each in servers if name in each.names]
+    if len(own) != 1 or any(name in each.names for each in removable):
+        return choose(removable, name)
+    (node,) = own
+    then = (
+        f"It gets no new files, and can stay so. {_how_to_replace(node)}. cv remove-node {node.id} --keep uses it again"
+        if node.state == "draining"
+        else f"cv drain {node.id} empties it, and says how to replace its disk"
+    )
+    raise Refused(Code.NOT_FOUND, f"{node} cannot be removed, because cv up always starts it. {then}")
+
+
 def outcome(node: _Server, left: _Left, way_back: str = "cv add-node and cv join bring") -> str:
     """The result as a message. Raises Refused(BUSY) if the cluster still needs the node."""
     if not left.removed:
@@ -401,4 +421,4 @@ def outcome(node: _Server, left: _Left, way_back: str = "cv add-node and cv join
             "and files with that data cannot be "
             f"read. Keep its disk: if it works again, {way_back} these chunks back"
         )
-    return f"{node} is removed, and its credentials are no longer valid{left.damage}"
+    return f"{left.damage}{node} is removed, and its credentials are no longer valid"

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from cloudverge_embedded.nodes import Repairs, Wait, choose, in_words
+from cloudverge_embedded.nodes import Repairs, Wait, choose, choose_removable, in_words
 from cloudverge_embedded.nodes import _Cluster as RunningNodes
 from cloudverge_embedded.nodes import _Server as Server
 from cloudverge_protocol.errors import Refused
@@ -18,6 +18,14 @@ def test_a_storage_node_is_chosen_by_its_number_or_its_address():
         choose(NODES, "192.0.2.9")
     with pytest.raises(Refused, match="no storage node matches 6"):
         choose(NODES, "6")
+
+
+@pytest.mark.parametrize(("state", "step"), [("up", "cv drain 2"), ("draining", "cv remove-node 2 --dead")])
+def test_removing_an_initial_server_is_refused_with_the_next_step(state, step):
+    servers = [Server(2, "127.0.0.1", 7432, state, 0, name="chunkserver-2"), *NODES]
+    with pytest.raises(Refused, match=f"cannot be removed, because cv up always starts it.*{step}"):
+        choose_removable(NODES, servers, "chunkserver-2")
+    assert choose_removable(NODES, servers, "5") is NODES[1]
 
 
 @pytest.mark.parametrize(

@@ -263,7 +263,7 @@ class Consistency:
         progress.lost_in_history = await count_lost_in_history(self._database)
         counts = await count_chunks(self._database)
         for fault, count in (
-            ("chunks that no running storage server has", counts.unavailable),
+            ("chunks that no running storage server has in full", counts.unavailable),
             ("chunks with too few copies, which are being repaired", counts.incomplete - counts.unavailable),
         ):
             if count > 0:
