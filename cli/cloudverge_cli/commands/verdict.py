@@ -5,7 +5,7 @@ finds. Whatever it calls a problem makes ``cv status --check`` fail.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from cloudverge_client.status import MountStatus
 from cloudverge_client.words.pendingwork import fetching_in_words, pending_in_words, size_in_words
@@ -102,7 +102,9 @@ def _servers_full(mount: MountStatus) -> str:
     full = [name_of(server) for server in servers if server["state"] == "full"]
     if full and len(full) == len(servers):
         return "all storage servers are full: delete files, see what cv backups lists, or add a server (cv add-node)"
-    if not full or "mountpoint" in mount:  # a mount says by itself if too few servers take its uploads
+    # Only the operator is told the copies. A mount says by itself if too few servers take its uploads.
+    with_room = sum(server["state"] not in ("full", "draining") for server in servers)
+    if not full or with_room >= cast("Status", mount).get("most_copies", 0):
         return ""
     return f"some storage servers are full ({', '.join(full)}): delete files, or add a disk with cv add-disk"
 

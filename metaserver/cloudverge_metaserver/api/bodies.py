@@ -162,6 +162,7 @@ class ServersOut(ProtectionOut):
     """All chunkservers."""
 
     servers: list[ServerOut]
+    most_copies: int = pydantic.Field(0, description="that any space keeps; only for the operator")
     has_unreadable_files: bool = pydantic.Field(False, description="in the caller's space")
     partial_chunks: list[int] = pydantic.Field(
         [], description="in that space, with blocks that are known to be lost"

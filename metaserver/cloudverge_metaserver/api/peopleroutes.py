@@ -56,9 +56,9 @@ def _add_cluster(router: APIRouter, cluster: Cluster, paths: Paths) -> None:
     async def servers(request: Request) -> dict[str, object]:
         rows, claims = await cluster.servers.with_gateways(), request.state.claims
         shown: dict[str, Any] = {"servers": [_shown(row) for row in rows], "is_known": False}
-        shown |= await _protection(
-            cluster, rows, SpaceId(claims.space) if isinstance(claims, Identity) else None
-        )
+        space = SpaceId(claims.space) if isinstance(claims, Identity) else None
+        shown |= await _protection(cluster, rows, space)
+        shown["most_copies"] = await cluster.servers.most_copies() if space is None else 0
         shown["problems"].extend(
             f"the bucket {each.name} is {each.state}: see cv nodes on the server"
             for each in await all_buckets(cluster.database, cluster.servers)

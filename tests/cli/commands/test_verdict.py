@@ -71,9 +71,10 @@ def test_the_most_important_problem_comes_first(facts, said):
     assert verdict([a_mount(**facts)]) == (False, f"/home/ann/cloud: {said}")
 
 
-def test_the_operator_is_told_of_each_full_server_as_on_the_page_for_administrators():
+def test_the_operator_is_told_of_full_servers_if_too_few_others_have_room():
     full = [{"name": f"chunkserver:{number}", "state": "full"} for number in (2, 3)]
-    (problem,) = problems_of({"servers": [UP, *full], "degraded": []})
+    assert problems_of({"servers": [UP, UP, *full], "degraded": [], "most_copies": 2}) == []
+    (problem,) = problems_of({"servers": [UP, *full], "degraded": [], "most_copies": 2})
     assert problem.startswith("some storage servers are full (chunkserver:2, chunkserver:3)")
 
 
