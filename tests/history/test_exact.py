@@ -11,7 +11,7 @@ import time
 
 import pytest
 
-from cloudverge_protocol.errors import NoRoom, Refused
+from cloudverge_protocol.errors import ChunkFault, NoRoom, Refused
 from cloudverge_protocol.moments import moment_of
 from tests.faults.test_sharing import Someone
 from tests.fixtures.cluster import program, try_program
@@ -338,6 +338,23 @@ def test_the_trash_lists_what_a_restore_has_left_at_the_quota(cluster):
     (mount / "in the way").unlink()
     ask(mount, "restore", path="top")
     assert (contents(mount / "top"), in_trash(mount, "top")) == (before, [])
+
+
+def test_the_restore_of_a_folder_says_that_the_trash_has_deleted_one_of_its_files_early(cluster, mount):
+    (mount / "top/sub").mkdir(parents=True)
+    for name in ("top/notes", "top/sub/film"):
+        (mount / name).write_text(name)
+    film = (mount / "top/sub/film").stat().st_ino
+    mount.sync()
+    shutil.rmtree(mount / "top")
+    mount.sync()
+    # A full disk takes the file out of the trash, and leaves its name.
+    cluster.sql(
+        "update meta.past_inodes set deleted = false where space = $1 and ino = $2", space_of(mount), film
+    )
+    with pytest.raises(ChunkFault, match=r"the folder lacks 1 file .* A snapshot or a backup"):
+        ask(mount, "restore", path="top")
+    assert ((mount / "top/notes").read_text(), os.listdir(mount / "top/sub")) == ("top/notes", [])
 
 
 def test_the_trash_lists_the_rest_of_a_folder_from_which_one_file_was_restored(mount):

@@ -51,6 +51,7 @@ from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.operations import Create, Operation, Setattr
+from cloudverge_protocol.plurals import count_in_words
 from cloudverge_protocol.touched import Touched
 
 TURN: Final = 50  # files restored before other tasks can run
@@ -58,6 +59,16 @@ OWN_NAME: Final = b".cv-restore-%d"
 MANY_LINKS: Final = (
     "the trash cannot list so many hard links, but --at with a time before the deletion has all"
 )
+
+
+class LacksFiles(Refused):
+    """A deleted folder has lost files before it expired."""
+
+    def __init__(self, count: int) -> None:
+        files = count_in_words(count, "file")
+        super().__init__(
+            Code.DAMAGED, f"the folder lacks {files} that the trash has deleted early to make room"
+        )
 
 
 class Manner(NamedTuple):
@@ -183,7 +194,7 @@ class Restoring:
             waiting = await self.logs.without_outdated(waiting)
             if not waiting:
                 return self.logs.refused(set(self.logs.outdated))
-            incomplete = [job for job in waiting if not await self._load_links(job.source)]
+            incomplete = [(job, why) for job in waiting if (why := await self._load_links(job.source))]
             for job in waiting if self.logs.places else ():
                 with suppress(Refused):  # its turn reports that
                     if (await self._runner.retry(self._view.row, job.source)).upload:
@@ -197,21 +208,23 @@ class Restoring:
             async for folder, job in paced(list(self._folders.items())):
                 await self.set_attributes(job.source, folder)
                 del self._folders[folder]
-            left += [(job, Refused(Code.TOO_MANY_LINKS, MANY_LINKS)) for job in incomplete]
+            left += incomplete
         except CloudVergeError as error:
             left += [(job, error) for job in waiting or self._folders.values()]
         finally:
             await self.databases.unlock()
         return left + self._parts
 
-    async def _load_links(self, source: int) -> bool:
-        """Returns whether all are known."""
+    async def _load_links(self, source: int) -> Refused | None:
+        """Returns the reason if a deleted folder cannot come back whole."""
         if moment_of(source) != DELETED or not (await self._runner.retry(self._view.row, source)).is_dir:
-            return True
+            return None
         reply = await self._loader.virtual.links_below(source)
         for parent, name, ino in reply.links:
             self._links.setdefault(at_moment(parent, DELETED), {})[name] = self._copies[ino] = ino
-        return reply.is_complete
+        if reply.missing:
+            return LacksFiles(reply.missing)
+        return None if reply.is_complete else Refused(Code.TOO_MANY_LINKS, MANY_LINKS)
 
     async def _pass(self, waiting: list[Job], left: list[tuple[Job, CloudVergeError]]) -> None:
         done, pace, refused = 0, Pace(), dict[Place, CloudVergeError]()

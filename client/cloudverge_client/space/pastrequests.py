@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 from msgspec.structs import asdict
 
 from cloudverge_client.history.pastfiles import PastFiles, Source, shown
-from cloudverge_client.history.restore import PLAIN, Manner, Restoring
+from cloudverge_client.history.restore import PLAIN, LacksFiles, Manner, Restoring
 from cloudverge_client.history.restoredlogs import may_be_database
 from cloudverge_client.history.restorejob import Job
 from cloudverge_client.history.undo import Undo
@@ -354,6 +354,8 @@ class PastRequests:
                 if is_cut
                 else "Remove the cause, then run it again"
             )
+            if isinstance(left[-1][1], LacksFiles):
+                advice = "A snapshot or a backup may still have the missing files"
             whole = restoring.whole
             back = {0: "", 1: "1 file or folder is back, "}.get(
                 whole, f"{whole} files and folders are back, "

@@ -106,7 +106,7 @@ _CHANGES: Final = """
         order by 1
     ) from unnest($2::bigint[]) k(ino)
 """
-_LINKS: Final = f"""
+_TREE: Final = """
     with recursive below(parent, name, ino, kind) as (
         select 0::bigint, ''::bytea, $2::bigint, 16384
         union
@@ -114,9 +114,15 @@ _LINKS: Final = f"""
         cross join lateral (select * from meta.names_deleted where space = $1 and parent = b.ino offset 0) d
         where b.kind = 16384
     )
-    select parent, name, ino from below b
-    where kind <> 16384 and exists (select from meta.inodes where space = $1 and ino = b.ino and nlink > 0 offset 0)
-    limit {LINKS_MAX}
+"""
+_EXISTS: Final = "exists (select from meta.inodes where space = $1 and ino = b.ino and nlink > 0 offset 0)"
+_LINKS: Final = f"""{_TREE}
+    select parent, name, ino from below b where kind <> 16384 and {_EXISTS} limit {LINKS_MAX}
+"""  # noqa: S608
+# ``thinning`` leaves the names of the files that it deletes early.
+_MISSING_FILES: Final = f"""{_TREE}
+    select count(*) from below b where kind <> 16384 and not {_EXISTS}
+        and not exists (select from meta.past_inodes where space = $1 and ino = b.ino and deleted offset 0)
 """  # noqa: S608
 # No restored file or folder stands for it. "case" keeps the slowest test for the end.
 _IS_MISSING: Final = (
@@ -222,14 +228,9 @@ class PastFiles:
         """The deleted files and folders; raises Refused(NOT_FOUND) if the caller may not see them."""
         _check(identity, message.space)
         scope = Scope(identity.root)
-        if message.links and identity.is_confined:  # these files may lie outside
-            return TrashReply((), True)
         async with self._database.snapshot() as connection:
             if message.links:
-                rows = await connection.fetch(_LINKS, message.space, present(message.folder))
-                return TrashReply(
-                    (), len(rows) < LINKS_MAX, links=tuple((row[0], row[1], row[2]) for row in rows)
-                )
+                return await _links_below(connection, identity, message.space, present(message.folder))
             query = _IN_FOLDER if message.folder else _EVERYWHERE
             rows = await connection.fetch(query, message.space, scope.inward(message.folder))
             if not message.folder:  # ``cv restore`` of a folder asks for that one, and merges the deleted one
@@ -258,6 +259,18 @@ class PastFiles:
         )
         places = tuple((scope.outward(ino), b"/".join(names)) for ino, names in folders.items())
         return TrashReply(deleted, is_complete, places)
+
+
+async def _links_below(
+    connection: Connection, identity: Identity, space: SpaceId, folder: InodeId
+) -> TrashReply:
+    """Guests get no links, because these files may lie outside."""
+    if identity.is_confined and not await deleted_inside(connection, identity, [folder]):
+        return TrashReply((), True)
+    rows = [] if identity.is_confined else await connection.fetch(_LINKS, space, folder)
+    missing = await connection.fetchval(_MISSING_FILES, space, folder)
+    is_complete = len(rows) < LINKS_MAX and not missing  # older mounts do not know ``missing``
+    return TrashReply((), is_complete, links=tuple((row[0], row[1], row[2]) for row in rows), missing=missing)
 
 
 def _is_version(row: asyncpg.Record) -> bool:

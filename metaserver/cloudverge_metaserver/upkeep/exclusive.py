@@ -23,7 +23,9 @@ from cloudverge_metaserver.upkeep.backups import needed_since
 from cloudverge_metaserver.upkeep.cleaning import FULL
 from cloudverge_protocol.ids import ID_MAX, PAGE_BYTES, ChunkId, InodeId, ServerId, SpaceId
 
-CHUNKS_MAX: Final = 20_000  # those with the most history; each needs up to 8 KiB of memory
+CHUNKS_MAX: Final = (
+    20_000  # those with the most history; each needs up to 2 KiB in each of a few sets of pages
+)
 ROWS_MAX: Final = 100_000  # that release pages in one selection
 
 # SQL about the chunk ``c`` and the servers $1.

@@ -21,6 +21,7 @@ from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.earlylosses import Loss, Reason, record_loss
 from cloudverge_metaserver.database.keptstates import (
+    IN_SNAPSHOT,
     by_chunk,
     cluster_time_s,
     follow_policy,
@@ -30,9 +31,9 @@ from cloudverge_metaserver.database.keptstates import (
 from cloudverge_metaserver.database.past import QUOTA_SHARE, size_and_limit
 from cloudverge_metaserver.database.restoring import RunningRestores
 from cloudverge_metaserver.database.rows import Connection
-from cloudverge_metaserver.upkeep.exclusive import Selection
+from cloudverge_metaserver.upkeep.exclusive import ROWS_MAX, Selection
 from cloudverge_metaserver.upkeep.makingroom import MakingRoom
-from cloudverge_protocol.ids import SpaceId
+from cloudverge_protocol.ids import InodeId, SpaceId
 from cloudverge_protocol.retention import DAY_S, Moment, Retention, expired, gaps, retention_of
 
 _log = structlog.get_logger("cloudverge.metaserver")
@@ -108,19 +109,21 @@ _FREE: Final = """
 """
 _OLD_ROWS: Final = " union all ".join(f"select 1 from meta.past_{each} where {_OLD}" for each in TABLES)  # noqa: S608
 _HAS_ROWS_TO_REMOVE: Final = f"select exists ({_GAPS}) or exists ({_OLD_ROWS})"
-_OLDEST: Final = """
-    select extract(epoch from ended_at)::float8 from meta.past_dentries where space + 0 = $1 and deleted
-    order by ended_at limit 1
-"""
-_IN_TRASH: Final = """
-    select count(*) from meta.past_dentries where space + 0 = $1 and deleted
-        and ended_at >= to_timestamp($2::float8) and ended_at < to_timestamp($3::float8)
-"""
-# The rows of the files $2 in the trash. The tables have different indexes.
+# Contents in the trash that count for the quota
+_COUNTED: Final = f"meta.past_extents p where space + 0 = $1 and deleted and not {IN_SNAPSHOT}"
+_OLDEST: Final = f"select extract(epoch from ended_at)::float8 from {_COUNTED} order by ended_at limit 1"  # noqa: S608
+_COUNTED_FILES: Final = f"""
+    select ino from {_COUNTED} and ended_at >= to_timestamp($2::float8) and ended_at < to_timestamp($3::float8)
+    order by ended_at limit {ROWS_MAX}
+"""  # noqa: S608
+_NAMES: Final = "space + 0 = $1 and ino + 0 = any($2::bigint[]) and deleted"
+_NAMES_OF_FILES: Final = f"select count(*) from meta.past_dentries where {_NAMES}"  # noqa: S608
+# The rows of the files $2 in the trash. Their names in deleted folders stay, so that a restore can say what is missing.
 _OF_FILES: Final = dict.fromkeys(TABLES, "space = $1 and ino = any($2::bigint[]) and deleted") | {
-    "dentries": "space + 0 = $1 and ino + 0 = any($2::bigint[]) and deleted"
+    "dentries": f"""{_NAMES} and not exists (
+        select from meta.past_inodes f where f.space = $1 and f.ino = p.parent and f.deleted offset 0
+    )"""
 }
-_NAMES_OF_FILES: Final = f"select count(*) from meta.past_dentries where {_OF_FILES['dentries']}"  # noqa: S608
 
 
 class Thinning:
@@ -172,11 +175,14 @@ class Thinning:
             trash = await connection.fetchval(_NAMES_OF_FILES, space, files)
             await _report(connection, space, Reason.DISKS, Loss(len(gone), trash, until_s=chosen.until_s))
             await _forget_moments(connection, space, moments, gone)
+        await self._end_files(space, files)
+        await self._close_gaps(space)
+        return True
+
+    async def _end_files(self, space: SpaceId, files: list[InodeId]) -> None:
         for start in range(0, len(files), AT_ONCE):
             for table in TABLES:
                 await self._end_trash(table, _OF_FILES[table], space, files[start : start + AT_ONCE])
-        await self._close_gaps(space)
-        return True
 
     async def _cutoff(self, space: SpaceId, now_s: float, latest_s: float) -> float:
         """The time at which the oldest part of the history ends, at most ``latest_s``; 0: there is no such part."""
@@ -211,13 +217,15 @@ class Thinning:
         return math.inf if size > limit + quota else now_s - DAY_S
 
     async def forget(self, space: SpaceId, kept: Retention, now_s: float, before_s: float = 0.0) -> bool:
-        """Remove what ``kept`` does not keep, and everything from before a time, except moments with a name.
+        """Remove what ``kept`` does not keep, and, for the quota, the moments and the trash from before ``before_s``.
 
-        The latter goes early for the quota. Returns False if that must wait for a restore.
+        The quota spares moments with a name, and items of the trash that have no contents or only those of such
+        moments. Returns False if the work must wait for a restore.
         """
         if not before_s and not await self._is_due(space, kept, now_s):
             self._restores.stop_waiting(space)
             return True
+        files, expired_s = list[InodeId](), max(now_s - kept.trash_s, 0.0)
         async with self._database.on_space(space) as connection:
             if await self._restores.hold(connection, space, is_urgent=before_s > 0):
                 return False
@@ -227,11 +235,14 @@ class Thinning:
                 early = {
                     each.number for each in moments if (each.ended_s or 0.0) < before_s and not each.is_named
                 } - gone
-                trash = await connection.fetchval(_IN_TRASH, space, max(now_s - kept.trash_s, 0.0), before_s)
+                rows = await connection.fetch(_COUNTED_FILES, space, expired_s, before_s)
+                files = sorted({row["ino"] for row in rows})
+                trash = await connection.fetchval(_NAMES_OF_FILES, space, files)
                 await _report(connection, space, Reason.QUOTA, Loss(len(early), trash, until_s=before_s))
                 gone |= early
             await _forget_moments(connection, space, moments, gone)
-        await self.empty_trash(space, max(now_s - kept.trash_s, before_s))
+        await self._end_files(space, files)
+        await self.empty_trash(space, expired_s)
         await self._close_gaps(space)
         return True
 

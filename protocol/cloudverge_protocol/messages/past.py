@@ -106,13 +106,15 @@ class TrashReply(Message, frozen=True):
     """The newest first. ``is_complete``: there are no older ones. ``folders``: their parents with their paths.
 
     ``links``: the names at any depth of a deleted folder whose files still exist under other names, as parent, name
-    and inode, with the numbers of the present. TREE does not show them.
+    and inode, with the numbers of the present. TREE does not show them. ``missing``: how many files of that folder were
+    deleted early from the trash.
     """
 
     deleted: tuple[Deleted, ...]
     is_complete: bool
     folders: tuple[tuple[InodeId, bytes], ...] = ()
     links: tuple[tuple[InodeId, bytes, InodeId], ...] = ()
+    missing: int = 0
 
 
 class ChangedBy(Message, frozen=True):

@@ -1,15 +1,19 @@
 """Disks with little room cost only the history whose deletion makes room, and the cluster says what went."""
 
+import stat
+
 import pytest
 
 from cloudverge_auth.mail.health import problems_in
 from cloudverge_metaserver.chunks.servers import Heartbeat
 from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.earlylosses import AT_RISK, history_problems
+from cloudverge_metaserver.namespace.versions import PastFiles
 from cloudverge_metaserver.upkeep.allextents import REGIONS_AT_ONCE
 from cloudverge_metaserver.upkeep.thinning import TABLES, Thinning
-from cloudverge_protocol.messages import Snapshot
-from cloudverge_protocol.operations import ChunkDone, CloneRange, Unlink
+from cloudverge_protocol.messages import Snapshot, Trash, Tree
+from cloudverge_protocol.moments import DELETED, at_moment
+from cloudverge_protocol.operations import ChunkDone, CloneRange, Rmdir, Unlink
 from tests.metaserver.conftest import GIB, NOW_NS, identity, keep_history
 from tests.metaserver.upkeep.test_backups import back_up
 from tests.metaserver.upkeep.test_cleaning import filled
@@ -177,6 +181,42 @@ async def test_a_full_disk_takes_only_the_history_that_frees_bytes(world, keeper
     assert await states_with(world, b"kept") == states > 0
     assert await world.value("select count(*) from meta.chunks where live_bytes = 0") == 1
     (problem,) = await problems(world)
+    assert "1 item of the trash" in problem
+
+
+async def test_a_deleted_folder_tells_how_many_of_its_files_went_and_shows_no_older_file_instead(world):
+    mount = await open_space(world)
+    folder = mount.create(1, b"d", stat.S_IFDIR | 0o755)
+    await mount.do(folder)
+    for name, size in ((b"film", 0), (b"notes", 0), (b"film", LARGE)):
+        file = mount.create(folder.ino, name)
+        await mount.do(file)
+        if size:
+            source = await store_a_file(mount, b"source", size)
+            await mount.do(CloneRange(source.ino, 0, size, file.ino, 0, NOW_NS))
+            await mount.do(Unlink(1, b"source", source.ino, False, NOW_NS))
+        await mount.do(Unlink(folder.ino, name, file.ino, False, NOW_NS))
+    await mount.do(Rmdir(1, b"d", folder.ino, False, NOW_NS))
+    past, below = PastFiles(world.database, "all=1y"), Trash(1, folder.ino, links=True)
+    assert (await past.trash(mount.who, below)).is_complete
+    await thin(world, 0)
+    assert [each.name for each in (await past.trash(mount.who, Trash(1))).deleted] == [b"d"]
+    tree = await world.reading.tree(mount.who, Tree(1, at_moment(folder.ino, DELETED)))
+    assert [each.name for each in tree.folders[0].dentries] == [b"notes"]
+    reply = await past.trash(mount.who, below)
+    assert (reply.is_complete, reply.missing) == (False, 1)
+
+
+async def test_the_quota_spares_a_trash_entry_that_a_snapshot_keeps_anyway(world):
+    mount = await open_space(world)
+    await delete_a_kept_file(mount, "snapshot")
+    await let_pass(world, 30)
+    await delete_a_file(mount, b"film", LARGE)
+    await world.sql("update meta.spaces set quota_bytes = $1", LARGE)
+    await let_pass(world, 3)
+    await thin(world, 50 * GIB)
+    assert await trash(world) == [b"kept"]
+    (problem,) = await problems(world, 1)
     assert "1 item of the trash" in problem
 
 
