@@ -13,7 +13,6 @@ import gc
 import os
 import ssl
 import sys
-import time
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -27,7 +26,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))  # for tests.fixtures, howeve
 os.environ.setdefault("CLOUDVERGE_WEB", "no")  # a process less for each cluster; tests/web starts its own
 
 from cloudverge_client.space.memory import YOUNG_OBJECTS
-from tests import tiers
+from tests import durations, tiers
 from tests.fixtures.cluster import Cluster, is_running
 from tests.fixtures.postgres import database, postgres
 
@@ -39,7 +38,6 @@ pytest.register_assert_rewrite(
 )
 
 KILLING = ("faults", "operating", "offsite", "buckets")
-TOO_LATE = "not run, because the time of --begin-until had passed"
 
 # The default draws tracebacks with all local variables, which stops a test's event loop for seconds.
 structlog.configure(
@@ -60,12 +58,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--slow", action="store_true", help="the tests that a run without options leaves out")
     parser.addoption("--all", action="store_true", help="the usual and the slow tests in one run")
     parser.addoption("--soak", action="store_true", help="the long forms of tests: many hours")
-    parser.addoption(
-        "--begin-until",
-        type=float,
-        default=float("inf"),
-        help="skip tests with the mark last after this Unix time",
-    )
+    parser.addoption("--record-durations", action="store_true", help="write tests/durations.txt")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("record_durations") and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(durations.Recorder(config.rootpath))
 
 
 def _wanted_tiers(config: pytest.Config) -> set[str]:
@@ -86,19 +84,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return None
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    if tiers.is_last(item) and time.time() > item.config.getoption("begin_until"):
-        pytest.skip(f"{item.nodeid.partition('::')[0]}: {TOO_LATE}")
-
-
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """In CI, a missing prerequisite must not give a green run."""
     report = yield
-    lacks_something = (
-        report.skipped and not hasattr(report, "wasxfail") and TOO_LATE not in report.longrepr[-1]
-    )
+    lacks_something = report.skipped and not hasattr(report, "wasxfail")
     if lacks_something and os.environ.get("CI"):
         report.outcome, report.longrepr = "failed", f"CI skips no test. {report.longrepr[-1]}"
     return report
@@ -122,8 +112,7 @@ def _sendable(value: Any) -> Any:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> Generator[None]:
     """Choose the tiers. Mark the tests that kill servers: with a cluster they need root."""
     for item in items:
-        if tiers.is_last(item):
-            item.add_marker(pytest.mark.last)
+        item.user_properties.append(("tier", tiers.tier_of(item)))
         if item.path.parent.name in KILLING:
             item.add_marker(pytest.mark.faults)
             if os.geteuid() != 0 and {"lasting_cluster", "make_cluster"} & {*item.fixturenames}:

@@ -1,13 +1,15 @@
 """Which tests run when. A test is in exactly one tier.
 
 quick   ./dev test --quick, and ./dev test    no server; two minutes on two cores
-usual   ./dev test                            real clusters, mounts and a browser; ten minutes with the quick ones
+usual   ./dev test                            real clusters, mounts and a browser; eight minutes with the quick ones
 slow    ./dev test --slow                     all others, with a short form of each soak test
 soak    ./dev soak                            the long forms
 
-CI runs the first three with ./dev test --all. The names below are beginnings of test ids, after ``tests/``. A new test
-is quick or usual, unless it is in such a place, or has the mark ``slow`` or ``soak``.
+CI runs the first two, and the slow tests that ``landing`` chooses. The names below are beginnings of test ids, after
+``tests/``. A new test is quick or usual, unless it is in such a place, or has the mark ``slow`` or ``soak``.
 """
+
+from tests import durations
 
 ALL = ("quick", "usual", "slow", "soak")
 SERVERS = {"postgres", "lasting_cluster", "make_cluster"}  # fixtures
@@ -34,32 +36,7 @@ SLOW = (
     "web/test_every_control", "web/test_restarts", "web/test_rows", "web/test_share_names", "web/test_thumbnails",
 )  # fmt: skip
 NOT_SLOW = ("devices/test_openfiles", "history/test_together", "history/test_undo")
-# They take minutes, and must not begin last.
-LONGEST = (
-    "simulation/test_world",
-    "packaging/test_debian",
-    "releases/test_released_versions",
-    "posix/test_oldkernel",
-    "faults/test_laptop_life",
-    "life/",
-    "oneaddress/test_journey",
-    "operating/test_database_failover",
-)
-# Slow tests that get the mark ``last``. CI runs them after all others, as far as its time limit allows.
-LAST = (
-    "auth/test_openapi", "metaserver/test_openapi",
-    "buckets/test_small_server",
-    "devices/test_inotify",
-    "embedded/test_postgres", "embedded/test_real_cluster", "embedded/test_up_down",
-    "faults/test_laptop_life",
-    "life/test_life.py::test_nothing_is_lost_in_the_life",
-    "metaserver/commit/test_worklimit",
-    "offsite/test_released_rollbacks", "offsite/test_targets",
-    "oneaddress/test_behind_a_proxy", "oneaddress/test_journey",
-    "posix/test_oldkernel",
-    "simulation/test_world_seeds",
-    "web/test_every_control",
-)  # fmt: skip
+LONG_S = 120  # a file with longer slow tests must not begin last
 
 
 def _name(test_id):
@@ -68,10 +45,6 @@ def _name(test_id):
 
 def may_be_quick(path):
     return _name(path).startswith(QUICK)
-
-
-def is_last(item):
-    return _name(item.nodeid).startswith(LAST)
 
 
 def tier_of(item):
@@ -84,6 +57,14 @@ def tier_of(item):
 
 
 def in_turn(items):
-    """The lasting cluster uses CPU from its start to the end of the run, so the files that need it come last."""
+    """The lasting cluster uses CPU from its start to the end of the run, so the files that need it come last.
+
+    Long files come before all others, the longest one first, so that no worker is left alone with one at the end.
+    """
     lasting = {item.path for item in items if "lasting_cluster" in item.fixturenames}
-    return sorted(items, key=lambda item: (not _name(item.nodeid).startswith(LONGEST), item.path in lasting))
+    seconds = durations.read()
+    slow = {
+        item.path: seconds.get(item.nodeid.partition("::")[0], 0) for item in items if tier_of(item) == "slow"
+    }
+    long = {path: file_s for path, file_s in slow.items() if file_s > LONG_S}
+    return sorted(items, key=lambda item: (-long.get(item.path, 0), item.path in lasting))

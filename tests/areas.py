@@ -1,0 +1,61 @@
+"""Which slow tests cover which source. ``landing`` takes them in this order, as far as its time allows.
+
+A key is the beginning of a path, without the folder of the Python package: ``client/journal/`` stands for
+``client/cloudverge_client/journal/``. A value has beginnings of paths after ``tests/``. All keys that fit a changed
+file count, the longest one first.
+"""
+
+LEASES = "simulation/test_world_claims simulation/test_world_backlog simulation/test_world_order devices/test_locks"
+HISTORY = "history/ simulation/test_world_databases metaserver/namespace/ life/"
+FORMATS = "operating/test_upgrade releases/"
+
+AREAS = {
+    "auth/": "auth/ faults/test_revocation faults/test_rights_table faults/test_access_http web/test_signin",
+    "auth/mail/": "auth/test_mail web/test_mail",
+    "auth/schema/": FORMATS,
+    "chunkserver/": "faults/test_damage faults/test_chunkserver chunkserver/ faults/test_power_cuts",
+    "chunkserver/gateway/": "buckets/",
+    "cli/": "cli/ posix/test_commands setup/ operating/test_protection",
+    "client/": "simulation/test_world_chunks devices/test_visibility posix/ simulation/",
+    "client/account/": "faults/test_revocation faults/test_key_rotation oneaddress/",
+    "client/api/": "api/ web/test_saving",
+    "client/filedata/": "simulation/test_world_chunks faults/test_bytes faults/test_cached_files devices/test_slow",
+    "client/history/": HISTORY,
+    "client/journal/": "simulation/test_crashes simulation/test_world_backlog faults/test_kill_mount devices/test_ret",
+    "client/operations/": "client/operations/ posix/test_tools",
+    "client/pins/": "simulation/test_world_pins faults/test_offline_start",
+    "client/servers/": "simulation/test_world_idle faults/test_kill_servers faults/test_cut_network",
+    "client/sharing/": LEASES,
+    "client/space/": "faults/test_only_copy faults/test_set_aside faults/test_offline operating/test_restore",
+    "embedded/": "embedded/ operating/",
+    "embedded/backup/": "operating/test_restore operating/test_backup offsite/test_restoring",
+    "embedded/disks": "operating/test_disks",
+    "host/": "posix/test_lifecycle faults/test_power_cuts embedded/",
+    "metaserver/": "metaserver/ faults/test_kill_servers operating/test_metaserver",
+    "metaserver/access/": "faults/test_access faults/test_granted faults/test_quota simulation/test_rights",
+    "metaserver/chunks/": "simulation/test_world_chunks faults/test_full_disks",
+    "metaserver/commit/": f"metaserver/commit/ {HISTORY}",
+    "metaserver/leasing/": LEASES,
+    "metaserver/namespace/": HISTORY,
+    "metaserver/publiclinks/": "metaserver/publiclinks/ faults/test_links",
+    "metaserver/schema/": FORMATS,
+    "metaserver/upkeep/": "metaserver/upkeep/ faults/test_damage faults/test_full_disks faults/test_removed_node",
+    "metaserver/upkeep/bucket": "buckets/",
+    "metaserver/upkeep/purging": HISTORY,
+    "metaserver/upkeep/thinning": HISTORY,
+    "mount/": "posix/ devices/",
+    "mount/process/shares/": "devices/test_shares",
+    "offsite/": "offsite/",
+    "packaging/": "packaging/",
+    "protocol/": "protocol/ releases/test_python_names metaserver/commit/ simulation/ releases/",
+    "web/": "web/",
+    "web/dav/": "web/test_saving web/test_apps web/test_random_devices",
+    "web/front/": "oneaddress/",
+    "web/nextcloud/": "web/test_app web/test_share_names",
+    "web/static/": "web/test_page_script web/test_rows web/test_every_control",
+    "web/templates/": "web/test_accessibility web/test_every_control",
+    "wire/": "faults/test_tls faults/test_access faults/test_hostile auth/test_process",
+    "dev": "setup/",
+    "docs/TUTORIAL.md": "setup/test_tutorial",
+    "requirements.lock": "setup/ packaging/",
+}
