@@ -112,7 +112,8 @@ def work_of(auth, accounts, monkeypatch):
     async def measure(name):
         steps.set([])
         await refused(auth, name)
-        return [*steps.get()]
+        # A request reads the cluster's clock only if the last reading is a second old, whatever the account.
+        return [step for step in steps.get() if "auth.clock c" not in str(step)]
 
     return measure
 
