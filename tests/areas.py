@@ -57,5 +57,13 @@ AREAS = {
     "wire/": "faults/test_tls faults/test_access faults/test_hostile auth/test_process",
     "dev": "setup/",
     "docs/TUTORIAL.md": "setup/test_tutorial",
+    "docs/guides/server.md": "oneaddress/test_behind_a_proxy",
+    "docs/monitoring/": "operating/test_monitoring",
+    "tests/fixtures/garage": "buckets/",
+    "tests/fixtures/oneaddress": "oneaddress/",
+    "tests/fixtures/provider": "auth/test_sso web/test_signin",
+    "tests/fixtures/seaweed": "buckets/ offsite/test_disaster",
+    "tests/fixtures/simulating": "simulation/test_world",
+    "pyproject.toml": "setup/ packaging/",
     "requirements.lock": "setup/ packaging/",
 }

@@ -85,13 +85,13 @@ def changed_paths(root, since=None):
     commits = f"{since}..HEAD" if since else f"--since=@{newest_s - RECENT_S}"
     names = git(root, "diff", "-z", "--name-only", "HEAD")
     names += git(root, "ls-files", "-z", "--others", "--exclude-standard")
-    names += git(root, "log", "-z", "--name-only", "--format=", commits, "--")
+    names += git(root, "log", "-z", "--first-parent", "-m", "--name-only", "--format=", commits, "--")
     return list(dict.fromkeys(filter(None, names.split("\0"))))
 
 
 def share_of_commit(root):
     """Each commit has the share after that of its parent."""
-    return int(git(root, "rev-list", "--count", "HEAD")) % SHARES + 1
+    return int(git(root, "rev-list", "--count", "--first-parent", "HEAD")) % SHARES + 1
 
 
 def slow_files(root):

@@ -98,20 +98,27 @@ def test_each_module_of_simulated_cases_has_a_test_file():
     assert [module for module in modules if not re.search(rf"\b{module}\.CASES", used)] == []
 
 
+def needed_in(source):
+    lists = re.findall(r"\b(?:needs|map\(needs, |shutil\.which)\(([^)]*)\)", source)
+    return re.findall(r'"([\w.-]+)"', " ".join(lists))
+
+
 def test_each_program_that_a_test_needs_is_installed_for_its_file():
     packages = {
         "bwrap": "bubblewrap", "etcd": "etcd-server", "gdbus": "libglib2.0-bin", "gio": "libglib2.0-bin",
-        "nextcloudcmd": "nextcloud-desktop-cmd", "nft": "nftables", "setfacl": "acl",
+        "linux.uml": "user-mode-linux", "nextcloudcmd": "nextcloud-desktop-cmd", "nft": "nftables", "setfacl": "acl",
         "soffice": "libreoffice-writer-nogui", "Xvfb": "xvfb",
     }  # fmt: skip
     of_dev = re.findall(
         r"[\w.-]+", " ".join(re.findall(r'^for_\w+="([^"]*)"', (ROOT / "dev").read_text(), re.M))
     )
+    of_debian = ["addpart", "bash", "dpkg"]  # each installation has these
     missing = [
         (file, program)
         for file in TEST_FILES
-        for program in re.findall(r'\bneeds\("([\w.-]+)"\)', (ROOT / file).read_text())
-        if packages.get(program, program) not in of_dev + programs.debian_packages([file])
+        if file != "tests/oneaddress/test_desktop_app.py"  # CI runs no soak test
+        for program in needed_in((ROOT / file).read_text())
+        if packages.get(program, program) not in of_debian + of_dev + programs.debian_packages([file])
     ]
     assert missing == [], "add the package to DEBIAN in tests/programs.py"
 
