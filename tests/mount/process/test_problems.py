@@ -12,7 +12,7 @@ def test_a_mount_whose_right_has_ended_does_not_repeat_why_it_was_offline_before
         Problem(ProblemKind.UPLOAD, "B"),
         Problem(ProblemKind.LOCAL_DISK, "C"),
     ]
-    monkeypatch.setattr(servedspace, "describe", lambda config, space: listed(found))
+    monkeypatch.setattr(servedspace, "describe", lambda config, space, partial_chunks: listed(found))
     space = MagicMock(failures=[])
     space.eviction.reason = "your right has ended"
     status = servedspace.ServedSpace(MagicMock(), MagicMock(), space).progress()
