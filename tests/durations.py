@@ -30,7 +30,9 @@ class Recorder:
             if not report.passed and not hasattr(report, "wasxfail"):
                 self._incomplete.add(file)
 
-    def pytest_sessionfinish(self):
+    def pytest_sessionfinish(self, exitstatus):
+        if exitstatus > 1:  # the run was interrupted, so some files are incomplete
+            return
         measured = {file: max(1, round(seconds)) for file, seconds in self._seconds.items()}
         old = read(self._table)
         rows = old | {

@@ -176,5 +176,5 @@ def test_a_run_records_the_slow_tests_of_whole_files_and_keeps_the_other_rows(tm
             nodeid=f"{file}::a", user_properties=[("tier", tier)], duration=10, passed=passed
         )
         recorder.pytest_runtest_logreport(report)
-    recorder.pytest_sessionfinish()
+    recorder.pytest_sessionfinish(exitstatus=1)
     assert durations.read(table) == {"failed": 6, "measured": 20, "other": 8}
