@@ -15,6 +15,7 @@ from typing import Final
 
 from cloudverge_embedded.plan import AUTH, ChildSpec
 from cloudverge_host.clusterfolder import Folder
+from cloudverge_host.datadisks import lacks_disk
 from cloudverge_host.files import read_optional, sync_path, write_atomically
 from cloudverge_protocol.errors import Code, NoRoom
 from cloudverge_protocol.fulldisk import MIB, Limits
@@ -56,7 +57,8 @@ def _options_of(folder: Folder, spec: ChildSpec) -> tuple[str, ...]:
     if spec.name == AUTH or spec.name.startswith("metaserver-"):
         return "--database-dir", str(folder.postgres), "--database-wal-mb", str(wal_mb(folder))
     is_ours_to_set = spec.name.startswith("chunkserver-") and _CHUNKSERVER_RESERVE not in os.environ
-    if is_ours_to_set and _shares_disk(folder, spec.data_dir):
+    # The empty mountpoint of a missing disk is on the database's disk, but the server will never run there.
+    if is_ours_to_set and not lacks_disk(spec.data_dir) and _shares_disk(folder, spec.data_dir):
         return "--reserve-bytes", str(_limits(folder).contents)
     return ()
 
