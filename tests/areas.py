@@ -5,7 +5,10 @@ A key is the beginning of a path, without the folder of the Python package: ``cl
 file count, the longest one first.
 """
 
-LEASES = "simulation/test_world_claims simulation/test_world_backlog simulation/test_world_order devices/test_locks"
+LEASES = (
+    "simulation/test_leases simulation/test_world_claims simulation/test_world_backlog simulation/test_world_order "
+    "devices/test_locks"
+)
 HISTORY = "history/ simulation/test_world_databases metaserver/namespace/ life/"
 FORMATS = "operating/test_upgrade releases/"
 
@@ -19,9 +22,12 @@ AREAS = {
     "client/": "simulation/test_world_chunks devices/test_visibility posix/ simulation/",
     "client/account/": "faults/test_revocation faults/test_key_rotation oneaddress/",
     "client/api/": "api/ web/test_saving",
-    "client/filedata/": "simulation/test_world_chunks faults/test_bytes faults/test_cached_files devices/test_slow",
+    "client/filedata/": "client/filedata/ simulation/test_world_chunks faults/test_bytes devices/test_slow_uploads",
+    "client/filedata/download/": "faults/test_cached_files faults/test_damage",
     "client/history/": HISTORY,
-    "client/journal/": "simulation/test_crashes simulation/test_world_backlog faults/test_kill_mount devices/test_ret",
+    "client/journal/": "simulation/test_crashes simulation/test_world_backlog simulation/test_results faults/test_kill",
+    "client/journal/merging/": "simulation/test_results devices/test_returning",
+    "client/metadata/": "client/metadata/ simulation/test_offlinestarts",
     "client/operations/": "client/operations/ posix/test_tools",
     "client/pins/": "simulation/test_world_pins faults/test_offline_start",
     "client/servers/": "simulation/test_world_idle faults/test_kill_servers faults/test_cut_network",
@@ -43,18 +49,18 @@ AREAS = {
     "metaserver/upkeep/bucket": "buckets/",
     "metaserver/upkeep/purging": HISTORY,
     "metaserver/upkeep/thinning": HISTORY,
-    "mount/": "posix/ devices/",
+    "mount/": "mount/ posix/ devices/",
     "mount/process/shares/": "devices/test_shares",
     "offsite/": "offsite/",
     "packaging/": "packaging/",
-    "protocol/": "protocol/ releases/test_python_names metaserver/commit/ simulation/ releases/",
+    "protocol/": "protocol/ test_parsers releases/test_python_names metaserver/commit/ simulation/ releases/",
     "web/": "web/",
     "web/dav/": "web/test_saving web/test_apps web/test_random_devices",
     "web/front/": "oneaddress/",
     "web/nextcloud/": "web/test_app web/test_share_names",
     "web/static/": "web/test_page_script web/test_rows web/test_every_control",
     "web/templates/": "web/test_accessibility web/test_every_control",
-    "wire/": "faults/test_tls faults/test_access faults/test_hostile auth/test_process",
+    "wire/": "wire/ faults/test_tls faults/test_access faults/test_hostile auth/test_process",
     "dev": "setup/",
     "docs/TUTORIAL.md": "setup/test_tutorial",
     "docs/guides/server.md": "oneaddress/test_behind_a_proxy",

@@ -15,7 +15,7 @@ from tests.areas import AREAS
 
 ROOT = Path(__file__).parents[1]
 SHARES = 10
-TOUCHED_SHARES = 1.2
+TOUCHED_SHARES = 0.9
 # A fresh clone cannot know which commits are new, so the commits of this time before HEAD count as the change.
 RECENT_S = 4 * 3600
 

@@ -91,6 +91,11 @@ def test_the_tables_name_only_what_exists():
     assert MEASURED.keys() <= {*TEST_FILES}
 
 
+def test_the_single_slow_tests_exist():
+    named = [name.split("::") for name in tiers.ALSO_SLOW]
+    assert [name for file, name in named if name not in (ROOT / "tests" / file).read_text()] == []
+
+
 def test_each_module_of_simulated_cases_has_a_test_file():
     used = "".join(path.read_text() for path in ROOT.glob("tests/simulation/test_world_*.py"))
     modules = [path.stem for path in ROOT.glob("tests/simulation/world/*cases.py")]
