@@ -44,7 +44,8 @@ def test_an_interrupted_upload_goes_on_where_it_stopped(ann):
     assert ann.patch(upload, content=LARGE[:100_000], headers=body).headers["upload-offset"] == "100000"
     assert ann.listed() == []  # no part of a file is ever seen
     assert ann.head(upload).headers["upload-offset"] == "100000"
-    assert ann.patch(upload, content=b"twice", headers=body).status_code == 409
+    refused = ann.patch(upload, content=b"twice", headers=body)
+    assert (refused.status_code, refused.headers["connection"]) == (409, "close")
     rest = ann.patch(upload, content=LARGE[100_000:], headers=body | {"upload-offset": "100000"})
     assert (rest.status_code, rest.headers["upload-offset"]) == (204, str(len(LARGE)))
     assert ann.head(upload).headers["upload-offset"] == str(len(LARGE))

@@ -391,7 +391,9 @@ def add_upload_routes(
         try:
             await uploads.receive(request, key, upload, length_of(request.headers, "upload-offset"))
         except WrongOffset as error:  # only then, the browser may try again after a 409
-            return Response(status_code=409, headers=VERSION | {"upload-offset": str(error)})
+            # Hypercorn closes a connection whose body is unread, so the retry must not use this one.
+            told = {"upload-offset": str(error), "connection": "close"}
+            return Response(status_code=409, headers=VERSION | told)
         return Response(status_code=204, headers=VERSION | {"upload-offset": str(upload.file.size)})
 
     for path in begin:
