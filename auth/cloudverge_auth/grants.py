@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Literal
 import asyncpg
 import msgspec
 
-from cloudverge_auth import audit, epochs, notices, spaces, userlookup
+from cloudverge_auth import audit, epochs, loginrate, notices, spaces, userlookup
 from cloudverge_auth.expiry import moment_of
 from cloudverge_auth.passwords import Passwords, hash_of
 from cloudverge_auth.signins import Caller
@@ -199,25 +199,36 @@ def described(wanted: Wanted) -> str:
     return ("read and write" if wanted.rw else "read only") + until + replaced
 
 
-async def list_grants(
-    pool: asyncpg.Pool, caller: Caller, *, with_files: bool = False, containing: str = ""
-) -> list[Grant]:
+async def list_grants(pool: asyncpg.Pool, caller: Caller, *, with_files: bool = False) -> list[Grant]:
     """The caller's grants: given, received, and given by others in the caller's own spaces; newest first.
 
     Received files are left out unless asked for, because mounts and apps take each received grant for a folder.
-    With ``containing``, the list has only the received grants that contain this path. These keep their whole path,
-    because the caller has named it.
     """
+    found = await _with_whole_paths(pool, caller, with_files=with_files)
+    return [_for_guest(each) if each.direction == "received" else each for each in found]
+
+
+async def received_containing(pool: asyncpg.Pool, caller: Caller, path: str) -> list[Grant]:
+    """The received folders that contain this path. They keep their whole paths, because the caller has named them.
+
+    The answer confirms a guess at the names above a share, so wrong guesses are limited. Raises Refused(BUSY).
+    """
+    names = {"", *path.split("/")}
+    found = await _with_whole_paths(pool, caller, with_files=False)
+    meant = [each for each in found if each.direction == "received" and last_name(each.path) in names]
+    right = [each for each in meant if _contains(each.path, path)]
+    if meant:
+        charges = loginrate.path_charges(caller.user)
+        await loginrate.charge(pool, charges)
+        if right == meant:  # one share that contains every path must not pay for guesses at the others
+            await loginrate.give_back(pool, charges)
+    return [msgspec.structs.replace(_for_guest(each), path=each.path) for each in right]
+
+
+async def _with_whole_paths(pool: asyncpg.Pool, caller: Caller, *, with_files: bool) -> list[Grant]:
     async with connection(pool) as connected:
         rows = await connected.fetch(_LIST, caller.user, with_files)
-    found = (msgspec.convert(dict(row), Grant) for row in rows)
-    if containing:
-        return [
-            msgspec.structs.replace(_for_guest(each), path=each.path)
-            for each in found
-            if each.direction == "received" and _contains(each.path, containing)
-        ]
-    return [_for_guest(each) if each.direction == "received" else each for each in found]
+    return [msgspec.convert(dict(row), Grant) for row in rows]
 
 
 def _contains(folder: str, path: str) -> bool:

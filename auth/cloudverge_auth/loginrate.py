@@ -44,6 +44,7 @@ PER_ADDRESS = Rate(burst=100, interval_s=1.0)
 PER_USER = Rate(burst=200, interval_s=3.0)
 SIGN_UPS_PER_ADDRESS = Rate(burst=100, interval_s=2.0)
 LOOKUPS_PER_USER = Rate(burst=30, interval_s=20.0)
+PATHS_PER_USER = Rate(burst=30, interval_s=600.0)
 REVOCATIONS_PER_USER = Rate(burst=50, interval_s=30.0)  # each ends the tickets of all users of some spaces
 PER_LINK = Rate(burst=200, interval_s=3.0)
 CODES_PER_USER = Rate(burst=10, interval_s=300.0)  # three of a million are right
@@ -79,6 +80,11 @@ def revocation_charges(caller: int) -> list[Charge]:
 def lookup_charges(caller: int) -> list[Charge]:
     """The charges of a search for another user by name."""
     return [Charge(_subject("lookup", str(caller)), LOOKUPS_PER_USER)]
+
+
+def path_charges(caller: int) -> list[Charge]:
+    """The charges of a guest's guess at the path of a share."""
+    return [Charge(_subject("path", str(caller)), PATHS_PER_USER)]
 
 
 def code_charges(user: int) -> list[Charge]:

@@ -115,6 +115,20 @@ async def test_a_guest_gets_back_only_a_path_that_he_has_named_in_full(people):
         assert [each["path"] for each in await bob.get(f"/v1/grants?containing={known}")] == shown
 
 
+async def test_a_guest_has_only_a_few_wrong_guesses_at_the_path_of_a_share(people):
+    ann, bob, cat = people
+    await share(ann, await ann.space(), "top/photos", to="bob")
+    await share(cat, await cat.space(), "/", to="bob")
+
+    async def guess(folder):
+        return (await bob.ask("GET", f"/v1/grants?containing={folder}/photos")).status_code
+
+    assert {await guess("top") for _ in range(31)} == {200}
+    assert {await guess(number) for number in range(30)} == {200}
+    assert [await guess("wrong"), await guess("top")] == [429, 429]
+    assert len(await bob.get("/v1/grants")) == 2
+
+
 @pytest.mark.parametrize(
     ("display_name", "sender"),
     [

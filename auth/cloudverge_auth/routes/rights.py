@@ -87,18 +87,19 @@ def make_right_routes(services: Services) -> APIRouter:
         number, token = await grants.make_token(services.pool, caller, wanted, body.label or "")
         return bodies.GrantMade(id=number, token=token)
 
-    @router.get("/v1/grants")
+    @router.get("/v1/grants", responses=refusals(429))
     async def list_grants(
         request: Request, files: bool = False, containing: FilePath = ""
     ) -> list[bodies.GrantOut]:
         """Grants, tokens and links: given, received, and those in your own spaces. ``files``: also received files.
 
-        A received grant has only the last name of its path. ``containing``: list only the received grants that
-        contain this path, with their whole paths.
+        A received grant has only the last name of its path. ``containing``: list only the received folders that
+        contain this path, with their whole paths. The number of wrong paths is limited.
         """
         caller = caller_of_request(request)
-        found = await grants.list_grants(services.pool, caller, with_files=files, containing=containing)
-        return [_shown(grant) for grant in found]
+        if containing:
+            return list(map(_shown, await grants.received_containing(services.pool, caller, containing)))
+        return list(map(_shown, await grants.list_grants(services.pool, caller, with_files=files)))
 
     @router.delete("/v1/grants/{grant}", responses=refusals(403, 404))
     async def end(request: Request, grant: PathId) -> Fine:
