@@ -44,6 +44,7 @@ _WAYS_TO_ADMINISTER: Final = """
 _GROUPS: Final = "groups (an owner ends one with cv member remove SPACE group:NAME)"
 _EMAILS: Final = "addresses that can reset a password (cv admin user passwd NAME removes one)"
 _LATER_TABLES: Final = {_GROUPS: "member_groups", _EMAILS: "emails"}
+# Paused rights are listed, because they work again when an account is enabled or promoted.
 _ACCESS: Final = {
     "users (an administrator ends one with cv admin user disable NAME)": """
         select name || case when admin then ', administrator' else '' end from users
@@ -67,17 +68,21 @@ _ACCESS: Final = {
         from member_groups g join spaces s on s.id = g.space_id and s.deleted_at is null order by s.id, g.name
     """,
     "grants, tokens and links (the author or an owner ends one with cv revoke ID)": """
-        select format('%s  %s to %s %s:%s, by %s', g.id,
+        select format('%s  %s to %s %s:%s, by %s%s', g.id,
             case g.kind when 'link' then g.kind when 'token' then 'token ' || g.label
                 else 'grant for ' || coalesce(t.name, 'the team ' || team.name) end,
-            case when g.rw then 'change' else 'read' end, s.name, g.path, u.name)
-        from working_grants g join spaces s on s.id = g.space_id join users u on u.id = g.given_by
+            case when g.rw then 'change' else 'read' end, s.name, g.path, u.name,
+            case when w.id is null or t.disabled_at is not null then ' (paused)' end)
+        from grants g join spaces s on s.id = g.space_id join users u on u.id = g.given_by
+        left join working_grants w on w.id = g.id
         left join spaces team on team.id = (to_jsonb(g) ->> 'to_team')::bigint  -- older backups lack the column
-        left join users t on t.id = g.to_user where t.disabled_at is null order by g.id
+        left join users t on t.id = g.to_user
+        where g.ended_at is null and (g.until is null or g.until > clock_timestamp()) order by g.id
     """,
     "invitations (an administrator ends one with cv admin invite revoke ID)": """
-        select format('%s  for %s', id, case when admin then 'an administrator' else 'a user' end)
-        from open_invites order by id
+        select format('%s  for %s%s', id, case when admin then 'an administrator' else 'a user' end,
+            case when id not in (select id from open_invites) then ' (paused)' end)
+        from invites where used_at is null and revoked_at is null and (until is null or until > now()) order by id
     """,
 }
 

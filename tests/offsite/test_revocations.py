@@ -251,3 +251,17 @@ def test_a_database_from_an_older_backup_takes_no_right_away_that_it_has_never_k
     restore(cluster, newer)
     assert len(cluster.sql("select 1 from auth.members where space_id = $1", team)) == 2
     assert len(cluster.sql("select 1 from auth.users where admin")) == 1
+
+
+def test_the_list_of_access_has_the_rights_that_a_disabled_account_has_only_paused(make_cluster):
+    cluster = make_cluster(1, 1)
+    cluster.up()
+    ann, bob = Sharer(cluster, "ann"), Sharer(cluster, "bob")
+    ann.ask("POST", "/v1/claim", invite=(cluster.home / "secrets" / "admin-invitation").read_text())
+    invitation = ann.ask("POST", "/v1/admin/invites", admin=True)
+    for giver, guest in ((ann, bob), (bob, ann)):
+        giver.ask("POST", "/v1/grants", space=giver.space, root=1, path="/", to=guest.name)
+    cluster.sql("update auth.users set disabled_at = now() where name = $1", ann.name)
+    said = restore(cluster, program("cv", "backup", "--dir", cluster.home).split()[-1], "--old-rights")
+    for right in (f"{invitation['id']}  for an administrator", f"by {ann.name}", f"by {bob.name}"):
+        assert f"{right} (paused)" in said
