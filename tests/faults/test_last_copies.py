@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 
+from cloudverge_protocol.ids import REGION_BYTES
 from tests.faults.test_full_device import fill
 from tests.faults.test_offline_start import back, contents, killed, pin
 from tests.fixtures.cluster import program, try_program, wait_until
@@ -135,6 +136,29 @@ def test_each_kind_of_device_saves_only_the_whole_files_that_the_servers_lack(cl
     wait_until(lambda: not (idle / "shared" / "new").exists(), 60, "the idle device follows")
     for folder in idle.cache.glob("recovery/*"):  # it may have read ahead
         assert contents(folder / "shared").items() <= newer.items()
+
+
+def test_a_large_cached_file_is_saved_after_another_device_has_changed_its_attributes(cluster):
+    owner = cluster.mount()
+    backup = back_up(cluster)
+    for name in ("touched", "overwritten"):
+        with (owner / name).open("wb") as file:
+            for offset in (0, REGION_BYTES):
+                os.pwrite(file.fileno(), b"first", offset)
+    owner.sync()
+    laptop = cluster.mount(user=owner.user)
+    wanted = contents(laptop.path)
+    with (owner / "overwritten").open("r+b") as file:
+        os.pwrite(file.fileno(), b"other", REGION_BYTES)
+    os.utime(owner / "touched", (5, 5))
+    owner.sync()
+    owner.umount()
+    assert (laptop / "touched").stat().st_mtime == 5
+    wanted["overwritten"] = (laptop / "overwritten").read_bytes()
+    assert wanted["overwritten"][-5:] == b"other"
+    restore(cluster, backup)
+    saved = contents(saved_by(laptop))
+    assert [name for name in wanted if saved.get(name) != wanted[name]] == []
 
 
 @pytest.mark.parametrize("kind", ["pinned", "cached"])

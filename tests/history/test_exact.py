@@ -340,7 +340,9 @@ def test_the_trash_lists_what_a_restore_has_left_at_the_quota(cluster):
     assert (contents(mount / "top"), in_trash(mount, "top")) == (before, [])
 
 
-def test_the_restore_of_a_folder_says_that_the_trash_has_deleted_one_of_its_files_early(cluster, mount):
+def test_a_copy_and_a_restore_of_a_folder_say_that_the_trash_has_deleted_a_file_early(
+    cluster, mount, tmp_path
+):
     (mount / "top/sub").mkdir(parents=True)
     for name in ("top/notes", "top/sub/film"):
         (mount / name).write_text(name)
@@ -352,9 +354,32 @@ def test_the_restore_of_a_folder_says_that_the_trash_has_deleted_one_of_its_file
     cluster.sql(
         "update meta.past_inodes set deleted = false where space = $1 and ino = $2", space_of(mount), film
     )
+    deleted = mount / f".Trash-{os.getuid()}/files/top"
+    for command in ("cp -a {} copy", "rsync -a {} synced", "tar cf archive {}"):
+        ran = subprocess.run(command.format(deleted).split(), cwd=tmp_path, capture_output=True, check=False)
+        assert ran.returncode
+        assert b"sub/film" in ran.stderr
+    assert contents(tmp_path / "copy") == contents(tmp_path / "synced/top")
+    assert ((tmp_path / "copy/notes").read_text(), os.listdir(tmp_path / "copy/sub")) == ("top/notes", [])
     with pytest.raises(ChunkFault, match=r"the folder lacks 1 file .* A snapshot or a backup"):
         ask(mount, "restore", path="top")
     assert ((mount / "top/notes").read_text(), os.listdir(mount / "top/sub")) == ("top/notes", [])
+
+
+@pytest.mark.parametrize("where", ["trash", "snapshot"])
+def test_a_listed_file_of_the_past_that_has_expired_gives_an_error_and_no_zeroes(cluster, mount, where):
+    (mount / "large").write_bytes(b"the start")
+    os.truncate(mount / "large", 2 << 30)  # a listing does not bring the extents of such a file
+    mount.sync()
+    (mount / "large").unlink()
+    mount.sync()
+    pattern = f".Trash-{os.getuid()}/files/large" if where == "trash" else ".snapshots/*/large"
+    with max(mount.path.glob(pattern), key=os.path.getsize).open("rb") as file:
+        cluster.sql("delete from meta.moments where space = $1", space_of(mount))
+        for table in ("dentries", "inodes", "extents"):
+            cluster.sql(f"update meta.past_{table} set deleted = false where space = $1", space_of(mount))
+        with pytest.raises(OSError, match="Input/output error"):
+            file.read(9)
 
 
 def test_the_trash_lists_the_rest_of_a_folder_from_which_one_file_was_restored(mount):

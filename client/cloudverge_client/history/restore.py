@@ -30,6 +30,7 @@ from cloudverge_client.journal.merging.programfiles import LOGS, database_of, lo
 from cloudverge_client.journal.reconcile import Place
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.loader import Loader
+from cloudverge_client.metadata.placeholders import is_placeholder
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.attributes import Attributes
 from cloudverge_client.operations.barriers import Barriers
@@ -316,6 +317,8 @@ class Restoring:
         source, parent, name, path = job
         below, cut, pace = dict[bytes, InodeId](), set[bytes](), Pace()
         async for each, inode in self._listing.children(source):
+            if is_placeholder(inode):
+                continue  # ``_load_links`` has counted it
             if inode.ino not in self._manner.without:
                 below[each] = inode.ino
             if inode.upload:

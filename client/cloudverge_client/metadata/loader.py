@@ -21,14 +21,16 @@ from cloudverge_client.metadata.cache import UNKNOWN, Rows
 from cloudverge_client.metadata.changes import Node
 from cloudverge_client.metadata.database import EXTENTS, LISTED, XATTRS
 from cloudverge_client.metadata.manyrows import LOAD_MAX, load_all
+from cloudverge_client.metadata.placeholders import with_placeholders
 from cloudverge_client.metadata.prefetch import Ahead, Attributed
 from cloudverge_client.metadata.treerows import TreeRows
 from cloudverge_client.metadata.virtualfolders import PastSource, VirtualFolders
 from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_protocol.errors import Code, ProtocolFault, Refused
 from cloudverge_protocol.ids import REGION_BYTES, DentryId, InodeId, SpaceId, region_of
 from cloudverge_protocol.inodes import Extents, Inode
 from cloudverge_protocol.messages import Load, LoadReply, Tree, TreeReply
-from cloudverge_protocol.moments import VIRTUAL_START
+from cloudverge_protocol.moments import VIRTUAL_START, moment_of
 
 BUDGET: Final = 2000
 NAMES_BEFORE_LISTING: Final = 16
@@ -238,6 +240,7 @@ class Loader:
         Only a folder with all its names becomes LISTED. For a folder requested from a cursor, the caller must have
         loaded the names before it.
         """
+        reply = with_placeholders(reply)
         putter = TreeRows(self._rows, reply)
         for folder in reply.folders:
             await putter.put_names(folder, lambda: generation == self.generation)
@@ -297,16 +300,20 @@ class Loader:
     async def fetch_again(
         self, inos: Collection[int], names: Sequence[tuple[int, bytes]]
     ) -> Callable[[], None]:
-        """Fetch rows that are known but outdated, in one request. Call the result once they are forgotten."""
+        """Fetch rows that are known but outdated. Call the result once they are forgotten."""
         part = tuple(InodeId(ino) for ino in inos)
         keys = tuple((InodeId(parent), name) for parent, name in names)
         if not part and not keys:
             return lambda: None
         reply = await self._load(Load(self._space, part, keys, tuple((ino, 0) for ino in part), part))
+        first = {ino: extents for ino, region, extents in reply.regions if region == 0}
+        alike = [row for row in reply.inodes if row.ino in inos and self._is_large_and_alike(row, first)]
+        unchanged = await self._unchanged_extents(alike)
 
         def put() -> None:
             self._put_inodes(part, reply)
-            first = {ino: extents for ino, region, extents in reply.regions if region == 0}
+            for ino, regions in unchanged.items():
+                self._put_regions(ino, regions)
             for inode in reply.inodes:
                 if inode.ino in inos:
                     self._put_first_region(inode, first)
@@ -314,26 +321,64 @@ class Loader:
 
         return put
 
+    def _is_large_and_alike(self, row: Inode, first: Mapping[InodeId, Extents]) -> bool:
+        """Whether a file of several regions still has the size and the first region that are known here."""
+        node = self._rows.node(row.ino) if row.size > REGION_BYTES else None
+        if node is None or node.row is None or not node.known & EXTENTS or node.row.size != row.size:
+            return False
+        return tuple(self._rows.extents(row.ino, 0)) == tuple(first.get(row.ino, ()))
+
+    async def _unchanged_extents(self, files: Iterable[Inode]) -> dict[InodeId, dict[int, Extents]]:
+        """The regions of the files that still have their known extents. Cached bytes are useless without them (I34).
+
+        All other changes wait for this, so it takes one request, with the smallest files first. Changed extents are
+        left out, or they would be fetched again after each write of the other device.
+        """
+        keys = list[tuple[InodeId, int]]()
+        for row in sorted(files, key=lambda each: each.size):
+            if len(keys) + (count := region_of(row.size - 1) + 1) <= LOAD_MAX:
+                keys += ((row.ino, region) for region in range(count))
+        if not keys:
+            return {}
+        try:
+            reply = await self._load(Load(self._space, regions=tuple(keys)))
+        except ProtocolFault:  # they do not fit one reply
+            return {}
+        found: dict[InodeId, dict[int, Extents]] = {ino: {} for ino, _ in keys}
+        for ino, region, extents in reply.regions:
+            found[ino][region] = extents
+        for ino, region in keys:
+            if ino in found and tuple(found[ino].get(region, ())) != tuple(self._rows.extents(ino, region)):
+                del found[ino]
+        return found
+
+    def _put_regions(self, ino: int, regions: Mapping[int, Extents]) -> None:
+        for region, extents in regions.items():
+            self._rows.put_extents(ino, region, extents)
+        self._rows.mark(ino, EXTENTS)
+
     async def extents(self, ino: int) -> None:
-        """Load all extents of a file."""
+        """Load all extents of a file. Raises Refused if it is an earlier state that is not kept any more."""
         node = self._rows.node(ino)
         if node is None or node.row is None:
             return
         last = region_of(max(0, node.row.size - 1))
         generation, found = self.generation, dict[int, Extents]()
+        # Nobody tells a mount that a state has expired, and a reply without extents looks like a file of holes.
+        past = (InodeId(ino),) if moment_of(ino) else ()
 
         def request(part: Sequence[int]) -> Load:
-            return Load(self._space, regions=tuple((InodeId(ino), region) for region in part))
+            return Load(self._space, past, regions=tuple((InodeId(ino), region) for region in part))
 
         def take(_: object, reply: LoadReply) -> bool:
+            if past and not reply.inodes:
+                raise Refused(Code.DAMAGED, "this version is not kept any more: choose one from a new list")
             found.update({region: extents for _, region, extents in reply.regions if extents})
             return True
 
         await load_all(self._load, range(last + 1), request, take)
         if generation == self.generation and not node.known & EXTENTS and node.row is not None:
-            for region, extents in found.items():
-                self._rows.put_extents(ino, region, extents)
-            self._rows.mark(ino, EXTENTS)
+            self._put_regions(ino, found)
 
     async def xattrs(self, inos: Sequence[int]) -> None:
         """Load the extended attributes of inodes."""

@@ -1,7 +1,7 @@
 """Reads the committed tree: folders, single rows, recent changes, paths.
 
 Reading order: ``read`` (TREE and LOAD) with ``listings``, ``treewalk`` (selects the folders for one reply, pure),
-``singlerows`` and ``past`` (earlier states) with ``guestreading``;
+``singlerows`` and ``past`` (earlier states) with ``guestreading`` and ``missingfiles``;
 ``versions``, ``changedby`` with ``undolog``; ``feed`` (changes
 since a point in the oplog) with ``feedfilter`` (the same for a session confined to one folder, pure); ``paths``;
 ``finding`` with ``nameindex``.

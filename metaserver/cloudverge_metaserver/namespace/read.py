@@ -16,6 +16,7 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.guestreading import load_of, past_tree, with_past_rows
 from cloudverge_metaserver.namespace.listings import no_folder, tree, tree_at
+from cloudverge_metaserver.namespace.missingfiles import missing_in
 from cloudverge_metaserver.namespace.past import load_parts, names_past
 from cloudverge_metaserver.namespace.singlerows import load, load_moments
 from cloudverge_metaserver.namespace.treewalk import BUDGET_MAX
@@ -40,7 +41,11 @@ class Reading:
         scope, moment = Scope(identity.root), moment_of(message.ino)
         async with self._database.snapshot() as connection:
             if 0 < moment <= DELETED and identity.sees_past:
-                return await tree_at(connection, message, moment)
+                reply = await tree_at(connection, message, moment)
+                if moment != DELETED:
+                    return reply
+                ended = [each.ino for each in reply.folders if each.complete]
+                return replace(reply, missing=await missing_in(connection, message.space, ended))
             if 0 < moment <= DELETED and identity.sees_own_past:
                 return await past_tree(connection, identity, message)
             if identity.is_confined:

@@ -29,6 +29,7 @@ from cloudverge_metaserver.database.rows import (
     Connection,
     unpack_operation,
 )
+from cloudverge_metaserver.namespace.missingfiles import LIVES_ELSEWHERE, WENT_EARLY
 from cloudverge_metaserver.namespace.past import inode_then
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 from cloudverge_protocol.inodes import Inode, is_partial
@@ -115,15 +116,10 @@ _TREE: Final = """
         where b.kind = 16384
     )
 """
-_EXISTS: Final = "exists (select from meta.inodes where space = $1 and ino = b.ino and nlink > 0 offset 0)"
 _LINKS: Final = f"""{_TREE}
-    select parent, name, ino from below b where kind <> 16384 and {_EXISTS} limit {LINKS_MAX}
+    select parent, name, ino from below d where kind <> 16384 and {LIVES_ELSEWHERE} limit {LINKS_MAX}
 """  # noqa: S608
-# ``thinning`` leaves the names of the files that it deletes early.
-_MISSING_FILES: Final = f"""{_TREE}
-    select count(*) from below b where kind <> 16384 and not {_EXISTS}
-        and not exists (select from meta.past_inodes where space = $1 and ino = b.ino and deleted offset 0)
-"""  # noqa: S608
+_MISSING_FILES: Final = f"{_TREE} select count(*) from below d where {WENT_EARLY}"  # noqa: S608
 # No restored file or folder stands for it. "case" keeps the slowest test for the end.
 _IS_MISSING: Final = (
     f"{WAS_LAST} and case when {IS_BACK} or {FILE_IS_BACK} then false else not {IS_ELSEWHERE} end"

@@ -98,6 +98,7 @@ class TreeReply(Message, frozen=True):
 
     ``extents`` holds the whole extent list of files of up to 16 extents, ``xattrs`` those of inodes that have
     some; ``with_xattrs`` and ``many_extents`` name inodes whose attributes or extents must be loaded apart.
+    ``missing``: the names of the files that deleted folders have lost early, with the last page of each folder.
     """
 
     seq: Seq
@@ -106,6 +107,7 @@ class TreeReply(Message, frozen=True):
     extents: tuple[tuple[InodeId, Extents], ...]
     with_xattrs: tuple[InodeId, ...]
     many_extents: tuple[InodeId, ...]
+    missing: tuple[Dentry, ...] = ()
 
 
 class Load(Message, frozen=True):
