@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import SpaceId
 
@@ -44,6 +45,13 @@ class RunningRestores:
                 return True
         self.stop_waiting(space)
         return False
+
+    async def notice_end(self, database: Database, space: SpaceId) -> None:
+        """Stop a wait whose restore has ended, also if its work is not needed any more."""
+        if space in self._since_s:
+            async with database.connection() as connection:
+                if not await connection.fetchval(_IS_RUNNING, space, HOLD_S):
+                    self.stop_waiting(space)
 
     def stop_waiting(self, space: SpaceId) -> None:
         """The next restore gets the whole time again."""

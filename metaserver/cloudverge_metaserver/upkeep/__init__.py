@@ -5,7 +5,7 @@ Reading order: ``jobs`` (runs the others; seals abandoned chunks); ``repairplan`
 ``spreading``, ``damagereports``, ``inventory``, ``movedcopies``, ``comparing``; ``deadchunks``, ``lostchunks``,
 ``cleaning``, ``allextents``, ``backups``;
 ``thinning``, ``purging``; ``roomplan`` (decides, pure), ``exclusive``, ``freeable``, ``makingroom`` (full disks);
-``orphans``, ``deletedspaces``, ``oplogpruning``, ``revokedtickets``;
+``quotashare``; ``orphans``, ``deletedspaces``, ``oplogpruning``, ``revokedtickets``;
 ``serverremoval``, ``copycount``; ``filehealth`` (``cv doctor``), ``consistency`` and ``fullread`` (``cv fsck``).
 
 Buckets: ``bucketplan`` (decides, pure), ``bucketcalls``, ``moving``, ``returning``, ``bucketjob`` (runs these two),

@@ -3,6 +3,7 @@
 A page is *exclusive* if the deletion of history would free it on a disk with little room. It is not if a present file,
 a named snapshot or a manual backup keeps it, or if too little of its chunk is exclusive for ``cleaning``. Measuring and
 deleting both begin with these pages, so a full disk never costs a state or a trash entry that uses none of them.
+A quota counts each page once, whatever the disks, the backups and ``cleaning`` do with it.
 
 The pages of a chunk are the bits of an integer. All functions need a connection that sees one state of the database.
 """
@@ -23,10 +24,10 @@ from cloudverge_metaserver.upkeep.backups import needed_since
 from cloudverge_metaserver.upkeep.cleaning import FULL
 from cloudverge_protocol.ids import ID_MAX, PAGE_BYTES, ChunkId, InodeId, ServerId, SpaceId
 
-CHUNKS_MAX: Final = (
-    20_000  # those with the most history; each needs up to 2 KiB in each of a few sets of pages
-)
+CHUNKS_MAX: Final = 20_000  # those with the most history; each needs up to 2 KiB in each set of pages
 ROWS_MAX: Final = 100_000  # that release pages in one selection
+QUICK_S: Final = 1.0
+PAUSE_FACTOR: Final = 20
 
 # SQL about the chunk ``c`` and the servers $1.
 # A full bucket takes more contents from the disks when it has lost an object.
@@ -41,6 +42,10 @@ _CHUNKS: Final = f"""
     select c.chunk, coalesce(c.sealed_length, c.durable_length) as length, {COPIES} as copies from meta.chunks c
     where c.space = $2 and {MAY_BE_FREED} order by c.past_bytes desc limit {CHUNKS_MAX}
 """  # noqa: S608  # our own texts
+_COUNTED_CHUNKS: Final = f"""
+    select chunk, coalesce(sealed_length, durable_length) as length, 1 as copies from meta.chunks
+    where space = $1 and past_bytes > 0 order by past_bytes desc limit {CHUNKS_MAX}
+"""  # noqa: S608
 _NEWEST_FIRST: Final = f"""
     select ino, region, version, until, deleted, packed, extract(epoch from ended_at)::float8 as ended_s,
         {IN_SNAPSHOT} as is_named
@@ -62,6 +67,7 @@ class Exclusive(NamedTuple):
     space: SpaceId
     pages: _Pages
     copies: Mapping[ChunkId, int]
+    has_all_chunks: bool
 
     @property
     def size_bytes(self) -> int:
@@ -83,7 +89,25 @@ class Selection(NamedTuple):
 
 async def find_exclusive(connection: Connection, servers: Sequence[ServerId], space: SpaceId) -> Exclusive:
     """Reads all extents of the space. ``servers``: those on the disks with little room."""
-    chunks = {row["chunk"]: row for row in await connection.fetch(_CHUNKS, servers, space)}
+    return await _find(
+        connection, space, await connection.fetch(_CHUNKS, servers, space), FULL.share_of_chunk
+    )
+
+
+async def find_counted(connection: Connection, space: SpaceId) -> Exclusive:
+    """The pages that count for the history's share of the quota. Reads all extents of the space."""
+    return await _find(connection, space, await connection.fetch(_COUNTED_CHUNKS, space), 0.0)
+
+
+def end_of_pause(began_s: float, ended_s: float) -> float:
+    """When a space may be measured again, so that a large one cannot keep the metaserver busy. Pure."""
+    return ended_s + PAUSE_FACTOR * (ended_s - began_s - QUICK_S)
+
+
+async def _find(
+    connection: Connection, space: SpaceId, candidates: Sequence[asyncpg.Record], least_share: float
+) -> Exclusive:
+    chunks = {row["chunk"]: row for row in candidates}
     past, kept = defaultdict[ChunkId, int](int), defaultdict[ChunkId, int](int)
     async for row, used in _newest_first(connection, space, chunks):
         _add(kept if row["is_named"] else past, used)
@@ -93,9 +117,10 @@ async def find_exclusive(connection: Connection, servers: Sequence[ServerId], sp
     pages = {}
     for chunk, bits in past.items():
         own = bits & ~kept[chunk]
-        if not kept[chunk] or own.bit_count() * PAGE_BYTES > FULL.share_of_chunk * chunks[chunk]["length"]:
+        if not kept[chunk] or own.bit_count() * PAGE_BYTES > least_share * chunks[chunk]["length"]:
             pages[chunk] = own
-    return Exclusive(space, pages, {chunk: chunks[chunk]["copies"] for chunk in pages})
+    copies = {chunk: chunks[chunk]["copies"] for chunk in pages}
+    return Exclusive(space, pages, copies, len(chunks) < CHUNKS_MAX)
 
 
 async def select_oldest(

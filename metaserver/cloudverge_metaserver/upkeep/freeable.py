@@ -13,14 +13,9 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.upkeep.backups import keeps, needed_since
 from cloudverge_metaserver.upkeep.cleaning import FULL
-from cloudverge_metaserver.upkeep.exclusive import COPIES, MAY_BE_FREED, find_exclusive
+from cloudverge_metaserver.upkeep.exclusive import COPIES, MAY_BE_FREED, end_of_pause, find_exclusive
 from cloudverge_metaserver.upkeep.roomplan import Freeable
 from cloudverge_protocol.ids import ServerId, SpaceId
-
-QUICK_S: Final = 1.0
-PAUSE_FACTOR: Final = (
-    20  # a space is not measured again for so many times the time that it took beyond QUICK_S
-)
 
 _LENGTH: Final = "coalesce(c.sealed_length, c.durable_length)"
 _NOT_PRESENT: Final = f"({_LENGTH} - c.live_bytes + c.past_bytes)"
@@ -114,7 +109,6 @@ class Measuring:
         known, began_s = self._known.get(space), time.monotonic()
         if known is None or (known.counters != counters and began_s >= known.pause_until_s):
             size = (await find_exclusive(connection, servers, space)).size_bytes
-            now_s = time.monotonic()
-            known = _Measured(counters, size, now_s + PAUSE_FACTOR * (now_s - began_s - QUICK_S))
+            known = _Measured(counters, size, end_of_pause(began_s, time.monotonic()))
             self._known[space] = known
         return known.size_bytes

@@ -4,14 +4,12 @@ First the moments are removed, and the gap between their kept neighbours is note
 that were true only in this gap are deleted, a few thousand at a time. Deleted files are in the trash, and their last
 rows stay until the time for it is over.
 
-History is limited. If it takes more than half of a quota, the oldest part is removed earlier. Moments with a name stay,
-and do not count. One file can take the whole quota, and replacing or restoring it must not destroy it. So the states of
-the last day may take one quota more, and for a day after a restore, all states may take two more. ``makingroom``
-selects what goes when the disks lack room. All that is removed early is recorded (``database.earlylosses``).
+``quotashare`` selects what goes early when history takes too much of a quota, and ``makingroom`` when the disks lack
+room. All that is removed early is recorded (``database.earlylosses``).
 """
 
 import asyncio
-import math
+from functools import partial
 from typing import Final
 
 import asyncpg
@@ -21,27 +19,24 @@ from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.earlylosses import Loss, Reason, record_loss
 from cloudverge_metaserver.database.keptstates import (
-    IN_SNAPSHOT,
     by_chunk,
     cluster_time_s,
     follow_policy,
     moments_of,
-    snapshots_size,
 )
-from cloudverge_metaserver.database.past import QUOTA_SHARE, size_and_limit
 from cloudverge_metaserver.database.restoring import RunningRestores
 from cloudverge_metaserver.database.rows import Connection
-from cloudverge_metaserver.upkeep.exclusive import ROWS_MAX, Selection
+from cloudverge_metaserver.upkeep.exclusive import Selection
 from cloudverge_metaserver.upkeep.makingroom import MakingRoom
+from cloudverge_metaserver.upkeep.quotashare import QuotaShare
 from cloudverge_protocol.ids import InodeId, SpaceId
-from cloudverge_protocol.retention import DAY_S, Moment, Retention, expired, gaps, retention_of
+from cloudverge_protocol.retention import Moment, Retention, expired, gaps, retention_of
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
 EVERY_S: Final = 600.0  # for each space
 AT_ONCE: Final = 2_000  # rows in one transaction
 PIECES_AT_ONCE: Final = 100_000  # extents in them
-OLDEST_PART: Final = 1 / 8  # of the time that a history covers; it is removed at once if there is too much
 TABLES: Final = ("dentries", "inodes", "extents", "xattrs")
 
 _SPACES: Final = """
@@ -76,7 +71,6 @@ _LAST: Final = """
 _SWITCHED: Final = """
     select space from meta.spaces where (moment_due < 'infinity') <> (coalesce(retention, $1) <> 'none')
 """
-_WAS_RESTORED: Final = "select copied_back_at > now() - interval '1 day' from meta.spaces where space = $1"
 _GAPS: Final = "select low, high from meta.past_gaps where space = $1 order by low"
 _CLOSED: Final = "delete from meta.past_gaps where space = $1 and low = $2 and high = $3"
 _WINDOW: Final = """
@@ -109,16 +103,9 @@ _FREE: Final = """
 """
 _OLD_ROWS: Final = " union all ".join(f"select 1 from meta.past_{each} where {_OLD}" for each in TABLES)  # noqa: S608
 _HAS_ROWS_TO_REMOVE: Final = f"select exists ({_GAPS}) or exists ({_OLD_ROWS})"
-# Contents in the trash that count for the quota
-_COUNTED: Final = f"meta.past_extents p where space + 0 = $1 and deleted and not {IN_SNAPSHOT}"
-_OLDEST: Final = f"select extract(epoch from ended_at)::float8 from {_COUNTED} order by ended_at limit 1"  # noqa: S608
-_COUNTED_FILES: Final = f"""
-    select ino from {_COUNTED} and ended_at >= to_timestamp($2::float8) and ended_at < to_timestamp($3::float8)
-    order by ended_at limit {ROWS_MAX}
-"""  # noqa: S608
 _NAMES: Final = "space + 0 = $1 and ino + 0 = any($2::bigint[]) and deleted"
 _NAMES_OF_FILES: Final = f"select count(*) from meta.past_dentries where {_NAMES}"  # noqa: S608
-# The rows of the files $2 in the trash. Their names in deleted folders stay, so that a restore can say what is missing.
+# The rows of the files $2 in the trash. Their names in deleted folders stay, so that users learn what is missing.
 _OF_FILES: Final = dict.fromkeys(TABLES, "space = $1 and ino = any($2::bigint[]) and deleted") | {
     "dentries": f"""{_NAMES} and not exists (
         select from meta.past_inodes f where f.space = $1 and f.ino = p.parent and f.deleted offset 0
@@ -131,10 +118,11 @@ class Thinning:
 
     def __init__(self, database: Database, servers: Servers, policy: str) -> None:
         self._database, self._policy = database, policy
-        self._room = MakingRoom(database, servers, self._give_way)
-        self._restores = RunningRestores()
+        self._room = MakingRoom(database, servers, partial(self.delete_early, Reason.DISKS))
+        self._quota = QuotaShare(database)
+        # Two waits, because a pass in which nothing has expired must not restart the wait for room.
+        self._expiry_waits, self._room_waits = RunningRestores(), RunningRestores()
         self._done_at_s: dict[SpaceId, float] = {}  # on the cluster clock, like all times here
-        self._snapshots_bytes: dict[SpaceId, int] = {}  # counted at most EVERY_S ago
 
     async def run(self) -> bool:
         """Remove what is due; returns whether there may be more soon."""
@@ -146,15 +134,26 @@ class Thinning:
         last = 0
         while rows := await self._spaces(last):
             for row in rows:
-                space, now_s = SpaceId(row["space"]), await self._now_s()
-                before_s = await self._cutoff(space, now_s, await self._may_remove_until(row, now_s))
-                if before_s or now_s >= self._done_at_s.get(space, 0.0) + EVERY_S:
-                    kept = retention_of(row["retention"] or self._policy)
-                    if not await self.forget(space, kept, now_s, before_s):
-                        continue
-                    self._done_at_s[space] = 0.0 if before_s else now_s  # it may still be too large
+                await self._thin(
+                    row["space"], retention_of(row["retention"] or self._policy), row["changed_s"]
+                )
             last = rows[-1]["space"]
         return await self._room.run()
+
+    async def _thin(self, space: SpaceId, kept: Retention, changed_s: float) -> None:
+        now_s, done_s = await self._now_s(), self._done_at_s.get(space, 0.0)
+        await self._room_waits.notice_end(self._database, space)
+        is_turn = now_s >= done_s + EVERY_S
+        if is_turn:
+            self._quota.forget_snapshots(space)
+        is_large = (is_turn or changed_s >= done_s) and await self._quota.may_be_exceeded(space)
+        # What has expired goes first, because that may make enough room.
+        if not (is_turn or is_large) or not await self.forget(space, kept, now_s, is_urgent=is_large):
+            return
+        excess = await self._quota.excess(space) if is_large else None
+        if excess is not None:
+            await self.delete_early(Reason.QUOTA, space, excess)
+        self._done_at_s[space] = now_s if excess is None else 0.0  # the history may still be too large
 
     async def _now_s(self) -> float:
         async with self._database.connection() as connection:
@@ -164,16 +163,16 @@ class Thinning:
         async with self._database.connection() as connection:
             return await connection.fetch(_SPACES, last)
 
-    async def _give_way(self, space: SpaceId, chosen: Selection) -> bool:
+    async def delete_early(self, reason: Reason, space: SpaceId, chosen: Selection) -> bool:
         """Remove these moments and trash entries, and nothing else. Returns False if that must wait for a restore."""
         files = sorted(chosen.files)
         async with self._database.on_space(space) as connection:
-            if await self._restores.hold(connection, space, is_urgent=True):
+            if await self._room_waits.hold(connection, space, is_urgent=True):
                 return False
             moments = await moments_of(connection, space)
             gone = {each.number for each in moments if each.number in chosen.moments and not each.is_named}
             trash = await connection.fetchval(_NAMES_OF_FILES, space, files)
-            await _report(connection, space, Reason.DISKS, Loss(len(gone), trash, until_s=chosen.until_s))
+            await _report(connection, space, reason, Loss(len(gone), trash, until_s=chosen.until_s))
             await _forget_moments(connection, space, moments, gone)
         await self._end_files(space, files)
         await self._close_gaps(space)
@@ -184,65 +183,17 @@ class Thinning:
             for table in TABLES:
                 await self._end_trash(table, _OF_FILES[table], space, files[start : start + AT_ONCE])
 
-    async def _cutoff(self, space: SpaceId, now_s: float, latest_s: float) -> float:
-        """The time at which the oldest part of the history ends, at most ``latest_s``; 0: there is no such part."""
-        if not latest_s:
-            return 0.0
-        async with self._database.connection() as connection:
-            ends = [each.ended_s for each in await moments_of(connection, space) if not each.is_named]
-            ends.append(await connection.fetchval(_OLDEST, space))
-        oldest_s = min((end for end in ends if end is not None), default=math.inf)
-        if oldest_s >= latest_s:
-            return 0.0
-        return min(latest_s, oldest_s + OLDEST_PART * max(0.0, now_s - oldest_s) + 1.0)
-
-    async def _may_remove_until(self, row: asyncpg.Record, now_s: float) -> float:
-        """The time up to which history gives way to the quota; 0: it is small enough."""
-        space = SpaceId(row["space"])
-        done_s = self._done_at_s.get(space, 0.0)
-        if now_s >= done_s + EVERY_S:
-            self._snapshots_bytes.pop(space, None)
-        elif row["changed_s"] < done_s:
-            return 0.0
-        async with self._database.snapshot() as connection:
-            size, limit = await size_and_limit(connection, space)
-            quota = limit / QUOTA_SHARE
-            most = limit + 2 * quota if await connection.fetchval(_WAS_RESTORED, space) else limit
-            if size - self._snapshots_bytes.get(space, 0) <= most:
-                return 0.0
-            self._snapshots_bytes[space] = await snapshots_size(connection, space)
-        size -= self._snapshots_bytes[space]
-        if size <= most:
-            return 0.0
-        return math.inf if size > limit + quota else now_s - DAY_S
-
-    async def forget(self, space: SpaceId, kept: Retention, now_s: float, before_s: float = 0.0) -> bool:
-        """Remove what ``kept`` does not keep, and, for the quota, the moments and the trash from before ``before_s``.
-
-        The quota spares moments with a name, and items of the trash that have no contents or only those of such
-        moments. Returns False if the work must wait for a restore.
-        """
-        if not before_s and not await self._is_due(space, kept, now_s):
-            self._restores.stop_waiting(space)
+    async def forget(self, space: SpaceId, kept: Retention, now_s: float, *, is_urgent: bool = False) -> bool:
+        """Remove what ``kept`` does not keep. Returns False if the work must wait for a restore."""
+        if not await self._is_due(space, kept, now_s):
+            self._expiry_waits.stop_waiting(space)
             return True
-        files, expired_s = list[InodeId](), max(now_s - kept.trash_s, 0.0)
         async with self._database.on_space(space) as connection:
-            if await self._restores.hold(connection, space, is_urgent=before_s > 0):
+            if await self._expiry_waits.hold(connection, space, is_urgent=is_urgent):
                 return False
             moments = await moments_of(connection, space)
-            gone = expired(moments, now_s, kept)
-            if before_s:
-                early = {
-                    each.number for each in moments if (each.ended_s or 0.0) < before_s and not each.is_named
-                } - gone
-                rows = await connection.fetch(_COUNTED_FILES, space, expired_s, before_s)
-                files = sorted({row["ino"] for row in rows})
-                trash = await connection.fetchval(_NAMES_OF_FILES, space, files)
-                await _report(connection, space, Reason.QUOTA, Loss(len(early), trash, until_s=before_s))
-                gone |= early
-            await _forget_moments(connection, space, moments, gone)
-        await self._end_files(space, files)
-        await self.empty_trash(space, expired_s)
+            await _forget_moments(connection, space, moments, expired(moments, now_s, kept))
+        await self.empty_trash(space, max(now_s - kept.trash_s, 0.0))
         await self._close_gaps(space)
         return True
 

@@ -9,8 +9,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from cloudverge_metaserver.commit.snapshots import Snapshots
+from cloudverge_metaserver.database.earlylosses import Reason
 from cloudverge_metaserver.database.past import enter
 from cloudverge_metaserver.upkeep.consistency import Consistency, Progress
+from cloudverge_metaserver.upkeep.exclusive import Selection
 from cloudverge_metaserver.upkeep.thinning import TABLES, Thinning
 from cloudverge_protocol import rules
 from cloudverge_protocol.errors import Refused
@@ -97,8 +99,9 @@ async def trim(world, space: int, *, is_interrupted: bool) -> None:
     thinning = Thinning(world.database, world.servers, "none")
     if is_interrupted:
         thinning._close = lambda *_: asyncio.sleep(0)
-    now_s = time.time() + 1
-    await thinning.forget(space, retention_of("all=2d"), now_s, before_s=now_s)
+    moments = {row[0] for row in await world.sql("select number from meta.moments where space = $1", space)}
+    files = {row[0] for row in await world.sql("select ino from meta.past_extents where deleted")}
+    await thinning.delete_early(Reason.QUOTA, space, Selection(moments, files))
 
 
 async def thin(world, space: int, ages: list[int]) -> None:

@@ -7,18 +7,21 @@ import time
 import pytest
 
 from cloudverge_metaserver.commit.snapshots import Snapshots
+from cloudverge_metaserver.database.earlylosses import Reason
 from cloudverge_metaserver.database.keptstates import cluster_losses
 from cloudverge_metaserver.database.past import enter
 from cloudverge_metaserver.database.restoring import URGENT_WAIT_MAX_S, WAIT_MAX_S, RunningRestores
 from cloudverge_metaserver.namespace.versions import PastFiles
+from cloudverge_metaserver.upkeep.exclusive import Selection
 from cloudverge_metaserver.upkeep.orphans import Reaper
 from cloudverge_metaserver.upkeep.purging import Purging
 from cloudverge_metaserver.upkeep.thinning import TABLES, Thinning
 from cloudverge_protocol.errors import NoRoom
+from cloudverge_protocol.ids import PAGE_BYTES
 from cloudverge_protocol.messages import Purge, Retention, Snapshot, Trash, Versions
 from cloudverge_protocol.moments import MOMENT_MAX
 from cloudverge_protocol.operations import CloneRange, Rename, Rmdir, Truncate, Unlink
-from cloudverge_protocol.retention import POLICY, retention_of
+from cloudverge_protocol.retention import POLICY
 from tests.fixtures.wiring import ignore
 from tests.metaserver.commit.test_equivalence import stored
 from tests.metaserver.commit.test_preserving import commit, sizes
@@ -32,7 +35,7 @@ async def save(world, mount):
     """Overwrites the file "a" with new bytes, once for each size, and returns its inode."""
     await keep_history(world)
     (grant,) = await mount.allocate()
-    file, starts = mount.create(1, b"a"), itertools.count(0, 1000)
+    file, starts = mount.create(1, b"a"), itertools.count(0, PAGE_BYTES)
     await mount.do(file, receipts=mount.receipts(grant, 100_000))
 
     async def overwrite(*lengths):
@@ -95,7 +98,7 @@ async def test_a_replaced_file_of_almost_the_whole_quota_stays_for_a_day(world, 
     assert await sizes(world, b"a") == [901, 900, 0]
     await let_pass(world, "25 hours")
     await thin(world, "all=1y")
-    assert await sizes(world, b"a") == [901]
+    assert await sizes(world, b"a") == [901, 0], "the empty version takes no room"
 
 
 async def test_the_states_of_one_day_have_a_limit_too(world, save):
@@ -104,7 +107,7 @@ async def test_the_states_of_one_day_have_a_limit_too(world, save):
         await save(size)
         await let_pass(world, "1 hour")
     await thin(world)
-    assert await sizes(world, b"a") == [904, 903]
+    assert await sizes(world, b"a") == [904, 903, 0]
 
 
 async def test_a_restore_near_the_quota_keeps_its_source_and_what_it_replaced(world, mount, save):
@@ -158,6 +161,20 @@ async def test_endless_restores_and_a_wrong_date_do_not_stop_thinning(world, mou
     assert [await is_held(), await is_held()] == [False, True]
     await let_pass(world, "-1 year")
     assert not await is_held()
+
+
+async def test_a_wait_for_room_that_became_needless_does_not_shorten_the_wait_for_a_later_restore(
+    world, mount
+):
+    now_s = 0.0
+    restores = RunningRestores(lambda: now_s)
+    for _ in range(2):
+        await PastFiles(world.database, POLICY).versions(mount.who, Versions(1, 1, b"", restoring=True))
+        async with world.database.on_space(1) as connection:
+            assert await restores.hold(connection, 1, is_urgent=True)
+        await let_pass(world, "1 day")
+        await restores.notice_end(world.database, 1)
+        now_s += WAIT_MAX_S
 
 
 async def test_large_snapshots_push_no_other_state_out(world, mount, save):
@@ -245,6 +262,7 @@ async def test_after_full_disks_have_taken_the_last_state_the_next_change_record
     ino = await save(900, 901)
     await world.sql("update meta.spaces set moment_due = now() + interval '1 hour'")
     thinning = Thinning(world.database, world.servers, POLICY)
-    await thinning.forget(1, retention_of(POLICY), time.time(), before_s=time.time() + 60)
+    moments = {row[0] for row in await world.sql("select number from meta.moments")}
+    await thinning.delete_early(Reason.DISKS, 1, Selection(moments, set()))
     await mount.do(Truncate(ino, 5, NOW_NS))
     assert 901 in await sizes(world, b"a")

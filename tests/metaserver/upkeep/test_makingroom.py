@@ -203,19 +203,36 @@ async def test_a_deleted_folder_tells_how_many_of_its_files_went_and_shows_no_ol
     assert [each.name for each in (await past.trash(mount.who, Trash(1))).deleted] == [b"d"]
     tree = await world.reading.tree(mount.who, Tree(1, at_moment(folder.ino, DELETED)))
     assert [each.name for each in tree.folders[0].dentries] == [b"notes"]
+    assert [each.name for each in tree.missing] == [b"film"]
     reply = await past.trash(mount.who, below)
     assert (reply.is_complete, reply.missing) == (False, 1)
 
 
-async def test_the_quota_spares_a_trash_entry_that_a_snapshot_keeps_anyway(world):
+async def test_deleted_clones_of_a_present_file_push_no_history_out_of_the_quota(world):
     mount = await open_space(world)
-    await delete_a_kept_file(mount, "snapshot")
+    await delete_a_file(mount, b"notes", MIB)
+    file = await store_a_file(mount, b"present", 8 * MIB)
+    await world.sql("update meta.chunks set sealed_length = $1", LARGE)  # other files have left these chunks
+    for name in (b"a", b"b", b"c"):
+        await mount.do(Unlink(1, name, (await clone(mount, file, name, 8 * MIB)).ino, False, NOW_NS))
+    await world.sql("update meta.spaces set quota_bytes = $1", 20 * MIB)
+    await let_pass(world, 3)
+    await thin(world, 50 * GIB)
+    assert (await trash(world), await problems(world, 1)) == ([b"a", b"b", b"c", b"notes"], [])
+
+
+@pytest.mark.parametrize("keeper", ["snapshot", "clone"])
+async def test_the_quota_takes_only_the_history_that_frees_bytes(world, keeper):
+    mount = await open_space(world)
+    await delete_a_kept_file(mount, keeper)
     await let_pass(world, 30)
+    states = await states_with(world, b"kept")
     await delete_a_file(mount, b"film", LARGE)
     await world.sql("update meta.spaces set quota_bytes = $1", LARGE)
     await let_pass(world, 3)
     await thin(world, 50 * GIB)
     assert await trash(world) == [b"kept"]
+    assert await states_with(world, b"kept") == states > 0
     (problem,) = await problems(world, 1)
     assert "1 item of the trash" in problem
 
