@@ -208,14 +208,15 @@ async def list_grants(pool: asyncpg.Pool, caller: Caller, *, with_files: bool = 
     return [_for_guest(each) if each.direction == "received" else each for each in found]
 
 
-async def received_containing(pool: asyncpg.Pool, caller: Caller, path: str) -> list[Grant]:
-    """The received folders that contain this path. They keep their whole paths, because the caller has named them.
+async def received_containing(pool: asyncpg.Pool, caller: Caller, space: SpaceId, path: str) -> list[Grant]:
+    """The received folders that contain this path of a space, with their whole paths, which the caller has named.
 
     The answer confirms a guess at the names above a share, so wrong guesses are limited. Raises Refused(BUSY).
     """
     names = {"", *path.split("/")}
     found = await _with_whole_paths(pool, caller, with_files=False)
-    meant = [each for each in found if each.direction == "received" and last_name(each.path) in names]
+    received = [each for each in found if each.direction == "received" and each.space == space]
+    meant = [each for each in received if last_name(each.path) in names]
     right = [each for each in meant if _contains(each.path, path)]
     if meant:
         charges = loginrate.path_charges(caller.user)

@@ -112,16 +112,18 @@ async def test_a_guest_gets_back_only_a_path_that_he_has_named_in_full(people):
         "photos": [],
         "top/photos2": [],
     }.items():
-        assert [each["path"] for each in await bob.get(f"/v1/grants?containing={known}")] == shown
+        found = await bob.get(f"/v1/grants?containing={known}&space={await ann.space()}")
+        assert [each["path"] for each in found] == shown
 
 
 async def test_a_guest_has_only_a_few_wrong_guesses_at_the_path_of_a_share(people):
     ann, bob, cat = people
-    await share(ann, await ann.space(), "top/photos", to="bob")
-    await share(cat, await cat.space(), "/", to="bob")
+    space = await ann.space()
+    await share(ann, space, "top/photos", to="bob")
+    await share(cat, await cat.space(), "photos", to="bob")
 
     async def guess(folder):
-        return (await bob.ask("GET", f"/v1/grants?containing={folder}/photos")).status_code
+        return (await bob.ask("GET", f"/v1/grants?containing={folder}/photos&space={space}")).status_code
 
     assert {await guess("top") for _ in range(31)} == {200}
     assert {await guess(number) for number in range(30)} == {200}

@@ -340,9 +340,9 @@ def test_the_trash_lists_what_a_restore_has_left_at_the_quota(cluster):
     assert (contents(mount / "top"), in_trash(mount, "top")) == (before, [])
 
 
-def test_a_copy_and_a_restore_of_a_folder_say_that_the_trash_has_deleted_a_file_early(
-    cluster, mount, tmp_path
-):
+@pytest.fixture
+def deleted(cluster, mount):
+    """The folder "top" in the trash, which has lost its file "sub/film" early."""
     (mount / "top/sub").mkdir(parents=True)
     for name in ("top/notes", "top/sub/film"):
         (mount / name).write_text(name)
@@ -354,7 +354,23 @@ def test_a_copy_and_a_restore_of_a_folder_say_that_the_trash_has_deleted_a_file_
     cluster.sql(
         "update meta.past_inodes set deleted = false where space = $1 and ino = $2", space_of(mount), film
     )
-    deleted = mount / f".Trash-{os.getuid()}/files/top"
+    return mount / f".Trash-{os.getuid()}/files/top"
+
+
+def test_a_move_out_of_the_trash_that_fails_halfway_brings_the_folder_back_only_once(mount, deleted):
+    assert subprocess.run(["mv", deleted, mount / "top"], capture_output=True, check=False).returncode
+    assert sorted(os.listdir(mount / "top")) == ["notes", "sub"]
+
+
+def test_a_missing_file_is_not_restored_as_an_empty_one_and_stays_listed(mount, deleted):
+    with pytest.raises((ChunkFault, Refused)):
+        ask(mount, "restore", path="film", item=(deleted / "sub/film").stat().st_ino)
+    assert (os.listdir(mount.path), os.listdir(deleted / "sub")) == ([], ["film"])
+
+
+def test_a_copy_and_a_restore_of_a_folder_say_that_the_trash_has_deleted_a_file_early(
+    mount, deleted, tmp_path
+):
     for command in ("cp -a {} copy", "rsync -a {} synced", "tar cf archive {}"):
         ran = subprocess.run(command.format(deleted).split(), cwd=tmp_path, capture_output=True, check=False)
         assert ran.returncode

@@ -89,17 +89,19 @@ def make_right_routes(services: Services) -> APIRouter:
 
     @router.get("/v1/grants", responses=refusals(429))
     async def list_grants(
-        request: Request, files: bool = False, containing: FilePath = ""
+        request: Request, files: bool = False, containing: FilePath = "", space: int = 0
     ) -> list[bodies.GrantOut]:
         """Grants, tokens and links: given, received, and those in your own spaces. ``files``: also received files.
 
         A received grant has only the last name of its path. ``containing``: list only the received folders that
-        contain this path, with their whole paths. The number of wrong paths is limited.
+        contain this path of ``space``, with their whole paths. The number of wrong paths is limited.
         """
         caller = caller_of_request(request)
         if containing:
-            return list(map(_shown, await grants.received_containing(services.pool, caller, containing)))
-        return list(map(_shown, await grants.list_grants(services.pool, caller, with_files=files)))
+            found = await grants.received_containing(services.pool, caller, SpaceId(space), containing)
+        else:
+            found = await grants.list_grants(services.pool, caller, with_files=files)
+        return [_shown(grant) for grant in found]
 
     @router.delete("/v1/grants/{grant}", responses=refusals(403, 404))
     async def end(request: Request, grant: PathId) -> Fine:

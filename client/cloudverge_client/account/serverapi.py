@@ -229,15 +229,13 @@ class People(MetaRoutes):
 
     # --- grants and links --------------------------------------------------------------------------------
 
-    async def grants(self, *, files: bool = False, containing: str = "") -> list[a.Grant]:
-        """``files``: also the single files that the user has received.
+    async def grants(self, *, files: bool = False) -> list[a.Grant]:
+        """``files``: also the single files that the user has received. A received grant has only its last name."""
+        return await self._ask("GET", "/v1/grants", list[a.Grant], files=files or None)
 
-        A received grant has only the last name of its path. ``containing``: only the received grants that contain
-        this path, with their whole paths.
-        """
-        return await self._ask(
-            "GET", "/v1/grants", list[a.Grant], files=files or None, containing=containing or None
-        )
+    async def received_containing(self, space: int, path: str) -> list[a.Grant]:
+        """The received folders that contain this path, with their whole paths."""
+        return await self._ask("GET", "/v1/grants", list[a.Grant], containing=path or "/", space=space)
 
     async def suggested(self, search: str = "", *, me: bool = False) -> list[a.Person]:
         return await self._ask(

@@ -30,7 +30,7 @@ from cloudverge_client.journal.merging.programfiles import LOGS, database_of, lo
 from cloudverge_client.journal.reconcile import Place
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.loader import Loader
-from cloudverge_client.metadata.placeholders import is_placeholder
+from cloudverge_client.metadata.placeholders import is_placeholder, refuse_placeholder
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.attributes import Attributes
 from cloudverge_client.operations.barriers import Barriers
@@ -347,6 +347,7 @@ class Restoring:
 
     async def _put_part(self, row: Inode, job: Job) -> None:
         """A part of a file may be all that there is, but it must replace nothing. A database and its logs are one."""
+        refuse_placeholder(row)
         database = database_of((job.parent, job.name))
         for place in (database, *logs_of(database)):
             there = await self._runner.retry(self._there, *place)

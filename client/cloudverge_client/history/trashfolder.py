@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final
 
 import trio
+from cachetools import LRUCache
 from msgspec.structs import replace
 
 from cloudverge_client.history.restore import Manner, Restoring
@@ -32,13 +33,14 @@ from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.operations.removal import Removal
 from cloudverge_client.pacing import Pace
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Deleted
 from cloudverge_protocol.moments import VIRTUAL_START, present
 
 TEXT_MAX: Final = 64 * 1024
+FAILED_MAX: Final = 64
 LISTED_S: Final = 5.0  # to wait until the metaserver lists the file in the trash
 SETTLED_S: Final = 0.02  # then the kernel has got the answer, and can forget it
 
@@ -70,6 +72,8 @@ class TrashFolder:
         self._names, self._listing, self._purge = names, listing, purge
         self._attributes, self._files = attributes, files
         self._folders = self._loader.virtual
+        # Restores that have failed halfway, by their item and the folder that they have made for it.
+        self._failed: LRUCache[tuple[int, int], tuple[Code, str]] = LRUCache(FAILED_MAX)
 
     # --- descriptions, which are in memory only: the trash describes its files itself -------------------------
 
@@ -153,11 +157,19 @@ class TrashFolder:
 
     async def _bring_back(self, name: bytes, parent: int, new_name: bytes) -> None:
         item = await self._item(name)
+        if failure := self._failed.get((item.inode.ino, parent)):
+            raise make_error(
+                *failure
+            )  # after a failure, mv finds a folder at its target, and moves into that
         restoring = self._restoring(Manner(is_announced=False))
         with trio.CancelScope(shield=True):  # the trash does not list a folder of which one half is back
             try:
                 await restoring.bring_back(item.inode.ino, item.name, parent, new_name)
-            except CloudVergeError:  # the kernel takes it that nothing has changed, but a part may be back
+            except CloudVergeError as error:
+                for ino, source in restoring.made.items():
+                    if source.ino == item.inode.ino:
+                        self._failed[source.ino, ino] = error.code, error.message
+                # The kernel takes it that nothing has changed, but a part may be back.
                 self._folders.outdated(FILES, INFO)
                 trio.lowlevel.spawn_system_task(self._forget, ((FILES, name), (parent, new_name)))
                 raise

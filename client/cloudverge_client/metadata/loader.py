@@ -21,7 +21,6 @@ from cloudverge_client.metadata.cache import UNKNOWN, Rows
 from cloudverge_client.metadata.changes import Node
 from cloudverge_client.metadata.database import EXTENTS, LISTED, XATTRS
 from cloudverge_client.metadata.manyrows import LOAD_MAX, load_all
-from cloudverge_client.metadata.placeholders import with_placeholders
 from cloudverge_client.metadata.prefetch import Ahead, Attributed
 from cloudverge_client.metadata.treerows import TreeRows
 from cloudverge_client.metadata.virtualfolders import PastSource, VirtualFolders
@@ -240,12 +239,12 @@ class Loader:
         Only a folder with all its names becomes LISTED. For a folder requested from a cursor, the caller must have
         loaded the names before it.
         """
-        reply = with_placeholders(reply)
         putter = TreeRows(self._rows, reply)
         for folder in reply.folders:
             await putter.put_names(folder, lambda: generation == self.generation)
             if generation != self.generation:
                 return
+            putter.put_placeholders(folder.ino)
             if folder.complete and (folder.after == 0 or reached.get(folder.ino) == folder.after):
                 self._rows.mark(folder.ino, LISTED)
         self._attributed.add(reply.with_xattrs)

@@ -1,5 +1,6 @@
 """Stores the rows of a TREE reply that are not known yet."""
 
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -8,6 +9,7 @@ import trio
 from cloudverge_client.metadata.cache import Rows
 from cloudverge_client.metadata.changes import Node
 from cloudverge_client.metadata.database import EXTENTS, HAS_XATTRS, LISTED, XATTRS
+from cloudverge_client.metadata.placeholders import placeholder_for
 from cloudverge_protocol import extents as arithmetic
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
 from cloudverge_protocol.messages import Folder, TreeReply
@@ -29,6 +31,9 @@ class TreeRows:
         self._named: set[int] = set()  # folders with names in SQLite
         self._epoch = -1  # of the rows, when these sets were valid
         self._since_turn = 0
+        self._missing = defaultdict[int, list[Dentry]](list)
+        for entry in reply.missing:
+            self._missing[entry.parent].append(entry)
 
     async def put_names(self, folder: Folder, still_right: Callable[[], bool]) -> None:
         """Store the names in steps. Other tasks run between two steps, and can make the reply stale."""
@@ -43,6 +48,13 @@ class TreeRows:
             if self._since_turn >= STRIDE:
                 self._since_turn = 0
                 await trio.lowlevel.checkpoint()
+
+    def put_placeholders(self, folder: int) -> None:
+        """They replace what is known: LOAD has no placeholders, so its replies have called them absent."""
+        for missing in self._missing.get(folder, ()):
+            entry, row = placeholder_for(missing, self._inodes[folder])
+            self._rows.put_inode(row)
+            self._rows.put_name(entry)
 
     def _put_some(self, parent: int, entries: Sequence[Dentry]) -> None:
         rows = self._rows

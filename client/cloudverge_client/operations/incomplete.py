@@ -17,7 +17,7 @@ from cloudverge_client.journal.recovery import CatchUp
 from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.journal.uploadmarks import UploadMarks
 from cloudverge_client.metadata.cache import UNKNOWN
-from cloudverge_client.metadata.placeholders import is_placeholder
+from cloudverge_client.metadata.placeholders import refuse_placeholder
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.runner import Runner
@@ -73,10 +73,7 @@ class IncompleteFiles(Subscriber):
 
     async def wait(self, row: Inode) -> Inode:
         """The row of this file once it is complete. Raises Unavailable if nothing arrives, Refused if it is deleted."""
-        if is_placeholder(row):
-            raise Refused(
-                Code.DAMAGED, "the trash has deleted this file early to make room: look in a backup"
-            )
+        refuse_placeholder(row)
         if moment_of(row.ino):
             raise CutShort("it cannot be read: cv restore --to NEW gives the stored part")
         contact, deadline = self._ledger.rights.contact, trio.current_time() + PATIENCE_S

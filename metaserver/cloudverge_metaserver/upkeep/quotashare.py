@@ -20,6 +20,8 @@ from cloudverge_metaserver.upkeep.exclusive import Selection, end_of_pause, find
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.retention import DAY_S
 
+PAUSE_IN_VAIN_S: Final = 60.0  # after a measurement that has found nothing to delete
+
 _WAS_RESTORED: Final = "select copied_back_at > now() - interval '1 day' from meta.spaces where space = $1"
 
 
@@ -56,7 +58,8 @@ class QuotaShare:
         async with self._database.snapshot() as connection:
             use = await self._use_above_limit(connection, space)
             chosen = None if use is None else await _select(connection, space, use)
-        self._pause_until_s[space] = end_of_pause(began_s, time.monotonic())
+        least_s = PAUSE_IN_VAIN_S if chosen is None else 0.0
+        self._pause_until_s[space] = max(began_s + least_s, end_of_pause(began_s, time.monotonic()))
         return chosen
 
     async def _use_above_limit(self, connection: Connection, space: SpaceId) -> _Use | None:

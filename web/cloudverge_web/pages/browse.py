@@ -168,7 +168,7 @@ async def _guest_address(visit: Visit, place: Place, path: Path) -> str:
     if not shares or len(text) > PATH_CHARS_MAX:
         return ""
     # auth tells a guest where a shared folder lies only if he names that path.
-    paths = {each.id: each.path for each in await visit.device.people.grants(containing=text)}
+    paths = {each.id: each.path for each in await visit.device.people.received_containing(place.space, text)}
     for grant in shares:
         above = names_in(paths.get(grant.id, ""))
         if grant.id in paths and path[: len(above)] == above:
