@@ -14,7 +14,7 @@ import pytest
 from cloudverge_protocol.errors import ChunkFault, NoRoom, Refused
 from cloudverge_protocol.moments import moment_of
 from tests.faults.test_sharing import Someone
-from tests.fixtures.cluster import program, try_program
+from tests.fixtures.cluster import program, try_program, wait_until
 from tests.fixtures.sharing import Sharer
 from tests.fixtures.trees import contents
 from tests.history.conftest import ask, record_always, space_of
@@ -316,6 +316,21 @@ def test_undo_gives_no_damaged_file_its_old_name_and_names_paths_that_exist(clus
     assert (done.returncode, len(left), "stay" in done.stdout) == (1, 3, False)
     assert all((mount / path).exists() for path in left), left
     assert "for its old name /docs/list\n" in done.stderr
+
+
+def test_a_file_in_the_trash_counts_for_the_quota_only_while_a_program_has_it_open(cluster, mount):
+    def used():
+        mount.sync()
+        return cluster.sql("select used_bytes from meta.spaces where space = $1", space_of(mount))[0][0]
+
+    (mount / "open").write_bytes(b"text")
+    (mount / "closed").write_bytes(os.urandom(400 * KIB))
+    with (mount / "open").open("rb") as file:
+        for name in ("open", "closed"):
+            (mount / name).rename(mount / f".Trash-{os.getuid()}/files" / name)
+        wait_until(lambda: used() == 4, 15, "the closed file is not counted")
+        assert file.read() == b"text"
+    wait_until(lambda: used() == 0, 15, "no file is counted")
 
 
 def test_the_trash_lists_what_a_restore_has_left_at_the_quota(cluster):

@@ -250,7 +250,7 @@ def create_user(
 
 @users.command("disable")
 def disable(name: Account, server: Server = "", cluster: Cluster = None, user: User = "") -> None:
-    """Sign a user out everywhere and refuse new sign-ins. The user's grants and links end, too."""
+    """Sign a user out everywhere and refuse new sign-ins. The user's grants and links are paused."""
     _change(name, {"disabled": True}, f"{name} is disabled", server, cluster, user)
 
 

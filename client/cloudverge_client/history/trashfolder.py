@@ -131,8 +131,9 @@ class TrashFolder:
         """Move something to the trash or out of it, or delete it for good."""
         if max(parent, new_parent) < VIRTUAL_START:
             return await self._names.rename(parent, name, new_parent, new_name, flags)
+        deleted = 0
         if new_parent == FILES and parent < VIRTUAL_START:
-            await self._throw_away(parent, name)
+            deleted = await self._throw_away(parent, name)
         elif parent == FILES and new_parent == EXPUNGED:
             await self._purge((present((await self._item(name)).inode.ino),))
         elif parent == FILES and new_parent < VIRTUAL_START:
@@ -140,12 +141,17 @@ class TrashFolder:
         else:
             raise past_is_fixed()
         self._folders.outdated(FILES, INFO)
-        trio.lowlevel.spawn_system_task(self._forget, ((parent, name), (new_parent, new_name)))
+        trio.lowlevel.spawn_system_task(self._forget, ((parent, name), (new_parent, new_name)), deleted)
 
-    async def _forget(self, names: Collection[tuple[int, bytes]]) -> None:
+    async def _forget(self, names: Collection[tuple[int, bytes]], deleted: int = 0) -> None:
         """The kernel believes that the inode itself has moved, as soon as it has got the answer."""
         await trio.sleep(SETTLED_S)
         self._view.drop_in_kernel([parent for parent, _ in names], names)
+        if (
+            deleted
+        ):  # the kernel keeps an outdated name until its next use, and its file would count for the quota
+            await self._view.settled(FILES)
+            await self._names.forget([(deleted, 1)])
 
     async def _item(self, name: bytes) -> Deleted:
         if name not in self._folders.items:  # the kernel may know newer names than the last list has
@@ -176,8 +182,8 @@ class TrashFolder:
         self._view.drop_in_kernel([], logs_of((parent, new_name)) if restoring.count > 1 else [])
         self._folders.taken_out.add((item.parent, item.name, item.at_s))
 
-    async def _throw_away(self, parent: int, name: bytes) -> None:
-        """Delete a file or folder, with all that is in it.
+    async def _throw_away(self, parent: int, name: bytes) -> InodeId:
+        """Delete a file or folder, with all that is in it, and return its inode.
 
         The trash gets what is committed, so that comes first. While the servers are away, it gets their last state.
         """
@@ -190,6 +196,7 @@ class TrashFolder:
             await Removal(self._names, self._listing, trashed=True).run(parent, name)
         with trio.move_on_after(LISTED_S), contextlib.suppress(CloudVergeError):
             await self._shipper.barrier()
+        return inode.ino
 
     async def _uploads_outside(self, folder: int) -> set[int]:
         """The dirty files that nothing at or below this folder needs, so that its deletion need not wait (I29)."""
