@@ -147,9 +147,8 @@ class TrashFolder:
         """The kernel believes that the inode itself has moved, as soon as it has got the answer."""
         await trio.sleep(SETTLED_S)
         self._view.drop_in_kernel([parent for parent, _ in names], names)
-        if (
-            deleted
-        ):  # the kernel keeps an outdated name until its next use, and its file would count for the quota
+        # The kernel keeps an outdated name until its next use, and its file would count for the quota.
+        if deleted:
             await self._view.settled(FILES)
             await self._names.forget([(deleted, 1)])
 
@@ -163,10 +162,9 @@ class TrashFolder:
 
     async def _bring_back(self, name: bytes, parent: int, new_name: bytes) -> None:
         item = await self._item(name)
+        # After a failure, mv finds a folder at its target, and moves the item into that folder.
         if failure := self._failed.get((item.inode.ino, parent)):
-            raise make_error(
-                *failure
-            )  # after a failure, mv finds a folder at its target, and moves into that
+            raise make_error(failure[0], f"{failure[1]}: cv restore brings back the rest of the folder")
         restoring = self._restoring(Manner(is_announced=False))
         with trio.CancelScope(shield=True):  # the trash does not list a folder of which one half is back
             try:

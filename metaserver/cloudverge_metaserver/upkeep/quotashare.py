@@ -58,7 +58,7 @@ class QuotaShare:
         async with self._database.snapshot() as connection:
             use = await self._use_above_limit(connection, space)
             chosen = None if use is None else await _select(connection, space, use)
-        least_s = PAUSE_IN_VAIN_S if chosen is None else 0.0
+        least_s = PAUSE_IN_VAIN_S if use is not None and chosen is None else 0.0
         self._pause_until_s[space] = max(began_s + least_s, end_of_pause(began_s, time.monotonic()))
         return chosen
 
