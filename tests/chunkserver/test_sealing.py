@@ -116,7 +116,8 @@ async def test_the_seal_of_an_absent_chunk_fails_until_it_can_be_saved(cluster):
 
 
 async def test_a_deleted_chunk_and_its_files_stay_deleted(cluster):
-    server = await cluster.start(1)
+    # Without a limit of its own, the server counts the free bytes of a disk to which other tests write.
+    server = await cluster.start(1, capacity_bytes=200 << 20, reserve_bytes=0)
     client = await cluster.client(1)
     await client.append(5, 0, DATA, sync=True)
     await client.append(6, 0, DATA, sync=True)

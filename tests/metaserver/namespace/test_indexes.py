@@ -118,5 +118,6 @@ async def test_a_restore_does_not_read_the_rest_of_the_past(first_deletion, reco
 
 
 async def test_thinning_finds_the_old_rows_of_the_trash_by_their_age(first_deletion):
-    plan = "\n".join(row[0] for row in await first_deletion.sql(f"explain {thinning._OLDEST}", 1))
+    query = f"explain select ctid from meta.past_extents where {thinning._OLD}"
+    plan = "\n".join(row[0] for row in await first_deletion.sql(query, 1, 0.0))
     assert "past_extents_trash" in plan, plan
